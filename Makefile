@@ -37,7 +37,7 @@ VIOLET := $(BIN)/violet
 TEST   := $(BIN)/violet-testclient
 TESTBED := $(BIN)/violet-testbed
 ENDURE = $(TEST) endure --violet $(VIOLET) --port $(ENDURE_PORT) --dir $(DIR)/endure $(ENDURE_OPTIONS)
-INSTRUCTIONS = $(CARGO) bench --locked --bench instructions
+INSTRUCTIONS = $(CARGO) bench --locked --package violet-instructions --bench instructions
 BENCH = $(TEST) bench --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench.json --markdown $(DIR)/bench.md $(BENCH_OPTIONS)
 FLAME_RUN = --port $(FLAME_PORT) --dir $(DIR)/flame $(FLAME_OPTIONS)
 FLAME_HOW = --violet $(VIOLET) --seconds $(FLAME_SECONDS) $(FLAME_RUN)
@@ -47,28 +47,37 @@ CLUSTER = $(VIOLET) cluster --nodes $(NODES) --port $(PORT) --dir $(DIR)
 # A stage of a test and the seconds that it takes: $(call stage,NAME,COMMAND).
 stage = @echo "== $(1)"; begun=$$(date +%s); ($(2)); status=$$?; \
   echo "== $(1): $$(($$(date +%s) - begun)) s, status $$status"; exit $$status
-# tests/compile lints each crate and chooses its optimisation. Incremental compilation would change the instruction counts.
-LINTED = CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/tests/compile' CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__
-TESTS = $(LINTED) $(CARGO) test --workspace --locked
-# Cargo starts the longest job, the server's unit tests, only when nothing else is queued. Spare slots let it start early.
-BUILD_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 30)))
+BUILD_JOBS ?= $(or $(CARGO_BUILD_JOBS),default)
 # The compiler's allocator, jemalloc, then takes fewer page faults and TLB misses.
 HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
 RELEASE_BUILD = $(HUGE_PAGES) $(CARGO) build --release --locked
-# The server's unit tests that run in virtual time, as filters. They go in the computing lane, and all others in the waiting lane.
-SIMULATED = sim:: cluster::membership:: cluster::placement:: log::tests::
-# The tests that measure milliseconds. No other real-time test runs beside them.
-TIMING = load::timing::
-# This test needs its own process, because other tests leave gaps in the address space.
-ALIGNMENT = memory_for_large_pages_begins_where_they_do
-INSTRUCTIONS_DEBUG = $(LINTED) $(CARGO) bench --workspace --locked --profile test --bench instructions
-# Builds a test program and links it to DIR/test: $(call keep_program,WHAT CARGO CALLS IT,NAME).
-keep_program = ln -sf "$$($(TESTS) --no-run $(1) --message-format json-render-diagnostics | \
-  sed -n 's/.*"name":"$(2)".*"executable":"\([^"]*\)".*/\1/p')" $(DIR)/test/$(2)
-# Runs the test programs whose lines in cargo's list match: $(call run_programs,GREP ARGUMENTS).
-run_programs = grep $(1) $(DIR)/test/programs.json | tests/run-programs - $(DIR)/test/programs --test-threads 6
+# All checks share one build.
+TEST_BUILD = --workspace --locked --profile ci
+TEST_BIN := $(TARGET)/ci
+TEST_CARGO = CARGO_INCREMENTAL=0 CARGO_BUILD_JOBS=$(BUILD_JOBS) $(HUGE_PAGES) $(CARGO)
+TESTS = $(TEST_CARGO) test $(TEST_BUILD)
+INSTRUCTIONS_DEBUG = $(TEST_CARGO) bench $(TEST_BUILD) --bench instructions
+# `NEXTEST=` selects `cargo test` although nextest is installed.
+NEXTEST ?= $(shell command -v cargo-nextest)
+RUNNER = $(if $(NEXTEST),$(TEST_CARGO) nextest run $(subst --profile,--cargo-profile,$(TEST_BUILD)),$(TESTS) --no-fail-fast)
+# The TOOL of each ignored test named `..._needs_TOOL` that cannot run here. In a container even root may be refused namespaces.
+MISSING_TOOLS = $(shell has() { command -v $$1 >/dev/null; }; \
+  is_root() { [ $$(id -u) = 0 ] && has ip && unshare --net --mount sh -c ': </dev/net/tun' 2>/dev/null; }; \
+  has chromium || has chromium-browser || has google-chrome || echo chromium; \
+  has curl || echo curl; \
+  has java && has javac && has jar || echo java; \
+  printf '%s\n' 6.18 $$(uname -r) | sort -V -C || echo linux_6_18; \
+  has ssh || echo openssh; \
+  has promtool || echo promtool; \
+  has protoc || echo protoc; \
+  is_root || echo root; \
+  has script || echo script; \
+  is_root && has nsenter && has /usr/sbin/sshd || echo sshd;)
+RUNNABLE = --include-ignored $(addprefix --skip _needs_,$(MISSING_TOOLS))
+# Runs tests, including the ignored ones whose tools are here: $(call run_tests,CARGO'S TARGET FLAGS).
+run_tests = $(RUNNER) $(1) -- $(RUNNABLE) --skip _long_run
 with_valgrind = if command -v valgrind >/dev/null; then $(1); else echo 'instructions: skipped, because there is no valgrind'; fi
-FLAME_CHECK = $(TARGET)/debug/violet-testclient flame check --violet $(TARGET)/debug/violet --seconds 4 $(FLAME_RUN)
+FLAME_CHECK = $(TEST_BIN)/violet-testclient flame check --violet $(TEST_BIN)/violet --seconds 4 $(FLAME_RUN)
 # For what has time: it runs while nobody else wants to.
 IDLE := $(shell command -v chrt >/dev/null && echo chrt --idle 0 || echo nice -n 19)
 
@@ -84,73 +93,70 @@ run: ## Build, start NODES nodes, run the conformance check and the S/R load gri
 
 # Two lanes go side by side: checks that live in real time, which wait for most of it, and checks that only compute, which
 # get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
-test: ## Everything that CI runs: format, lints, unit tests, simulation, real processes
-	$(call stage,format,$(CARGO) fmt --all --check)
+test: test-build ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	@mkdir -p $(DIR)/test
-	$(call stage,lint and build,$(HUGE_PAGES) $(TESTS) --no-run --jobs $(BUILD_JOBS) --lib --bins --bench instructions --test '*' \
-	  --message-format json-render-diagnostics >$(DIR)/test/programs.json)
-	@$(IDLE) $(MAKE) --no-print-directory test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
+	@$(IDLE) $(MAKE) --no-print-directory -k test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
 	  trap 'kill $$computing 2>/dev/null' INT TERM; \
 	  $(MAKE) --no-print-directory test-waiting; waiting=$$?; \
 	  wait $$computing; computing=$$?; cat $(DIR)/test/computing.log; exit $$((waiting | computing))
 
-# These results are the same however long they take. Cargo runs one command at a time, so the programs are started
-# without it.
-test-computing:
-	@$(call keep_program,--lib,violet) && $(call keep_program,--lib,violet_results) && \
-	  $(call keep_program,--bench instructions,instructions)
-	@$(MAKE) --no-print-directory -j3 --output-sync test-simulator test-reports test-instructions test-scripts
+.PHONY: test-build test-clippy test-instructions test-scripts test-conformance test-rust test-simulator test-reports test-manual
+test-build:
+	$(call stage,build,$(TESTS) --no-run --tests --bench instructions)
 
-.PHONY: test-simulator test-reports test-instructions test-scripts
+test-computing: test-clippy test-instructions test-scripts
+
+test-waiting: test-conformance
+	$(call stage,mass restart,$(TEST_BIN)/violet-testclient endure mass-restart --violet $(TEST_BIN)/violet \
+	  --port $(ENDURE_PORT) --dir $(DIR)/test/endure --nodes 5 --rounds 4)
+	$(call stage,smoke,$(TEST_BIN)/violet-testclient run smoke --violet $(TEST_BIN)/violet --port $(PLAN_PORT) --dir $(DIR)/test/plan)
+	$(call stage,hot path,$(FLAME_CHECK))
+	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
+	@$(MAKE) --no-print-directory test-rust
+	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
+
+test-clippy:
+	$(call stage,format,$(CARGO) fmt --all --check)
+	$(call stage,clippy,$(TEST_CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings)
+
+test-instructions:
+	$(call stage,instructions,$(call with_valgrind,$(INSTRUCTIONS_DEBUG)))
+
 test-scripts: lint-scripts
 	$(call stage,scripts,PYTHONPATH=testclient:client/python python3 -B -m unittest discover -s tests -p '*_test.py')
 
+test-conformance:
+	$(call stage,conformance and faults,$(TEST_BIN)/violet cluster --nodes 5 --port $(TEST_PORT) --dir $(DIR)/test -- \
+	  $(TEST_BIN)/violet-testclient check --suspend --destructive --kill-mode kill9 --capacity-mib 600)
+
+test-rust:
+	@for tool in $(MISSING_TOOLS); do echo "skipped: the tests that need $$tool"; done
+	$(call stage,tests,$(call run_tests,--tests))
+	$(call stage,examples in the documentation,$(TESTS) --doc)
+
+# Parts of test-rust.
 test-simulator:
-	$(call stage,simulator,$(DIR)/test/violet $(ALIGNMENT) && $(DIR)/test/violet $(SIMULATED))
+	$(call stage,simulator,$(call run_tests,--test sim))
 
 test-reports:
-	$(call stage,results and reports,cd testclient/results && $(abspath $(DIR))/test/violet_results)
+	$(call stage,results and reports,$(CARGO) test --locked --package violet-results)
 
-test-instructions:
-	$(call stage,instructions,$(call with_valgrind,$(DIR)/test/instructions --bench))
-
-# Conformance and the manual sleep most of the time, so they can overlap.
-test-waiting:
-	$(call stage,timing of the load generator,$(call run_programs,'"name":"blackbox"') $(TIMING))
-	@$(MAKE) --no-print-directory -j2 --output-sync test-conformance test-manual
-	$(call stage,mass restart,$(TARGET)/debug/violet-testclient endure mass-restart --violet $(TARGET)/debug/violet \
-	  --port $(ENDURE_PORT) --dir $(DIR)/test/endure --nodes 5 --rounds 4)
-	$(call stage,smoke,$(TARGET)/debug/violet-testclient run smoke --violet $(TARGET)/debug/violet --port $(PLAN_PORT) \
-	  --dir $(DIR)/test/plan)
-	$(call stage,hot path,$(FLAME_CHECK))
-	$(call stage,hot path with a planted fault,$(FLAME_CHECK) --planted)
-	$(call stage,programs,$(call run_programs,-v '"name":"docs"') --skip $(TIMING))
-	$(call stage,libraries,$(TESTS) --exclude violet-results --lib -- $(addprefix --skip ,$(SIMULATED) $(ALIGNMENT)))
-	$(call stage,examples in the documentation,$(TESTS) --doc)
-	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
-
-.PHONY: test-conformance test-manual
-test-conformance:
-	$(call stage,conformance and faults,$(TARGET)/debug/violet cluster --nodes 5 --port $(TEST_PORT) --dir $(DIR)/test -- \
-	  $(TARGET)/debug/violet-testclient check --suspend --destructive --kill-mode kill9 --capacity-mib 600)
-
-test-manual:
-	$(call stage,manual,$(call run_programs,'"name":"docs"'))
+test-manual: test-build
+	$(call stage,manual,$(call run_tests,--test docs))
 
 test-long: ## The whole release check (takes hours); resumes after Ctrl-C; STEPS=a,b runs only those; logs in DIR/test-long
 	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)'
 
-docs-check: ## Check the documentation, including its slow shell examples
-	VIOLET_DOCS=slow $(TESTS) --test docs
+docs-check: test-build ## Check the documentation, including its slow shell examples
+	$(TESTS) --test docs -- $(RUNNABLE)
 
 .PHONY: sim-check
 sim-check: ## Run the simulator's swarm tests with all their seeds; `make test` runs a quarter of them
-	VIOLET_SEEDS=all $(TESTS) --lib sim::tests::
+	VIOLET_SEEDS=all $(TESTS) --test sim tests:: -- --skip _tests::
 
 .PHONY: snapshot-check
-snapshot-check: ## Take SNAPSHOTS snapshots under load, and check that each restores every earlier write
-	$(LINTED) $(CARGO) build --workspace --locked --bins
-	VIOLET_SNAPSHOTS=$(SNAPSHOTS) $(TESTS) --test whole_partitions snapshots_under_load -- --nocapture
+snapshot-check: test-build ## Take SNAPSHOTS snapshots under load, and check that each restores every earlier write
+	VIOLET_SNAPSHOTS=$(SNAPSHOTS) $(TESTS) --test processes snapshots_under_load -- --nocapture
 
 cluster: build ## Run NODES nodes on ports from PORT until Ctrl-C; data persists across runs
 	$(CLUSTER) --data
@@ -353,9 +359,7 @@ build: ## Build release binaries in target/release
 fmt: ## Format the code
 	$(CARGO) fmt --all
 
-lint: lint-scripts ## Format check, clippy and lint-scripts; warnings are errors
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+lint: lint-scripts test-clippy ## Format check, clippy and lint-scripts; warnings are errors
 
 # These predate the script lints. Every other *.py and *.sh file is checked.
 UNLINTED = client/python/violet.py client/tests/languages/test_violet.py tests/pictures.py src/packaging/check.sh src/packaging/dist.sh

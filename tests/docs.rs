@@ -5,7 +5,7 @@
 //! | Comment | Test |
 //! |---|---|
 //! | none | A page's blocks run in order, as one Bash script in an empty directory |
-//! | `<!-- slow -->` | The block runs by itself in the repository root, if `VIOLET_DOCS=slow` |
+//! | `<!-- slow -->` | The block runs by itself in the repository root, in `make docs-check` |
 //! | `<!-- not run: REASON -->` | Only the static checks that all blocks get: syntax, flags and make targets |
 //!
 //! A line that ends in `# prints: TEXT` must print exactly that. Examples use ports 4410-4419 and 9410-9419, which are
@@ -32,7 +32,10 @@ fn root() -> &'static Path {
 
 fn binaries() -> &'static Path {
     let directory = Path::new(env!("CARGO_BIN_EXE_violet")).parent().expect("a file has a parent");
-    assert!(directory.join("violet-client").is_file(), "violet-client is not built; run 'cargo build'");
+    assert!(
+        directory.join("violet-client").is_file(),
+        "violet-client is not built; use 'cargo test --workspace'"
+    );
     directory
 }
 
@@ -48,18 +51,15 @@ fn check_page(page: &str) {
     }
     blocks.retain(|block| block.mode == Mode::Run);
     assert!(!blocks.is_empty(), "{page} has no example that runs");
-    let needs_curl = blocks.iter().any(|block| block.code.contains("curl "));
-    if needs_curl && Command::new("curl").arg("--version").output().is_err() {
-        return eprintln!("skipped: the examples of {page} need curl");
-    }
     shell::run(&blocks, shell::TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));
 }
 
 /// Declares one test per page, so that they run in parallel.
 macro_rules! pages {
-    ($($name:ident: $page:literal,)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $page:literal,)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(#[test]
+        $(#[$attribute])*
         fn $name() {
             check_page($page);
         })*
@@ -72,18 +72,17 @@ pages! {
     examples_in_operations: "docs/operations.md",
     examples_in_backup: "docs/backup.md",
     examples_in_upgrades: "docs/upgrades.md",
-    examples_in_security: "docs/security.md",
-    examples_in_monitoring: "docs/monitoring.md",
+    #[ignore = "needs curl"]
+    examples_in_security_needs_curl: "docs/security.md",
+    #[ignore = "needs curl"]
+    examples_in_monitoring_needs_curl: "docs/monitoring.md",
     examples_in_clients: "docs/clients.md",
     examples_in_applications: "docs/applications.md",
 }
 
 #[test]
-fn slow_examples() {
-    let Some(selection) = std::env::var_os("VIOLET_DOCS") else {
-        return eprintln!("skipped: needs VIOLET_DOCS=slow");
-    };
-    assert_eq!(selection, "slow", "VIOLET_DOCS must be 'slow' or unset");
+#[ignore = "takes minutes; `make docs-check` runs it"]
+fn slow_examples_long_run() {
     for page in PAGES {
         for block in blocks(page).into_iter().filter(|block| block.mode == Mode::Slow) {
             shell::run(&[block], shell::SLOW_TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));

@@ -1,84 +1,17 @@
-//! What a compiler does not check: who imports whom, where `unsafe` may be, and what no core file
-//! touches.
+//! What neither the compiler nor Clippy checks: the layers inside a crate, what no core file touches, and that every test runs.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which top-level module of `src/` may import which. A new edge needs a reason in its commit.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("clock", &["ids", "time"]),
-    ("limits", &[]),
-    ("descriptors", &[]),
-    ("config", &["events", "ids"]),
-    ("events", &[]),
-    ("ids", &[]),
-    ("metrics", &[]),
-    ("outbox", &["events", "ids", "metrics", "storage", "time"]),
-    ("peer", &["ids", "time"]),
-    ("inject", &[]),
-    ("time", &[]),
-    ("cluster", &["clock", "config", "ids", "metrics", "outbox", "peer", "time"]),
-    ("log", &["ids", "inject", "time"]),
-    ("storage", &["ids", "log", "time"]),
-    ("backup", &["inject", "log", "time"]),
-    (
-        "replica",
-        &[
-            "clock", "cluster", "ids", "inject", "limits", "log", "metrics", "outbox", "peer", "storage",
-            "time",
-        ],
-    ),
-    (
-        "requests",
-        &[
-            "clock", "cluster", "config", "events", "ids", "inject", "metrics", "outbox", "peer", "replica",
-            "storage", "time", "backup", "log",
-        ],
-    ),
-    (
-        "node",
-        &[
-            "backup", "clock", "cluster", "config", "events", "requests", "ids", "log", "metrics", "outbox",
-            "peer", "replica", "storage", "time",
-        ],
-    ),
-    (
-        "control",
-        &[
-            "cluster", "config", "events", "ids", "inject", "metrics", "node", "outbox", "peer", "replica",
-            "time",
-        ],
-    ),
-    ("memcached", &["cluster", "config", "metrics", "node", "outbox", "replica", "requests", "time"]),
-    ("sim", &["*"]),
-    (
-        "server",
-        &[
-            "backup",
-            "config",
-            "control",
-            "descriptors",
-            "events",
-            "ids",
-            "log",
-            "memcached",
-            "metrics",
-            "node",
-            "outbox",
-            "peer",
-            "time",
-        ],
-    ),
-    ("admin", &["descriptors", "metrics", "node", "requests"]),
-    ("local_cluster", &["config"]),
-    // Items of `main.rs`.
-    ("cli", &["Failure", "command_line"]),
-];
-
-/// The top-level modules of the other packages, from below: each may import those of the lines above it. Those that stand on
+/// The top-level modules of each package, from below: each may import those of the lines above it. Those that stand on
 /// one line import each other in a circle. Such a line may be parted, and no module may be added to it.
 const LAYERS: &[(&str, &[&str])] = &[
+    (
+        "src/base",
+        &["inject", "limits", "ids", "time", "events", "metrics", "allocator", "clock", "config", "peer"],
+    ),
+    ("src/store", &["log", "backup", "storage", "simulated"]),
+    ("src/core", &["outbox", "cluster", "replica", "requests", "node", "control", "memcached"]),
     (
         "client/src",
         &[
@@ -220,9 +153,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Modules that nobody imports but the binary (and test code).
-const TOP: &[&str] = &["server", "admin", "sim", "local_cluster"];
-
 /// What only the shell around the core may touch.
 const IMPURE: &[&str] = &[
     "std::net::UdpSocket",
@@ -243,8 +173,8 @@ const IMPURE: &[&str] = &[
 /// These run independent simulations or stress tests in parallel.
 const THREADED: [&str; 3] = ["sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
 
-/// The shell.
-const SHELL: &[&str] = &["server", "admin", "descriptors", "local_cluster", "cli", "main"];
+/// The crates without I/O.
+const PURE: [&str; 4] = ["src/base", "src/store", "src/core", "src/sim"];
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -260,11 +190,7 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Every file of `src/` with its top-level module and its code without comments and test modules.
-fn sources() -> Vec<(PathBuf, String, String)> {
-    sources_in("src")
-}
-
+/// Every file of a folder with its top-level module and its code without comments and test modules.
 fn sources_in(folder: &str) -> Vec<(PathBuf, String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let module_of = |path: &Path| {
@@ -297,40 +223,13 @@ fn imports(code: &str) -> Vec<String> {
 
 #[test]
 fn imports_point_downward() {
-    let may: BTreeMap<&str, &[&str]> = MAY_IMPORT.iter().copied().collect();
-    let mut wrong = Vec::new();
-    for (path, module, code) in sources() {
-        if module == "main" || module == "lib" {
-            continue;
-        }
-        let allowed = may.get(module.as_str()).unwrap_or_else(|| panic!("{module} is not in the table"));
-        for import in imports(&code) {
-            // Planted bugs are named in the core, in test builds only, and tests use the simulator's disk.
-            let is_test = path.ends_with("tests.rs") || path.iter().any(|part| part == "tests");
-            let is_planted = import == "sim" && (is_test || code.contains("#[cfg(test)]"));
-            if import != module
-                && !allowed.contains(&import.as_str())
-                && !allowed.contains(&"*")
-                && !is_planted
-            {
-                wrong.push(format!("{} imports {import}", path.display()));
-            }
-            if TOP.contains(&import.as_str()) && import != module && !is_planted {
-                wrong.push(format!("{} imports {import}, which nobody may", path.display()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn other_packages_keep_their_layers() {
     let mut wrong = Vec::new();
     for (folder, layers) in LAYERS {
         let layer_of =
             |module: &str| layers.iter().position(|layer| layer.split(' ').any(|one| one == module));
         for (path, module, code) in sources_in(folder) {
-            if ["main", "lib"].contains(&module.as_str()) || path.ends_with("tests.rs") {
+            let is_test = path.ends_with("tests.rs") || path.parent().is_some_and(|it| it.ends_with("tests"));
+            if ["main", "lib"].contains(&module.as_str()) || is_test {
                 continue;
             }
             let own = layer_of(&module).unwrap_or_else(|| panic!("{folder}: {module} has no layer"));
@@ -347,7 +246,8 @@ fn other_packages_keep_their_layers() {
 fn headings_that_code_names_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut named = 0;
-    for folder in LAYERS.iter().map(|(folder, _)| *folder).chain(["src"]) {
+    for folder in LAYERS.iter().map(|(folder, _)| *folder).filter(|it| !it.starts_with("src/")).chain(["src"])
+    {
         for path in rust_files(&root.join(folder)) {
             let text = fs::read_to_string(&path).expect("readable").replace("\n//! ", " ");
             // `"Heading" in PAGE.md`, the page beside the file or above it.
@@ -376,8 +276,9 @@ fn headings_that_code_names_exist() {
 #[test]
 fn the_core_touches_nothing_outside() {
     let mut wrong = Vec::new();
-    for (path, module, code) in sources() {
-        if SHELL.contains(&module.as_str()) {
+    for (path, _, code) in PURE.into_iter().flat_map(sources_in) {
+        // It reads the scenario files and plays them in parallel.
+        if path.ends_with("sim/script_tests.rs") {
             continue;
         }
         let is_allowed = |impure: &str| match impure {
@@ -394,19 +295,60 @@ fn the_core_touches_nothing_outside() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// A test file that its program does not declare would silently never run.
 #[test]
-fn unsafe_is_confined_and_explained() {
-    for (path, _, code) in sources() {
-        let blocks = code.matches("unsafe {").count();
-        if ["server/allocator.rs", "server/udp.rs", "server/udp/sending.rs", "ram/pool/page_table.rs"]
-            .iter()
-            .any(|file| path.ends_with(file))
-        {
-            let text = fs::read_to_string(&path).expect("readable");
-            assert!(blocks <= text.matches("// SAFETY:").count(), "every block has its line");
-        } else {
-            assert_eq!(blocks, 0, "{}", path.display());
+fn every_test_file_belongs_to_its_program() {
+    let programs = [
+        ("src/sim/suite.rs", "tests.rs"),
+        ("tests/processes/main.rs", ".rs"),
+        ("tests/embedded/main.rs", ".rs"),
+        ("client/tests/main.rs", ".rs"),
+        ("planetlab/tests/main.rs", ".rs"),
+    ];
+    for (program, suffix) in programs {
+        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join(program);
+        let text = fs::read_to_string(&program).expect("readable");
+        for path in rust_files(program.parent().expect("a folder")) {
+            if path != program
+                && path.parent() == program.parent()
+                && path.to_string_lossy().ends_with(suffix)
+            {
+                let module = path.file_stem().expect("a file").display();
+                assert!(text.contains(&format!("mod {module};")), "{} lacks {module}", program.display());
+            }
         }
+    }
+}
+
+/// `make test` selects ignored tests by the end of their names.
+#[test]
+fn ignored_tests_are_named_after_what_they_need() {
+    let tools =
+        include_str!("../Makefile").lines().filter_map(|line| line.split_once("|| echo ")?.1.split_once(';'));
+    let endings: Vec<String> =
+        tools.map(|(tool, _)| format!("_needs_{tool}")).chain(["_long_run".into()]).collect();
+    for folder in ["src", "tests", "client", "testclient", "planetlab"] {
+        for path in rust_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) {
+            let text = fs::read_to_string(&path).expect("readable");
+            for (line, next) in text.lines().zip(text.lines().skip(1)) {
+                let is_ignored = line.trim_start().starts_with("#[ignore");
+                assert!(
+                    !is_ignored || endings.iter().any(|ending| next.contains(ending)),
+                    "{}: {next}",
+                    path.display()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn only_tests_enable_bug_injection() {
+    for package in [".", "src/store", "src/core", "src/server", "src/sim"] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("Cargo.toml");
+        let manifest = fs::read_to_string(path).expect("readable");
+        let mut enabling = manifest.split("\n[").filter(|table| table.contains("inject\""));
+        assert!(enabling.all(|table| table.starts_with("dev-dependencies]")), "{package}");
     }
 }
 

@@ -1,12 +1,10 @@
 //! The blocking client against servers that lose, double, forge and redirect.
 
-mod scripted;
-
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use scripted::{Script, Server};
+use crate::scripted::{Script, Server};
 use violet_client::wire::{Key, Operation, Status, Value};
 use violet_client::{Client, Context, Error, Format, RetryPolicy, SiblingValues, Stored};
 

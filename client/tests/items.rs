@@ -1,13 +1,10 @@
 //! The item calls of the blocking client, against scripted servers.
 
-#[allow(dead_code, reason = "other tests use the rest")]
-mod scripted;
-
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use scripted::{Script, Server};
+use crate::scripted::{Script, Server};
 use violet_client::exchange::RESEND_AGE_MAX;
 use violet_client::wire::item::{CONFLICT, Command, Expiry, NOT_ACTIVATED, Verb};
 use violet_client::wire::session::SessionId;

@@ -1,12 +1,7 @@
 //! The clients in other languages, each by a test program of its own in `languages/`, beside three real nodes of which one is
-//! killed. What needs a program that is missing is skipped with a line.
-//!
-//! The nodes need the `violet` program beside this package's. It is there when all packages are tested; without it the test
-//! programs still read the vectors and ask scripted servers.
+//! killed. The nodes need the `violet` program beside this package's, which `cargo test --workspace` builds.
 
-#[path = "../../tests/ports/mod.rs"]
-mod ports;
-
+use crate::ports;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,11 +9,6 @@ use std::process::Command;
 use violet_client::servers;
 
 const NODES: u16 = 3;
-
-/// Whether a program can be started.
-fn is_there(program: &str) -> bool {
-    Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
-}
 
 /// An empty folder for a test.
 fn folder(name: &str) -> PathBuf {
@@ -38,13 +28,10 @@ fn run(command: &mut Command) {
     text.lines().filter(|line| line.contains("... skipped")).for_each(|line| eprintln!("{line}"));
 }
 
-/// Runs a test program, with real nodes if there are any. They require `client.key`, beside their server list.
+/// Runs a test program beside real nodes. They require `client.key`, beside their server list.
 fn run_beside_nodes(folder: &Path, program: &[&str]) {
     let violet = Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet");
-    if !violet.exists() {
-        eprintln!("skipped: real nodes, because there is no {}", violet.display());
-        return run(Command::new(program[0]).args(&program[1..]).env_remove("VIOLET_SERVERS"));
-    }
+    assert!(violet.is_file(), "the server is not built; use 'cargo test --workspace'");
     let port = ports::free(NODES).to_string();
     let mut cluster = Command::new(violet);
     cluster.args(["cluster", "--nodes", &NODES.to_string(), "--port", &port, "--dir"]).arg(folder);
@@ -56,22 +43,25 @@ fn run_beside_nodes(folder: &Path, program: &[&str]) {
 
 #[test]
 fn python() {
-    if !is_there("python3") {
-        return eprintln!("skipped: needs python3");
-    }
     let folder = folder("python");
     run_beside_nodes(&folder, &["python3", "test_violet.py", "--verbose"]);
     fs::remove_dir_all(folder).expect("it is there");
+}
+
+/// [`python`] leaves this part out without `protoc`.
+#[test]
+#[ignore = "needs protoc"]
+fn python_agrees_with_the_schema_needs_protoc() {
+    run(Command::new("protoc").arg("--version"));
+    run(Command::new("python3").args(["test_violet.py", "Schema"]));
 }
 
 /// `javac` ends before the JVM's optimising compiler has paid for itself.
 const QUICK_JIT: &str = "-J-XX:TieredStopAtLevel=1";
 
 #[test]
-fn java() {
-    if !is_there("javac") || !is_there("java") {
-        return eprintln!("skipped: needs javac and java");
-    }
+#[ignore = "needs java"]
+fn java_needs_java() {
     let folder = folder("java");
     let classes = folder.join("classes");
     let mut compiler = Command::new("javac");
@@ -83,10 +73,8 @@ fn java() {
 }
 
 #[test]
-fn java_builds_as_a_jar_with_a_named_package() {
-    if !is_there("javac") || !is_there("jar") {
-        return eprintln!("skipped: needs javac and jar");
-    }
+#[ignore = "needs java"]
+fn java_builds_as_a_jar_with_a_named_package_needs_java() {
     let folder = folder("jar");
     let source = include_str!("../java/Violet.java");
     fs::write(folder.join("Violet.java"), format!("package violet.client;\n{source}")).expect("writable");

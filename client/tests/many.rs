@@ -1,8 +1,6 @@
 //! Many keys at once, against servers that do what a test tells them.
 
-mod scripted;
-
-use scripted::{Received, Script, Server};
+use crate::scripted::{Received, Script, Server};
 use violet_client::wire::{Format, MessageId, Operation, Response, Status, Value, batch, encode_response};
 use violet_client::{Client, Error, RetryPolicy};
 

@@ -4,9 +4,7 @@
 //! Most bent envelopes fail their checksum, which would leave the reader of the payload untried, so half
 //! of the mutations bend the payload and then make the checksum right again.
 
-#[expect(dead_code, reason = "only the datagrams are bent; their meanings are tested elsewhere")]
-mod vector_file;
-
+use crate::vector_file;
 use violet_client::wire::{
     self, Accept, Context, DATAGRAM_BYTES_MAX, DropReason, Format, Key, MessageId, Operation, Rejected,
     Request, Response, Siblings, Status, Value, protobuf, raw,

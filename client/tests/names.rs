@@ -1,12 +1,9 @@
 //! Clients follow a host name to a new address within the call that notices the move.
 
-#[allow(dead_code, reason = "these tests need only a part of it")]
-mod scripted;
-
 use std::sync::Mutex;
 use std::time::Duration;
 
-use scripted::{Script, Server};
+use crate::scripted::{Script, Server};
 use violet_client::pipeline::{Command, Options};
 use violet_client::{Client, Error, Operation, Pipeline, RetryPolicy, ServerList, Status};
 

@@ -3,17 +3,14 @@
 //! The nodes need the `violet` program beside this package's, which is there when all packages are tested; the terminal needs
 //! `script`. What is missing is named in a line.
 
-#[path = "../../tests/ports/mod.rs"]
-mod ports;
-mod scripted;
-
+use crate::ports;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use scripted::{Script, Server};
+use crate::scripted::{Script, Server};
 use violet_client::Client;
 use violet_client::wire::{Operation, Status};
 
@@ -123,9 +120,7 @@ fn health_problems_appear_in_the_table_and_in_json() {
 fn real_nodes_are_all_there() {
     const NODES: u16 = 3;
     let violet = Path::new(PROGRAM).with_file_name("violet");
-    if !violet.exists() {
-        return eprintln!("skipped: real nodes, because there is no {}", violet.display());
-    }
+    assert!(violet.is_file(), "the server is not built; use 'cargo test --workspace'");
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("top");
     let port = ports::free(NODES).to_string();
     let mut cluster = Command::new(violet);
@@ -151,10 +146,8 @@ fn real_nodes_are_all_there() {
 }
 
 #[test]
-fn a_terminal_is_left_as_it_was() {
-    if Command::new("script").arg("--version").output().is_err() {
-        return eprintln!("skipped: needs script");
-    }
+#[ignore = "needs script"]
+fn a_terminal_is_left_as_it_was_needs_script() {
     let server = Playing::start("");
     // In words: `stty -g` also tells an input speed that was not set from the same one that was.
     let settings = "stty -a | tr '\\n' ' '; echo";

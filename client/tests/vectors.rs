@@ -1,9 +1,7 @@
 //! Every datagram of `vectors.txt` is read as it should be, and what we write is byte for byte what it
 //! should be.
 
-mod vector_file;
-
-use vector_file::Vector;
+use crate::vector_file::{self, Vector};
 use violet_client::wire::{self, Accept, DropReason, Format, Rejected, protobuf};
 
 #[test]

@@ -1,11 +1,9 @@
 //! The client that knows which members hold which key, against servers that do what a test tells them.
 
-mod scripted;
-
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use scripted::{Received, Script, Server};
+use crate::scripted::{Received, Script, Server};
 use violet_client::wire;
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Client, Format, Operation, RetryPolicy, Status, Value};

@@ -1,5 +1,5 @@
 //! The emulator as a user has it: the program is started, refused, killed and cleaned up after. Needs root and
-//! `/dev/net/tun`, and says so where these are missing.
+//! `/dev/net/tun`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -20,16 +20,6 @@ fn testbed(words: &[&str], directory: &Path) -> Output {
 
 fn error(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-fn may_not() -> bool {
-    let probe = tempfile::tempdir().expect("a directory");
-    let output = testbed(&["emulate", "--nodes", "1", "--", "true"], probe.path());
-    let missing = output.status.code() == Some(2) && error(&output).contains("needs");
-    if missing {
-        eprintln!("skipped: {}", error(&output).trim());
-    }
-    missing
 }
 
 /// Starts a run whose command tells its own process number and then stays; returns both and the record.
@@ -66,10 +56,8 @@ fn names(record: &Value) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_a_killed_run_leaves_is_removed_by_its_record_and_a_second_run_is_refused_by_name() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn what_a_killed_run_leaves_is_removed_by_its_record_and_a_second_run_is_refused_by_name_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut child, pid, record) = start(directory.path());
     let (run, names) = (record["run"].as_str().expect("a name").to_owned(), names(&record));
@@ -100,10 +88,8 @@ fn what_a_killed_run_leaves_is_removed_by_its_record_and_a_second_run_is_refused
 }
 
 #[test]
-fn a_run_that_is_asked_to_end_tidies_up_and_a_commands_status_is_the_runs() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn a_run_that_is_asked_to_end_tidies_up_and_a_commands_status_is_the_runs_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let failed = testbed(&["emulate", "--", "sh", "-c", "exit 7"], directory.path());
     assert_eq!(failed.status.code(), Some(7), "{}", error(&failed));
@@ -116,10 +102,8 @@ fn a_run_that_is_asked_to_end_tidies_up_and_a_commands_status_is_the_runs() {
 }
 
 #[test]
-fn a_killed_run_is_cleaned_up_after_even_when_its_directory_is_gone() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn a_killed_run_is_cleaned_up_after_even_when_its_directory_is_gone_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut child, _, record) = start(directory.path());
     child.kill().expect("killed");
@@ -138,10 +122,8 @@ fn a_killed_run_is_cleaned_up_after_even_when_its_directory_is_gone() {
 }
 
 #[test]
-fn a_world_survives_that_nobody_reads_what_it_says() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn a_world_survives_that_nobody_reads_what_it_says_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let scenario = directory.path().join("s.toml");
     fs::write(&scenario, "nodes = 2\ntimeline = [\"0s isolate n1\"]\n").expect("written");
@@ -161,10 +143,8 @@ fn a_world_survives_that_nobody_reads_what_it_says() {
 }
 
 #[test]
-fn a_file_that_is_no_socket_of_a_run_stays() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn a_file_that_is_no_socket_of_a_run_stays_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let notes = directory.path().join("notes.txt");
     fs::write(&notes, "mine").expect("written");
@@ -181,10 +161,8 @@ fn a_file_that_is_no_socket_of_a_run_stays() {
 }
 
 #[test]
-fn bad_input_is_one_line_that_says_what_would_be_right() {
-    if may_not() {
-        return;
-    }
+#[ignore = "needs root"]
+fn bad_input_is_one_line_that_says_what_would_be_right_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let cases: [(&[&str], &str); 6] = [
         (&["emulate", "--preset", "moon"], "global25"),

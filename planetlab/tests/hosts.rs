@@ -2,13 +2,10 @@
 //! loopback addresses, with keys, configuration and directories of their own.
 //!
 //! Among them are hosts that are dead, do not take the key, are not known, and have a full disk. Needs root and an
-//! OpenSSH server, and says so on stderr where it is skipped; the nodes need the `violet` program beside this package's
+//! OpenSSH server; the nodes need the `violet` program beside this package's
 //! own, where `cargo test --workspace` puts it.
 
-#[allow(dead_code, reason = "used by other tests, too")]
-#[path = "../../tests/ports/mod.rs"]
-mod ports;
-
+use crate::ports;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,20 +17,6 @@ use violet_cli_support::process::Status;
 const SSHD: &str = "/usr/sbin/sshd";
 const TESTBED: &str = env!("CARGO_BIN_EXE_violet-testbed");
 const GOOD: [&str; 3] = ["good1", "good2", "good3"];
-
-/// Why the test cannot be run here.
-fn obstacle() -> Option<&'static str> {
-    let is_root = Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout == b"0\n");
-    // In a container root may be refused this.
-    let may_mount =
-        || Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success());
-    match (is_root, Path::new(SSHD).exists()) {
-        (false, _) => Some("needs root"),
-        (_, false) => Some("needs an OpenSSH server (package openssh-server)"),
-        _ if !may_mount() => Some("needs the right to mount"),
-        _ => None,
-    }
-}
 
 /// The hosts of a test, and what has to be undone after it.
 struct World {
@@ -186,16 +169,15 @@ impl World {
     }
 }
 
-/// A directory with the programs to deploy. Without a `violet` another program stands for it, which is good enough to
-/// be deployed.
-fn programs(dir: &Path) -> (PathBuf, bool) {
+/// A folder with the programs to deploy.
+fn programs(dir: &Path) -> PathBuf {
     let programs = dir.join("programs");
     fs::create_dir(&programs).unwrap();
     let violet = Path::new(TESTBED).with_file_name("violet");
-    let is_there = violet.exists();
-    fs::copy(if is_there { violet.as_path() } else { Path::new(TESTBED) }, programs.join("violet")).unwrap();
+    assert!(violet.is_file(), "the server is not built; use 'cargo test --workspace'");
+    fs::copy(violet, programs.join("violet")).unwrap();
     fs::copy(TESTBED, programs.join("violet-testbed")).unwrap();
-    (programs, is_there)
+    programs
 }
 
 fn has(said: &str, parts: &[&str]) {
@@ -205,11 +187,8 @@ fn has(said: &str, parts: &[&str]) {
 }
 
 #[test]
-fn a_command_runs_among_emulated_hosts() {
-    if let Some(obstacle) = obstacle() {
-        eprintln!("skipped: {obstacle}");
-        return;
-    }
+#[ignore = "needs sshd"]
+fn a_command_runs_among_emulated_hosts_needs_sshd() {
     let dir = tempfile::tempdir().unwrap();
     // Nothing is deployed here, so any file will do.
     fs::write(dir.path().join("violet-testclient"), "").unwrap();
@@ -224,37 +203,26 @@ fn a_command_runs_among_emulated_hosts() {
         .output()
         .unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    if said.contains("needs ") {
-        eprintln!("skipped: {said}");
-        return;
-    }
     assert_eq!(said.matches("nothing is deployed").count(), 2, "{said}");
     has(&said, &["2 hosts accept ssh", "nothing is left behind"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
 }
 
 #[test]
-fn hosts_that_fail_are_named_and_the_others_run() {
-    if let Some(obstacle) = obstacle() {
-        eprintln!("skipped: {obstacle}");
-        return;
-    }
+#[ignore = "needs sshd"]
+fn hosts_that_fail_are_named_and_the_others_run_needs_sshd() {
     let world = World::new();
-    let (programs, has_violet) = programs(world.dir.path());
+    let programs = programs(world.dir.path());
     deploying(&world, programs.to_str().unwrap());
     keeping_masters(&world, programs.to_str().unwrap());
     locking(&world, programs.to_str().unwrap());
-    if has_violet {
-        running(&world);
-        crashing(&world);
-        restarting(&world);
-        measuring(&world);
-        stopping(&world);
-        stopping_on_a_full_disk(&world);
-        removing(&world);
-    } else {
-        eprintln!("skipped in part: nodes need the violet program; 'cargo test --workspace' builds it");
-    }
+    running(&world);
+    crashing(&world);
+    restarting(&world);
+    measuring(&world);
+    stopping(&world);
+    stopping_on_a_full_disk(&world);
+    removing(&world);
 }
 
 fn deploying(world: &World, programs: &str) {

@@ -63,11 +63,8 @@ fn check(
 }
 
 #[test]
-fn an_interrupted_command_leaves_nothing_behind() {
-    if Command::new("ssh").arg("-V").stderr(Stdio::null()).status().is_err() {
-        eprintln!("skipped: needs ssh");
-        return;
-    }
+#[ignore = "needs openssh"]
+fn an_interrupted_command_leaves_nothing_behind_needs_openssh() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(check(dir.path(), "-INT", &["status"], 1), (Some(130), String::new()));
     assert_eq!(check(dir.path(), "-HUP", &["status"], 1), (Some(129), String::new()));

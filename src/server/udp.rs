@@ -439,10 +439,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_pages_are_for_who_asks_where_the_kernel_can_do_that() {
-        if !restrict_thp_to_madvise() {
-            return eprintln!("skipped: this takes Linux 6.18");
-        }
+    #[ignore = "needs linux_6_18"]
+    fn large_pages_are_for_who_asks_where_the_kernel_can_do_that_needs_linux_6_18() {
+        assert!(restrict_thp_to_madvise());
         let none: libc::c_ulong = 0;
         // SAFETY: the call reads a mark of this process, and takes numbers only.
         let marks = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, none, none, none, none) };

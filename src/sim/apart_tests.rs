@@ -63,6 +63,6 @@ fn nodes_that_start_apart_on_a_bad_network_become_one_cluster() {
 
 #[test]
 #[ignore = "three hundred clusters"]
-fn nodes_that_start_apart_on_a_bad_network_become_one_cluster_always() {
+fn nodes_that_start_apart_on_a_bad_network_become_one_cluster_long_run() {
     check(0..100);
 }

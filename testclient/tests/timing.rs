@@ -1,7 +1,14 @@
-//! Measurements that are only right while the generator sends on schedule. `make test` runs them before other real-time tests.
+//! Measurements that are only right while the generator sends on schedule. They are a program of their own, so that no
+//! other test runs beside them.
 
-use super::{Loaded, is_near};
-use crate::reference::{Defect, Reference};
+#[path = "blackbox/program.rs"]
+mod program;
+#[allow(dead_code, reason = "the black-box tests use the rest")]
+#[path = "blackbox/reference.rs"]
+mod reference;
+
+use program::Loaded;
+use reference::{Defect, Reference};
 use serde_json::Value;
 use std::thread;
 
@@ -22,6 +29,10 @@ fn on_schedule(servers: usize, defect: Defect, name: &str, arguments: &str) -> L
         loaded = run();
     }
     loaded
+}
+
+fn is_near(seen: f64, expected: f64) -> bool {
+    (seen / expected - 1.0).abs() <= 0.1
 }
 
 #[test]

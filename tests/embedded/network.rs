@@ -1,11 +1,10 @@
 //! What only shows on a network: datagrams that come packed, and a machine with several addresses.
 //!
-//! Where one machine is not enough a test makes namespaces of its own, which takes root; it says so where it cannot. Nothing
+//! Where one machine is not enough a test makes namespaces of its own, which takes root. Nothing
 //! is left of them when it ends.
 #![cfg(target_os = "linux")]
 
-mod ports;
-
+use crate::{FORK_OR_BIND, ports};
 use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
 use std::io::Write;
@@ -27,9 +26,6 @@ const SENDERS_AT_ONCE: u64 = 10;
 const BURST: u64 = 16;
 /// Reached only when something is broken.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-/// A child that is forked while a server probes its port holds the probe socket until its exec, and the server's bind fails.
-static FORK_OR_BIND: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// Two namespaces, a cable between them, and a tunnel in it whose end packs whatever comes within 20 ms: the kernel packs
 /// nothing that stays on one machine.
@@ -136,10 +132,7 @@ fn send_bursts(server: &Server, burst: &[&[u8]], counted_as: &[Metric]) {
 }
 
 fn bursts_find_their_lanes() {
-    let network = match Network::new() {
-        Ok(network) => network,
-        Err(why) => return eprintln!("skipped, because it makes a network, as root: {why}"),
-    };
+    let network = Network::new().expect("a network");
     let address = "10.42.0.1:4410";
     // So each batch is one message.
     let settings = [("listen", address), ("batch-datagrams", "1"), ("memory-mib", "64")];
@@ -167,7 +160,8 @@ fn aside(test: fn()) {
 }
 
 #[test]
-fn packed_bursts_are_received_as_one_and_told_apart() {
+#[ignore = "needs root"]
+fn packed_bursts_are_received_as_one_and_told_apart_needs_root() {
     aside(bursts_find_their_lanes);
 }
 
@@ -237,10 +231,9 @@ fn fragmented_datagrams() -> u64 {
 /// The link carries exactly 1,232 bytes of UDP payload, so the kernel fragments and counts every longer datagram.
 fn members_need_no_ip_fragments() {
     const PAYLOAD_BYTES_MAX: usize = 1_232;
-    if let Err(why) = enter_new().and_then(|_| ip("link set lo mtu 1260 up\naddress add 10.43.0.1/32 dev lo"))
-    {
-        return eprintln!("skipped, because it makes a network, as root: {why}");
-    }
+    enter_new()
+        .and_then(|_| ip("link set lo mtu 1260 up\naddress add 10.43.0.1/32 dev lo"))
+        .expect("a network");
     let members: Vec<SocketAddr> = (4410..4413).map(|port| ([10, 43, 0, 1], port).into()).collect();
     // With two replicas, a third of the requests and their replies are forwarded.
     let settings = [("memory-mib", "64"), ("replicas", "2"), ("reply-mode", "proxy")];
@@ -285,7 +278,8 @@ fn members_need_no_ip_fragments() {
 }
 
 #[test]
-fn no_datagram_between_members_exceeds_1232_bytes() {
+#[ignore = "needs root"]
+fn no_datagram_between_members_exceeds_1232_bytes_needs_root() {
     aside(members_need_no_ip_fragments);
 }
 
@@ -295,13 +289,12 @@ fn a_reply_comes_from_the_address_that_was_asked() {
 }
 
 #[test]
-fn a_reply_comes_from_the_ipv6_address_that_was_asked() {
+#[ignore = "needs root"]
+fn a_reply_comes_from_the_ipv6_address_that_was_asked_needs_root() {
     // A machine has one loopback address of this family.
     aside(|| {
         let commands = "link set lo up\naddress add fd00::1/128 dev lo\naddress add fd00::2/128 dev lo";
-        if let Err(why) = enter_new().and_then(|_| ip(commands)) {
-            return eprintln!("skipped, because it adds addresses, as root: {why}");
-        }
+        enter_new().and_then(|_| ip(commands)).expect("a network");
         let [known, asked] = ["fd00::1", "fd00::2"].map(|text| text.parse().expect("an address"));
         replies_come_from(asked, "[::]", known, ports::free(3));
     });

@@ -1,8 +1,7 @@
 //! A cluster serves under every division of its sending sockets (`reply-sockets`,
 //! `replication-sockets`, `forwarding-sockets`), with steered lanes and with a shared one.
 
-mod ports;
-
+use crate::ports;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use violet::config::Config;
@@ -36,6 +35,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             huge_pages: false,
             sites: std::collections::BTreeMap::new(),
         };
+        let _guard = crate::FORK_OR_BIND.lock();
         Server::start(&Config { listen: *listen, ..config.clone() }, clock, boot).expect("it starts")
     };
     let servers = members.iter().enumerate().map(start_one).collect();

@@ -1,8 +1,6 @@
 //! Access control on real nodes, through the client library.
 
-mod fixture;
-
-use fixture::{Process, TIMEOUT, free_address, serve};
+use crate::fixture::{Process, TIMEOUT, free_address, serve};
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;

@@ -1,10 +1,8 @@
 //! The binary's exit codes and messages: a bad start is status 2 and one line, a good one says so.
 
-mod fixture;
-#[path = "command_line/settings.rs"]
 mod settings;
 
-use fixture::{Process, free_address, refusal_of, serve, violet};
+use crate::fixture::{Process, free_address, refusal_of, serve, violet};
 use rustix::process::Signal;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -127,13 +125,17 @@ fn a_token_must_be_usable() {
 fn what_others_need_to_watch_a_cluster_is_printed() {
     let dashboard = output(&["print", "grafana"]).stdout;
     assert!(serde_json::from_slice::<serde_json::Value>(&dashboard).expect("JSON")["panels"].is_array());
+    assert!(String::from_utf8_lossy(&output(&["print", "alerts"]).stdout).contains("- alert: "));
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn the_alert_rules_are_valid_needs_promtool() {
     let directory = tempfile::tempdir().expect("a directory");
     let alerts = directory.path().join("alerts.yml");
     std::fs::write(&alerts, output(&["print", "alerts"]).stdout).expect("a file");
-    match Command::new("promtool").args(["check", "rules"]).arg(&alerts).output() {
-        Ok(checked) => assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr)),
-        Err(_) => println!("skipped: there is no promtool"),
-    }
+    let checked = Command::new("promtool").args(["check", "rules"]).arg(&alerts).output().expect("it runs");
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }
 
 #[test]

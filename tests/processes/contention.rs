@@ -5,9 +5,7 @@
 //! On a starved host, a request may time out with an unknown result, or a failover in the default mode may give a key two
 //! coordinators. Long timeouts make both rare. Only such a run is repeated; any other wrong result fails at once.
 
-mod fixture;
-
-use fixture::{Process, TIMEOUT, cluster, ports};
+use crate::fixture::{Process, TIMEOUT, cluster, ports};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

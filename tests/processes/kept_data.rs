@@ -1,15 +1,11 @@
 //! A node with a data directory: what the next process finds there, and what is said when the directory cannot be used.
 #![cfg(target_os = "linux")]
 
-mod fixture;
-#[path = "kept_data/identity.rs"]
 mod identity;
-#[path = "kept_data/slow_replay.rs"]
 mod slow_replay;
-#[path = "kept_data/values_on_disk.rs"]
 mod values_on_disk;
 
-use fixture::{Process, free_address, refusal_of, violet};
+use crate::fixture::{self, Process, free_address, refusal_of, violet};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;

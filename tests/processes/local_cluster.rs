@@ -1,8 +1,6 @@
 //! `violet cluster`: real processes that find each other, run a command and leave nothing behind.
 
-mod fixture;
-
-use fixture::{Process, ports};
+use crate::fixture::{self, Process, ports};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;

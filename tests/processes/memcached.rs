@@ -1,8 +1,6 @@
 //! The memcached port of real processes: large values, counters, limits, shutdown, and clients that misbehave.
 
-mod fixture;
-
-use fixture::{Process, cluster, ports, serve, wait_until};
+use crate::fixture::{Process, cluster, ports, serve, wait_until};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,9 +1,7 @@
 //! What an installation needs: files that the program prints, packages that are named after its version, and a node
 //! that tells its service manager how it stands.
 
-mod fixture;
-
-use fixture::{Process, free_address, violet};
+use crate::fixture::{Process, free_address, violet};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;

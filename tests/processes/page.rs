@@ -1,10 +1,8 @@
 //! The page of the whole cluster: its data from real nodes, and the page itself in a real browser.
 //!
-//! The browser is any Chromium on the path; without one that test says that it was skipped.
+//! The browser is any Chromium on the path.
 
-mod fixture;
-
-use fixture::{Process, cluster, ports};
+use crate::fixture::{Process, cluster, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::File;
@@ -124,8 +122,8 @@ fn any_node_knows_how_all_do() {
     assert!(seen["members"][usize::from(NODES) - 1]["state_seconds"].is_u64(), "{seen:#}");
 }
 
-/// A browser on the path. Without one it prints that the test is skipped.
-fn browser() -> Option<PathBuf> {
+/// A browser on the path.
+fn browser() -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
     let names = ["chromium", "chromium-browser", "google-chrome"];
@@ -133,12 +131,7 @@ fn browser() -> Option<PathBuf> {
         .iter()
         .flat_map(|name| folders.iter().map(move |folder| folder.join(name)))
         .find(|file| file.is_file());
-    if found.is_none() {
-        // Unlike `eprintln!`, this is not captured by the test harness.
-        let line = b"skipped: there is no chromium, chromium-browser or google-chrome on the path\n";
-        std::io::stderr().write_all(line).expect("written");
-    }
-    found
+    found.expect("Chromium is on the path")
 }
 
 /// The document as the browser has it after some seconds of the page's time, and what it complained of.
@@ -156,8 +149,9 @@ fn opened(browser: &Path, login: &str, (host, port): (Ipv4Addr, u16), profile: &
 }
 
 #[test]
-fn a_browser_shows_all_members_and_takes_their_names_for_text() {
-    let Some(browser) = browser() else { return };
+#[ignore = "needs chromium"]
+fn a_browser_shows_all_members_and_takes_their_names_for_text_needs_chromium() {
+    let browser = browser();
     let cluster = Cluster::start();
     cluster.await_look(1, |seen| seen["settled"] == true && seen["members_alive"] == NODES);
     cluster.have_second_leave();
@@ -180,8 +174,9 @@ fn a_browser_shows_all_members_and_takes_their_names_for_text() {
 
 /// Chromium uses the credentials in a URL as it does those from its dialog: only after a challenge that it understands.
 #[test]
-fn a_browser_logs_in_to_a_locked_cluster() {
-    let Some(browser) = browser() else { return };
+#[ignore = "needs chromium"]
+fn a_browser_logs_in_to_a_locked_cluster_needs_chromium() {
+    let browser = browser();
     let cluster = Cluster::start_locked();
     let has_no_errors = |member: &Value| member["errors_per_second"] == 0.0;
     let seen = cluster.await_look(0, |seen| {

@@ -1,8 +1,6 @@
 //! A profile shows what a node does, wherever its program lies.
 
-mod fixture;
-
-use fixture::{Process, ports};
+use crate::fixture::{Process, ports};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream, UdpSocket};

@@ -4,18 +4,12 @@
 //! Power cuts, a disk that fails and an old copy of a directory are in `make endure` and the simulator.
 #![cfg(target_os = "linux")]
 
-mod fixture;
-#[path = "../testclient/src/endure/held_back.rs"]
-mod held_back;
-#[path = "reports/read_only.rs"]
 mod read_only;
-#[path = "reports/snapshots.rs"]
 mod snapshots;
-#[path = "reports/sync.rs"]
 mod sync;
 
-use fixture::{Process, TIMEOUT, free_address, serve, violet, wait_until};
-use held_back::HeldBack;
+use crate::fixture::{Process, TIMEOUT, free_address, serve, violet, wait_until};
+use crate::held_back::{self, HeldBack};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};

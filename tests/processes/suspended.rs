@@ -3,12 +3,8 @@
 //! `make endure SCENARIO=machine-stops` shows more of it.
 #![cfg(target_os = "linux")]
 
-mod fixture;
-#[path = "../testclient/src/endure/held_back.rs"]
-mod held_back;
-
-use fixture::{Process, ports, serve, wait_until};
-use held_back::HeldBack;
+use crate::fixture::{Process, ports, serve, wait_until};
+use crate::held_back::HeldBack;
 use rustix::process::Signal;
 use std::fs;
 use std::net::SocketAddr;

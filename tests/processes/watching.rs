@@ -1,9 +1,7 @@
 //! What programs with the cluster's key can watch.
 #![cfg(target_os = "linux")]
 
-mod fixture;
-
-use fixture::{Process, cluster, ports};
+use crate::fixture::{Process, cluster, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};

@@ -1,10 +1,7 @@
 //! What `violet-client dump` and `load` stand on: whole partitions, read from a cluster of real processes and brought back.
 #![cfg(target_os = "linux")]
 
-mod dump_and_load;
-mod fixture;
-
-use fixture::{Process, cluster, ports};
+use crate::fixture::{Process, cluster, ports};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::members::questions::{Copied, Kept};

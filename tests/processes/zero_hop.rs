@@ -1,9 +1,7 @@
 //! A client that asks the right member first goes on while members die, come back and join: real processes, and
 //! nothing acknowledged is ever missing.
 
-mod fixture;
-
-use fixture::{Process, ports, serve};
+use crate::fixture::{Process, ports, serve};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -7,7 +7,7 @@ use violet_client::members::conversation::{BulkKey, Conversation, Heard, NONCE_B
 use violet_client::members::questions::TIME;
 use violet_client::members::{MemberId, key};
 
-use super::scripted::Server;
+use crate::scripted::Server;
 
 /// Opens one port for both UDP and TCP.
 pub fn open() -> (Server, TcpListener) {

@@ -8,8 +8,8 @@ use violet_client::wire::item::{CONFLICT, NOT_ACTIVATED, key_of};
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::wire::{Operation, Status};
 
-use super::scripted::{Script, Server};
 use super::{bulk, run};
+use crate::scripted::{Script, Server};
 
 /// Runs a command line against a server that gives these answers. A success has the value `42`. `LONG` is a 33-byte key.
 fn transcript(line: &str, input: &[u8], answers: &'static [Status]) -> String {

@@ -3,8 +3,8 @@
 use expect_test::expect;
 use violet_client::wire::{Context, Key, Operation, Status, Value};
 
+use super::{answers, check, run};
 use crate::scripted::Server;
-use crate::{answers, check, run};
 
 fn stores(value: &'static [u8], version: i32) -> impl FnOnce(Server) + Send + 'static {
     move |server| {

@@ -4,8 +4,8 @@ use expect_test::expect;
 use violet_client::Refusal;
 use violet_client::wire::{Key, Operation, Status};
 
+use super::{answers, check, run};
 use crate::scripted::Server;
-use crate::{answers, check, run};
 
 #[test]
 fn keys_may_come_from_a_dump() {

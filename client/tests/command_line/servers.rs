@@ -5,8 +5,8 @@ use std::net::UdpSocket;
 use expect_test::expect;
 use violet_client::wire::{Operation, Status};
 
+use super::{answers, check, run};
 use crate::scripted::{Script, Server};
-use crate::{answers, check, run};
 
 #[test]
 fn a_list_of_which_one_name_is_gone_is_used_all_the_same() {

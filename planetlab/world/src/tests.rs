@@ -27,9 +27,7 @@ const PORT: u16 = 9_000;
 
 /// Runs a test in a thread of its own, because making a world moves the thread into it.
 fn in_world(change: &str, test: impl FnOnce(&Session, &Path) + Send + 'static) {
-    if let Err(why) = needs_root() {
-        return eprintln!("skipped: {why}");
-    }
+    needs_root().expect("this host can make a world");
     let change = change.to_owned();
     let run = move || {
         let directory = tempfile::tempdir().expect("a directory");
@@ -69,7 +67,8 @@ fn pass(from: &UdpSocket, into: &UdpSocket, index: usize, bytes: &[u8]) -> (Vec<
 }
 
 #[test]
-fn datagrams_pass_whole_after_the_delay_even_in_fragments() {
+#[ignore = "needs root"]
+fn datagrams_pass_whole_after_the_delay_even_in_fragments_needs_root() {
     in_world("delay=30ms jitter=5ms", |session, _| {
         let (first, second) = (socket(session, 0), socket(session, 1));
         for bytes in [1, 100, 1_472, 1_473, 10_000, 60_000] {
@@ -83,7 +82,8 @@ fn datagrams_pass_whole_after_the_delay_even_in_fragments() {
 }
 
 #[test]
-fn what_is_too_long_for_a_link_is_cut_or_its_sender_is_told() {
+#[ignore = "needs root"]
+fn what_is_too_long_for_a_link_is_cut_or_its_sender_is_told_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command).expect(command);
         let (first, second) = (socket(session, 0), socket(session, 1));
@@ -111,7 +111,8 @@ fn what_is_too_long_for_a_link_is_cut_or_its_sender_is_told() {
 }
 
 #[test]
-fn datagrams_that_lack_a_fragment_do_not_keep_others_out() {
+#[ignore = "needs root"]
+fn datagrams_that_lack_a_fragment_do_not_keep_others_out_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command).expect(command);
         let (first, second) = (socket(session, 0), socket(session, 1));
@@ -136,7 +137,8 @@ fn datagrams_that_lack_a_fragment_do_not_keep_others_out() {
 }
 
 #[test]
-fn what_waits_before_a_low_rate_comes_as_soon_as_it_is_raised() {
+#[ignore = "needs root"]
+fn what_waits_before_a_low_rate_comes_as_soon_as_it_is_raised_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command).expect(command);
         let (first, second) = (socket(session, 0), socket(session, 1));
@@ -181,7 +183,8 @@ fn is_stopped(child: &Child) -> bool {
 }
 
 #[test]
-fn a_node_is_paused_and_killed_by_its_processes_but_stays_reachable_by_ssh() {
+#[ignore = "needs root"]
+fn a_node_is_paused_and_killed_by_its_processes_but_stays_reachable_by_ssh_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command);
         let programs = ["violet", "sshd-session"].map(|name| patient_program(directory, name));
@@ -212,7 +215,8 @@ fn a_node_is_paused_and_killed_by_its_processes_but_stays_reachable_by_ssh() {
 }
 
 #[test]
-fn what_another_run_made_under_a_name_that_was_never_taken_is_left_alone() {
+#[ignore = "needs root"]
+fn what_another_run_made_under_a_name_that_was_never_taken_is_left_alone_needs_root() {
     in_world("delay=1ms", |session, _| {
         let directory = tempfile::tempdir().expect("a directory");
         let mut node = start_at(session, 0, &patient_program(directory.path(), "violet"));
@@ -238,10 +242,9 @@ fn what_another_run_made_under_a_name_that_was_never_taken_is_left_alone() {
 }
 
 #[test]
-fn a_world_whose_owner_panics_is_removed() {
-    if let Err(why) = needs_root() {
-        return eprintln!("skipped: {why}");
-    }
+#[ignore = "needs root"]
+fn a_world_whose_owner_panics_is_removed_needs_root() {
+    needs_root().expect("this host can make a world");
     let directory = tempfile::tempdir().expect("a directory");
     let (place, names) = (Place::new(directory.path(), None, None).expect("a place"), channel());
     let run = move || {
@@ -256,7 +259,8 @@ fn a_world_whose_owner_panics_is_removed() {
 }
 
 #[test]
-fn a_partition_by_the_control_socket_holds_until_it_is_healed() {
+#[ignore = "needs root"]
+fn a_partition_by_the_control_socket_holds_until_it_is_healed_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command).expect(command);
         let (first, second, third) = (socket(session, 0), socket(session, 1), socket(session, 2));
@@ -275,7 +279,8 @@ fn a_partition_by_the_control_socket_holds_until_it_is_healed() {
 }
 
 #[test]
-fn a_damaged_packet_reaches_the_kernel_and_is_dropped_there() {
+#[ignore = "needs root"]
+fn a_damaged_packet_reaches_the_kernel_and_is_dropped_there_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let ask = |command: &str| control::ask(&directory.join("control"), command).expect(command);
         let (first, second) = (socket(session, 0), socket(session, 1));
@@ -290,7 +295,8 @@ fn a_damaged_packet_reaches_the_kernel_and_is_dropped_there() {
 }
 
 #[test]
-fn nothing_gets_out_of_the_world() {
+#[ignore = "needs root"]
+fn nothing_gets_out_of_the_world_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let first = socket(session, 0);
         let outside = first.send_to(b"x", "192.0.2.1:9");
@@ -304,7 +310,8 @@ fn nothing_gets_out_of_the_world() {
 }
 
 #[test]
-fn a_capture_holds_what_a_node_sent_and_got() {
+#[ignore = "needs root"]
+fn a_capture_holds_what_a_node_sent_and_got_needs_root() {
     in_world("delay=1ms", |session, directory| {
         let file = directory.join("n1.pcap");
         let command = format!("pcap n1 {}", file.display());
@@ -322,7 +329,8 @@ fn a_capture_holds_what_a_node_sent_and_got() {
 }
 
 #[test]
-fn a_run_with_anothers_name_is_refused_and_leaves_the_other_alone() {
+#[ignore = "needs root"]
+fn a_run_with_anothers_name_is_refused_and_leaves_the_other_alone_needs_root() {
     in_world("delay=1ms", |session, _| {
         let run = session.place().run.clone();
         let attempt = move || {
@@ -339,10 +347,9 @@ fn a_run_with_anothers_name_is_refused_and_leaves_the_other_alone() {
 }
 
 #[test]
-fn the_timeline_of_a_scenario_is_played() {
-    if let Err(why) = needs_root() {
-        return eprintln!("skipped: {why}");
-    }
+#[ignore = "needs root"]
+fn the_timeline_of_a_scenario_is_played_needs_root() {
+    needs_root().expect("this host can make a world");
     let run = || {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("s.toml");

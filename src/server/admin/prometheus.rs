@@ -461,13 +461,19 @@ mod tests {
         {
             assert!(counter.ends_with("_total counter"), "{counter}");
         }
+    }
+
+    #[test]
+    #[ignore = "needs promtool"]
+    fn the_metrics_pass_the_linter_needs_promtool() {
+        let metrics = scrape(false);
         let mut command = Command::new("promtool");
         command
             .args(["check", "metrics"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let Ok(mut tool) = command.spawn() else { return println!("skipped: there is no promtool") };
+        let mut tool = command.spawn().unwrap();
         tool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
         let said = tool.wait_with_output().unwrap();
         assert!(said.status.success() && said.stderr.is_empty(), "{}", String::from_utf8_lossy(&said.stderr));
@@ -554,7 +560,7 @@ mod tests {
     const REFERENCE_INTRO: &str = "\
 # Metrics
 
-<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet --lib reference_is_current -->
+<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet-server --lib reference_is_current -->
 
 The admin server exposes these metrics at `/metrics` in the Prometheus text format. Disk gauges require a data
 directory, and `violet_strict_*` gauges require `consistency=strict`. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.

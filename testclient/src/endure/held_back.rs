@@ -2,7 +2,7 @@
 //!
 //! When a process was only stopped, all clocks have gone on. When a machine was suspended, the steady clock
 //! (`CLOCK_MONOTONIC`) has not, and when a guest was paused, none has. A small library shows a node the same; it is
-//! built where it is needed. `tests/suspended.rs` of the server uses this file, too.
+//! built where it is needed. `tests/processes/suspended.rs` of the server uses this file, too.
 
 use std::ffi::OsString;
 use std::fs;

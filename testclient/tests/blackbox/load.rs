@@ -1,86 +1,18 @@
 //! The `load` command against servers that are slow, lossy or wrong in known ways: what it says must be what they do.
 
-mod timing;
-
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::{fs, thread};
+use std::thread;
 use violet_cli_support::signals::uninterrupted;
 
 use serde_json::Value;
 
+use crate::program::{Loaded, read_result, result_path};
 use crate::reference::{Defect, Reference};
 use crate::{ports, said, testclient};
-
-/// A load, its text, its exit code and its result file.
-struct Loaded {
-    text: String,
-    code: Option<i32>,
-    result: Value,
-}
-
-impl Loaded {
-    fn new(cluster: &Reference, name: &str, arguments: &str) -> Self {
-        let path = result_path(name);
-        let line = format!("load --servers {} --json {} {arguments}", cluster.list(), path.display());
-        let output = testclient(&line);
-        let result = read_result(&path, &said(&output));
-        Self { text: said(&output), code: output.status.code(), result }
-    }
-
-    /// A percentile of an operation as its line tells it, in milliseconds.
-    fn percentile(&self, operation: &str, name: &str) -> f64 {
-        let line = self.text.lines().rfind(|line| line.starts_with(&format!("  {operation}: ")));
-        let mut words = line.expect(&self.text).split_whitespace().skip_while(|word| *word != name);
-        words.nth(1).unwrap().parse().unwrap()
-    }
-
-    /// The phases but for that in which the keys are stored.
-    fn phases(&self) -> Vec<&Value> {
-        let phases = self.result["phases"].as_array().unwrap().iter();
-        phases.filter(|phase| phase["name"] != "fill").collect()
-    }
-
-    fn count(&self, name: &str) -> u64 {
-        self.phases().iter().map(|phase| phase["counts"][name].as_u64().unwrap()).sum()
-    }
-}
-
-fn result_path(name: &str) -> PathBuf {
-    std::env::temp_dir().join(format!("violet-load-{name}-{}.json", std::process::id()))
-}
-
-/// Reads a result file, and sees whether all counts in it add up.
-fn read_result(path: &PathBuf, said: &str) -> Value {
-    let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{error}: {said}"));
-    fs::remove_file(path).unwrap();
-    let result: Value = serde_json::from_str(&text).unwrap();
-    for phase in result["phases"].as_array().unwrap() {
-        let operations = phase["operations"].as_object().unwrap().values();
-        let servers = phase["by_server"].as_array().unwrap().iter();
-        for holder in operations.chain(servers).chain([phase]) {
-            let count = |name: &str| holder["counts"][name].as_u64().unwrap();
-            assert_eq!(count("offered"), count("sent") + count("skipped"), "{said}");
-            assert_eq!(count("sent"), count("answered") + count("timed_out"), "{said}");
-            assert_eq!(count("answered"), count("good") + count("refused") + count("wrong"), "{said}");
-        }
-        let answered: u64 = phase["seconds"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|second| second["answered"].as_u64().unwrap())
-            .sum();
-        assert_eq!(answered, phase["counts"]["answered"].as_u64().unwrap(), "the seconds add up: {said}");
-    }
-    result
-}
-
-fn is_near(seen: f64, expected: f64) -> bool {
-    (seen / expected - 1.0).abs() <= 0.1
-}
 
 #[test]
 fn session_ids_work_with_a_server_that_has_no_sessions() {
@@ -323,13 +255,9 @@ struct LossyNode {
 }
 
 impl LossyNode {
-    /// `None` where the node's program was not built with this one.
-    fn start() -> Option<Self> {
+    fn start() -> Self {
         let program = Path::new(env!("CARGO_BIN_EXE_violet-testclient")).with_file_name("violet");
-        if !program.is_file() {
-            eprintln!("skipped: there is no {}", program.display());
-            return None;
-        }
+        assert!(program.is_file(), "the server is not built; use 'cargo test --workspace'");
         let listen = SocketAddr::from(([127, 0, 0, 1], ports::free(1)));
         let mut node = Command::new(program)
             .args(["serve", "--listen", &listen.to_string()])
@@ -342,7 +270,7 @@ impl LossyNode {
         let way = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = way.local_addr().unwrap();
         thread::spawn(move || carry(&way, listen));
-        Some(Self { node, address })
+        Self { node, address }
     }
 }
 
@@ -383,7 +311,7 @@ fn carry(way: &UdpSocket, node: SocketAddr) {
 /// key's value: both would be called wrong.
 #[test]
 fn requests_that_share_datagrams_are_executed_once_though_replies_are_lost() {
-    let Some(node) = LossyNode::start() else { return };
+    let node = LossyNode::start();
     for (format, how) in [("raw", "--clients 64"), ("protobuf", "--clients 64"), ("protobuf", "--rate 4000")]
     {
         let path = result_path("batches");

@@ -13,28 +13,15 @@ mod plan;
 #[path = "../../../tests/ports/mod.rs"]
 mod ports;
 mod process;
+#[allow(dead_code, reason = "the timing tests use the rest")]
+mod program;
 mod reference;
 mod reports;
 mod terminal;
 mod wiping;
 
-use std::process::{Command, Output};
-
-/// Runs the program with these arguments, split at spaces.
-fn testclient(arguments: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_violet-testclient"))
-        .args(arguments.split_whitespace())
-        .env_remove("VIOLET_SERVERS")
-        .output()
-        .expect("the program was built with this test")
-}
-
-/// Its standard output, with the rest of what it said for a failure message.
-fn said(output: &Output) -> String {
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    format!("{stdout}{stderr}[exit code {:?}]", output.status.code())
-}
+use program::{said, testclient};
+use std::process::Command;
 
 #[test]
 fn a_bad_server_list_is_one_line_and_exit_code_2() {

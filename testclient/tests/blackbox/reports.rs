@@ -1,6 +1,6 @@
 //! `report` and `compare` on results made from a seed, and the page in a real browser.
 //!
-//! The browser is any Chromium on the path; without one that test says that it was skipped. It runs without a network.
+//! The browser is any Chromium on the path. It runs without a network.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -182,11 +182,9 @@ fn opened(browser: &Path, page: &Path, room: &Room) -> (String, String) {
 }
 
 #[test]
-fn a_browser_shows_the_page_and_runs_its_script() {
-    let Some(browser) = browser() else {
-        eprintln!("SKIPPED: there is no chromium, chromium-browser or google-chrome on the path");
-        return;
-    };
+#[ignore = "needs chromium"]
+fn a_browser_shows_the_page_and_runs_its_script_needs_chromium() {
+    let browser = browser().expect("Chromium is on the path");
     let room = Room::new("browser");
     let results = [
         room.put("grid.json", &samples::grid()),

@@ -133,7 +133,8 @@ fn control_characters_of_a_file_are_escaped() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_node_exits_when_its_terminal_hangs_up() {
+#[ignore = "needs script"]
+fn a_node_exits_when_its_terminal_hangs_up_needs_script() {
     let directory = tempfile::tempdir().expect("a directory");
     let log = directory.path().join("log");
     assert!(Command::new("mkfifo").arg(&log).status().expect("mkfifo is installed").success());
@@ -142,9 +143,7 @@ fn a_node_exits_when_its_terminal_hangs_up() {
     let mut script = Command::new("script");
     script.args(["-qc", serve, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::null());
     script.env("SHELL", "/bin/sh").env("PROGRAM", env!("CARGO_BIN_EXE_violet")).env("LOG", &log);
-    let Ok(terminal) = script.spawn().map(Process::from) else {
-        return println!("skipped: there is no script(1)");
-    };
+    let terminal = Process::spawn(&mut script);
     let mut lines = BufReader::new(fs::File::open(&log).expect("a pipe")).lines().map_while(Result::ok);
     let ready = lines.find(|line| line.contains("ready on")).expect("it starts");
     let pid = ready.split(", ").find_map(|part| part.strip_prefix("pid ")).expect("a pid");

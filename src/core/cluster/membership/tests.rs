@@ -1,5 +1,5 @@
 //! What membership must do, in the test network of [`super::world`]. Figures are printed; see them with
-//! `cargo test --lib membership -- --nocapture`, and the long runs with `--ignored` as well.
+//! `cargo test -p violet-core --lib membership -- --nocapture`, and the long runs with `--ignored` as well.
 
 use super::world::{BEGIN, Starved, World, address_of, ms};
 use super::*;
@@ -335,7 +335,7 @@ fn the_starved_do_not_call_the_healthy_down() {
 
 #[test]
 #[ignore = "ten runs of ten virtual minutes each, with and without"]
-fn the_starved_do_not_call_the_healthy_down_for_long() {
+fn the_starved_do_not_call_the_healthy_down_long_run() {
     compare_starved(1..=5, secs(600));
 }
 
@@ -402,7 +402,7 @@ fn a_hundred_in_bad_weather_agree_in_the_end() {
 
 #[test]
 #[ignore = "a virtual hour"]
-fn a_hundred_in_bad_weather_for_an_hour() {
+fn a_hundred_in_bad_weather_long_run() {
     weather(11, secs(3_600));
 }
 

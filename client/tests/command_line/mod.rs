@@ -7,15 +7,13 @@ mod items;
 mod keys;
 mod many;
 mod recover;
-#[path = "../scripted/mod.rs"]
-mod scripted;
 mod servers;
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use crate::scripted::{Script, Server};
 use expect_test::{Expect, expect};
-use scripted::{Script, Server};
 use violet_client::wire::Status;
 
 /// Runs the program and shows all that came out of it. `SERVER` stands for the scripted server.

@@ -1,0 +1,23 @@
+//! Black-box tests of the `violet` binary. Some also run `violet-client`, which `cargo test --workspace` builds.
+
+mod access;
+mod command_line;
+mod contention;
+#[cfg(target_os = "linux")]
+mod dump_and_load;
+#[path = "../fixture/mod.rs"]
+mod fixture;
+#[cfg(target_os = "linux")]
+#[path = "../../testclient/src/endure/held_back.rs"]
+mod held_back;
+mod kept_data;
+mod local_cluster;
+mod memcached;
+mod packaging;
+mod page;
+mod profile;
+mod reports;
+mod suspended;
+mod watching;
+mod whole_partitions;
+mod zero_hop;
