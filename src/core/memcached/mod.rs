@@ -16,7 +16,7 @@ pub mod room;
 mod statistics;
 mod text;
 
-pub use crate::requests::front_end::batch::connection_of;
+pub use crate::requests::available::front_end::batch::connection_of;
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
 pub use room::Room;

@@ -2,7 +2,7 @@
 //! fails to replicate them.
 //!
 //! Such a write may already be acknowledged. Invariant: this node serves no read of the key while the coordinator's
-//! message is in flight. [`crate::requests::front_end::fast_path`] resolves witnessed writes.
+//! message is in flight. [`crate::requests::available::front_end::fast_path`] resolves witnessed writes.
 
 use crate::ids::{Form, Generation, MemberId, RequestKey, Version};
 use crate::peer::Write;

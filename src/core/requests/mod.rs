@@ -14,17 +14,13 @@
 //! Invariant: the loss ledger counts each request exactly once, as answered, forwarded, or dropped for one reason.
 
 pub mod access;
-mod commit;
-pub mod coordinator;
-mod durability;
-pub mod front_end;
-pub mod holder;
+pub mod available;
 pub mod shared;
 pub mod strict;
 
-pub use coordinator::Coordinator;
-pub use front_end::{FrontEnd, NodeRequest};
-pub use holder::Holder;
+pub use available::coordinator::Coordinator;
+pub use available::front_end::{FrontEnd, NodeRequest};
+pub use available::holder::Holder;
 pub use shared::{Client, Parts, Settings, Shared};
 
 use crate::cluster::Turn;

@@ -5,9 +5,9 @@
 use super::mutation::Change;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
-use crate::requests::commit::Evidence;
-use crate::requests::coordinator::siblings;
-use crate::requests::front_end::batch;
+use crate::requests::available::coordinator::siblings;
+use crate::requests::available::front_end::batch;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::{Client, Shared, Turn};
 use violet_client::wire::{self, Format, text_parts};
 use violet_client::{Response, Status, Value};

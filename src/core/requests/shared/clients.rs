@@ -9,7 +9,7 @@
 //! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
 use crate::ids::RequestKey;
-use crate::requests::front_end::batch;
+use crate::requests::available::front_end::batch;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@ use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::outbox::ColdRead;
 use crate::peer::{Message, Write};
-use crate::requests::front_end::read_op::ReadOp;
+use crate::requests::available::front_end::read_op::ReadOp;
 use crate::storage::ColdValue;
 use crate::time::{Duration, Instant};
 use violet_client::Key;

@@ -7,7 +7,7 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{ITEMS_SINCE, Write, WriteOutcome};
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::numbers::token_of;
-use crate::requests::front_end::batch::connection_of;
+use crate::requests::available::front_end::batch::connection_of;
 use crate::requests::{Client, Shared, Turn};
 use crate::storage::{ColdValue, Meta};
 use crate::time::Instant;

@@ -5,6 +5,8 @@
 pub mod answer;
 pub mod clients;
 pub mod cold;
+pub mod commit;
+mod durability;
 pub mod items;
 pub mod mutation;
 pub mod pacer;
@@ -22,7 +24,7 @@ use crate::peer::{ClientAddress, FastPath, Message, SESSIONS_SINCE};
 use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules, timeouts};
 use crate::requests::access::Access;
-use crate::requests::front_end::batch::{BATCHES_MAX, Batch};
+use crate::requests::available::front_end::batch::{BATCHES_MAX, Batch};
 use crate::time::{Duration, Instant};
 use clients::Clients;
 use pending::Pending;
@@ -125,7 +127,7 @@ pub struct Client {
     pub(super) wants_item: bool,
     /// It receives replies only from its front end.
     pub(super) needs_proxy: bool,
-    /// The front end's token for a [witnessed write](crate::requests::front_end::fast_path), or 0.
+    /// The front end's token for a [witnessed write](crate::requests::available::front_end::fast_path), or 0.
     pub(super) fast_path: Token,
 }
 

@@ -63,7 +63,7 @@ pub struct RequestId {
 pub enum Progress {
     /// This node is executing it.
     Running,
-    /// A [completion check](crate::requests::coordinator::completion) is running. Any other state overrides this one.
+    /// A [completion check](crate::requests::available::coordinator::completion) is running. Any other state overrides this one.
     Asking,
     /// It finished with this status.
     Done(Status),

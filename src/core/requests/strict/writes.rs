@@ -18,7 +18,7 @@ use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey};
 use crate::metrics::Metric;
 use crate::peer::{self, WriteOutcome};
-use crate::requests::commit::Evidence;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::items::encoded;
 use crate::time::Instant;
 use violet_client::wire::item;

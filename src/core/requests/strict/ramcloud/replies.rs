@@ -6,7 +6,7 @@ use super::RamCloud;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::Client;
-use crate::requests::commit::Evidence;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::strict::Strict;
 use std::ops::Range;
 use violet_client::{Response, Status, Value};

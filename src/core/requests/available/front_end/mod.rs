@@ -24,7 +24,7 @@ use crate::outbox::Datagram;
 use crate::peer::Message;
 use crate::replica::state::Join;
 use crate::requests::access::{Trust, admin_command_name};
-use crate::requests::coordinator::siblings::is_acceptable;
+use crate::requests::available::coordinator::siblings::is_acceptable;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::{Next, Pending};
 use crate::requests::strict::Strict;
@@ -143,7 +143,7 @@ impl FrontEnd {
 
     /// A request, alone or in a batch.
     #[inline(never)]
-    pub(super) fn take_request(
+    pub(crate) fn take_request(
         &self,
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
@@ -422,7 +422,7 @@ impl FrontEnd {
         self.shared.forward(turn, to, &arrival);
     }
 
-    pub(super) fn tick(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.reads.each_due(now, |token| self.on_read_timeout(turn, token));
         self.siblings_reads.each_due(now, |token| self.on_siblings_timeout(turn, token));
@@ -434,18 +434,18 @@ impl FrontEnd {
     }
 
     /// Serves requests that were deferred for long enough.
-    pub(super) fn serve_due(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn serve_due(&self, turn: &mut Turn<'_>) {
         self.deferred.each_due(turn.now, |token| self.serve_deferred(turn, token));
     }
 
-    pub(super) fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let reads = self.reads.earliest().min(self.siblings_reads.earliest());
         let gathered = self.fast_path.earliest().min(self.shared.batches.earliest());
         reads.min(self.deferred.earliest()).min(gathered).min(self.flushes.earliest())
     }
 
     /// Requests that wait for other members or the disk.
-    pub(super) fn in_progress(&self) -> usize {
+    pub(crate) fn in_progress(&self) -> usize {
         self.reads.len()
             + self.siblings_reads.len()
             + self.deferred.len()
@@ -455,7 +455,7 @@ impl FrontEnd {
     }
 
     /// Drops the requests that began before this node was fenced.
-    pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn abandon(&self, turn: &mut Turn<'_>) {
         for op in self.reads.drain() {
             self.release(turn, &op);
             turn.outbox.count(Metric::DroppedFenced);
@@ -466,7 +466,7 @@ impl FrontEnd {
         turn.outbox.count_many(Metric::DroppedFenced, others as u64);
     }
 
-    pub(super) fn reject(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, rejected: Rejected) {
+    pub(crate) fn reject(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, rejected: Rejected) {
         match rejected {
             Rejected::Drop(reason) => turn.outbox.count(match reason {
                 DropReason::TooShort => Metric::DroppedTooShort,

@@ -1,4 +1,4 @@
-//! Answers a coordinator's [completion check](crate::requests::coordinator::completion), and reserves memory for it.
+//! Answers a coordinator's [completion check](crate::requests::available::coordinator::completion), and reserves memory for it.
 //!
 //! Invariant: memory is reserved only for an unknown request, so "no room" never hides a completion record.
 

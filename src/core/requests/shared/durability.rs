@@ -9,8 +9,8 @@
 //! Invariant: in buffered mode each function here is one untaken branch.
 
 use super::commit::Evidence;
-use super::{Shared, Turn};
 use crate::peer::{CompletionRecord, Message};
+use crate::requests::{Shared, Turn};
 use violet_client::{Key, Status};
 
 /// Stands for the end of the log when the handler returns.
@@ -19,13 +19,13 @@ const WHOLE_LOG: u64 = u64::MAX;
 impl Shared {
     /// Whether acknowledgements wait for an fsync. Chains and witnesses, which do not, are off then.
     #[inline]
-    pub(super) fn is_sync(&self) -> bool {
+    pub(crate) fn is_sync(&self) -> bool {
         self.has_commit_queue
     }
 
     /// Makes the reply wait for the last change of a key that was just read.
     #[inline]
-    pub(super) fn reveal(&self, turn: &Turn<'_>, key: &Key) {
+    pub(crate) fn reveal(&self, turn: &Turn<'_>, key: &Key) {
         if self.is_sync() && !inject!(self.replica, reads_skip_fsync) {
             self.require_key(turn, key);
         }
@@ -33,7 +33,7 @@ impl Shared {
 
     /// Makes the reply wait for everything that is logged until the handler returns.
     #[inline]
-    pub(super) fn require_log(&self, turn: &Turn<'_>) {
+    pub(crate) fn require_log(&self, turn: &Turn<'_>) {
         if self.is_sync() {
             turn.outbox.require(WHOLE_LOG);
         }
@@ -41,18 +41,18 @@ impl Shared {
 
     /// The end of the log in sync mode, otherwise 0.
     #[inline]
-    pub(super) fn log_end(&self) -> u64 {
+    pub(crate) fn log_end(&self) -> u64 {
         self.replica.commit_queue().map_or(0, |queue| queue.end())
     }
 
     /// What the handler depends on so far, for a batch that is answered by a later one.
     #[inline]
-    pub(super) fn required(&self, turn: &Turn<'_>) -> u64 {
+    pub(crate) fn required(&self, turn: &Turn<'_>) -> u64 {
         self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
     }
 
     #[cold]
-    pub(super) fn require_for_commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) {
+    pub(crate) fn require_for_commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) {
         match evidence {
             Evidence::Recorded(_) if inject!(self.replica, retries_skip_fsync) => {}
             Evidence::Recorded(_) => self.require_log(turn),
@@ -75,7 +75,7 @@ impl Shared {
 
     /// Sends a frame, and marks it if it reports or reveals a change.
     #[cold]
-    pub(super) fn send_in_sync_mode(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+    pub(crate) fn send_in_sync_mode(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         let first = turn.outbox.sends().len();
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
         match message {

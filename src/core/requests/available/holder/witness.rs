@@ -1,5 +1,5 @@
 //! The CURP witness: keeps a front end's copy of a write until the coordinator's arrives, and replays it if the
-//! coordinator fails. See [`crate::requests::front_end::fast_path`] for the protocol and [`crate::replica::witness`]
+//! coordinator fails. See [`crate::requests::available::front_end::fast_path`] for the protocol and [`crate::replica::witness`]
 //! for the table.
 //!
 //! Invariant: a witness serves no reads of the key while it keeps the write.

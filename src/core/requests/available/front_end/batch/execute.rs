@@ -6,7 +6,7 @@ use super::Batch;
 use crate::config::{BatchExecution, ReadRule};
 use crate::metrics::Metric;
 use crate::replica::state::{Reader, ReplicaState};
-use crate::requests::coordinator::grouping::Grouping;
+use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::{FrontEnd, PerRequest, Shared, Turn};
 use crate::time::Instant;
 use violet_client::{Format, Key, MessageId, Operation, Request, Response, Status, Value, wire};

@@ -1,4 +1,4 @@
-//! Applies one frame of a [write group](crate::requests::coordinator::group), with one response for all its writes.
+//! Applies one frame of a [write group](crate::requests::available::coordinator::group), with one response for all its writes.
 //!
 //! Invariant: each write has the same effect as if it had arrived alone.
 

@@ -14,7 +14,7 @@ use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::{FastPath, Message, Write};
-use crate::requests::commit::Evidence;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::mutation::{Change, Mutation, sum_of};
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Turn};

@@ -1,4 +1,4 @@
-//! The coordinator's part of a CURP [witnessed write](crate::requests::front_end::fast_path).
+//! The coordinator's part of a CURP [witnessed write](crate::requests::available::front_end::fast_path).
 //!
 //! Invariant: it confirms only a write that it has stored under the front end's version, and never rolls that back.
 

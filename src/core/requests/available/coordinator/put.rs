@@ -16,7 +16,7 @@ use crate::config::WriteRule;
 use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
-use crate::requests::commit::Committed;
+use crate::requests::shared::commit::Committed;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::reply_cache::{Cost, Progress};
 use crate::requests::{Arrival, Client, Coordinator, InlineVec, Shared, Turn};

@@ -6,14 +6,14 @@
 //! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through [`Shared::acknowledge`] or
 //! [`Batch::acknowledge`], which consume a token. All other reply functions assert this.
 
-use super::coordinator::group::GroupTarget;
-use super::coordinator::write_op::{Phase, TargetState, WriteOp};
-use super::front_end::batch::Batch;
-use super::{Client, Shared, Turn};
 use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
+use crate::requests::available::coordinator::group::GroupTarget;
+use crate::requests::available::coordinator::write_op::{Phase, TargetState, WriteOp};
+use crate::requests::available::front_end::batch::Batch;
+use crate::requests::{Client, Shared, Turn};
 use violet_client::wire::item::CONFLICT;
 use violet_client::{Format, MessageId, Response, Status, Value, wire};
 
@@ -23,14 +23,14 @@ use violet_client::{Format, MessageId, Response, Status, Value, wire};
 pub(crate) struct Committed(Status);
 
 impl Committed {
-    pub(super) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         self.0
     }
 }
 
 /// What a role knows about the copies of a write.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Evidence<'a> {
+pub(crate) enum Evidence<'a> {
     /// The coordinator's record of each holder.
     Replicated(&'a WriteOp),
     /// The other replicas of a write group, and the log offset after its entries; 0 if that is not known yet.
@@ -55,7 +55,7 @@ fn is_acknowledgement(status: Status) -> bool {
 impl Shared {
     /// Issues the token if the evidence satisfies the write rule. In sync mode the handler's replies then wait for an fsync.
     #[inline]
-    pub(super) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
+    pub(crate) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
         let (is_committed, status) = match evidence {
             Evidence::Replicated(op) => (self.satisfies_rule(turn, op), op.status()),
             Evidence::Grouped { targets, .. } => {
@@ -97,7 +97,7 @@ impl Shared {
 
     /// Sends the reply to a committed mutation. A success carries `payload` as its value.
     #[inline]
-    pub(super) fn acknowledge(
+    pub(crate) fn acknowledge(
         &self,
         turn: &mut Turn<'_>,
         client: &Client,
@@ -110,7 +110,7 @@ impl Shared {
 
     /// Sends any other reply.
     #[inline]
-    pub(super) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+    pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
         assert!(
             !(client.mutates && is_acknowledgement(response.status)),
             "a mutation bypasses the commit point"
@@ -145,7 +145,7 @@ impl Shared {
 impl Batch {
     /// Adds the replies to the writes of a committed group, given by place, format and ID.
     #[inline]
-    pub(super) fn acknowledge(
+    pub(crate) fn acknowledge(
         &mut self,
         Committed(status): Committed,
         writes: impl Iterator<Item = (u8, Format, MessageId)>,

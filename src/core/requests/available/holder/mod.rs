@@ -36,7 +36,7 @@ impl Holder {
         Self { shared, read_acks_due: AtomicU64::new(u64::MAX) }
     }
 
-    pub(super) fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let read_acks_due = Instant::from_nanos(self.read_acks_due.load(Ordering::Relaxed));
         read_acks_due.min(self.shared.replica.witnesses.due_at())
     }
@@ -54,7 +54,7 @@ impl Holder {
     }
 
     /// Stores a write, with a hint if this node is a fallback replica. Also returns whether the key had a value.
-    pub(super) fn take_write(
+    pub(crate) fn take_write(
         &self,
         turn: &mut Turn<'_>,
         write: &Write<'_>,
@@ -162,7 +162,7 @@ impl Holder {
 
     /// Stores a hint and tries to deliver it immediately, so that a replica that only lost a datagram is not stale for
     /// long. Returns false if the hint was dropped.
-    pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
+    pub(crate) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
         if owner == turn.view.member(turn.view.me()).id {
             // An ejected node counts itself as unavailable, but already has the writes that it coordinates.
             return true;

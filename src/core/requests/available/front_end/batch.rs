@@ -16,7 +16,7 @@ use crate::ids::{OwnAddress, Token};
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::requests::access::Trust;
-use crate::requests::coordinator::grouping::Grouping;
+use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::shared::pending::Next;
 use crate::requests::{Arrival, Client, FrontEnd, PerRequest, Shared, Turn};
 use crate::time::Duration;

@@ -1,8 +1,8 @@
-//! One link of [chain replication](crate::requests::coordinator::chain). Invariant: it forwards only what it has stored.
+//! One link of [chain replication](crate::requests::available::coordinator::chain). Invariant: it forwards only what it has stored.
 
 use crate::ids::{OwnAddress, Version};
 use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
-use crate::requests::commit::Evidence;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::{Client, Holder, Turn};
 use violet_client::wire::session::SessionId;
 

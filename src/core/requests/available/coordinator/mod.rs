@@ -24,7 +24,7 @@ use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::peer::{ClientAddress, FastPath};
 use crate::replica::state::Candidacy;
-use crate::requests::commit::Evidence;
+use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::mutation::{Change, Mutation};
 use crate::requests::shared::pending::Pending;
 use crate::requests::shared::reply_cache::{Admission, Cost, Progress};
@@ -149,13 +149,13 @@ impl Coordinator {
     }
 
     /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
-    pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
+    pub(crate) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
         self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder)
             || self.shared.reply_cache.look_up(turn.now, arrival.id()).is_some()
     }
 
     /// Coordinates as the last resort, when there is no other holder.
-    pub(super) fn start_alone(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
+    pub(crate) fn start_alone(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
         if !self.shared.rules.may_coordinate(turn, mutation.partition, Candidacy::LastResort) {
             return turn.outbox.count(Metric::DroppedFenced);
         }
@@ -164,7 +164,7 @@ impl Coordinator {
 
     /// Deduplicates a mutation. `Ok` means that it is now recorded as running, with `true` if it resumes another
     /// coordinator's write. `Err` means that it was answered, dropped or shed.
-    pub(super) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, cost: Cost) -> Result<bool, ()> {
+    pub(crate) fn admit(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, cost: Cost) -> Result<bool, ()> {
         match self.shared.reply_cache.begin(turn.now, arrival.id(), cost) {
             Admission::New => Ok(false),
             Admission::Known(_) if inject!(self.shared.replica, no_dedup) => Ok(false),
@@ -203,7 +203,7 @@ impl Coordinator {
     }
 
     /// WIPEOUT: erases this node's data, at most once per request.
-    pub(super) fn wipe(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
+    pub(crate) fn wipe(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>) {
         if self.shared.replica.is_read_only() {
             // The data would be back after a restart.
             turn.outbox.count(Metric::RefusedReadOnly);
@@ -227,18 +227,18 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn tick(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.groups.each_due(now, |token| self.on_group_timeout(turn, token));
         self.writes.each_due(now, |token| self.on_write_timeout(turn, token));
         self.completion_checks.each_due(now, |token| self.on_completion_timeout(turn, token));
     }
 
-    pub(super) fn next_deadline(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         self.writes.earliest().min(self.groups.earliest()).min(self.completion_checks.earliest())
     }
 
-    pub(super) fn in_progress(&self) -> usize {
+    pub(crate) fn in_progress(&self) -> usize {
         self.writes.len() + self.grouped_writes.load(Ordering::Relaxed)
     }
 
@@ -247,14 +247,14 @@ impl Coordinator {
     }
 
     /// Requests whose client waits for other members.
-    pub(super) fn unanswered(&self) -> usize {
+    pub(crate) fn unanswered(&self) -> usize {
         self.writes.count(|op| op.ack != write_op::Ack::Sent)
             + self.grouped_writes.load(Ordering::Relaxed)
             + self.completion_checks.len()
     }
 
     /// Drops the completion checks that began before this node was fenced.
-    pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn abandon(&self, turn: &mut Turn<'_>) {
         self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
     }
 

@@ -1,0 +1,5 @@
+//! The default protocol.
+
+pub mod coordinator;
+pub mod front_end;
+pub mod holder;
