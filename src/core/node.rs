@@ -17,9 +17,11 @@ mod fencing;
 mod frames;
 pub mod healing;
 pub mod health;
+mod horizon;
 pub mod identity;
 mod import;
 mod items;
+mod local_delay;
 pub mod memory;
 mod mode;
 pub mod operations;
@@ -63,10 +65,8 @@ use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::requests::access::{Access, AccessKeys};
-use crate::requests::shared::reply_cache::ReplyCache;
-use crate::requests::strict::Strict;
 use crate::requests::strict::ramcloud::RamCloud;
-use crate::requests::{NodeRequest, Parts, Roles, Settings};
+use crate::requests::{InProgress, NodeRequest, Parts, Protocol, Requests, Settings, Shared};
 use crate::storage::chunks::Chunks;
 use crate::storage::ram::{Ram, Tiered};
 use crate::storage::{Budget, Engine};
@@ -163,7 +163,7 @@ pub struct Node {
     states: Arc<ReplicaStates>,
     replica: Arc<Replica>,
     anti_entropy: AntiEntropy,
-    roles: Roles,
+    requests: Requests,
     budget: Arc<Budget>,
     /// The part of `memory-mib` that the process and its threads take.
     overhead_bytes: usize,
@@ -174,21 +174,10 @@ pub struct Node {
     stale_after: Duration,
     hint_keep: Duration,
     ticked_at: AtomicU64,
-    swept_at: AtomicU64,
     /// A leaf lock.
     warned_keys: Mutex<cold_reads::WarnedKeys>,
-    /// The highest recent queueing delay of a datagram, and when it occurred.
-    lateness: AtomicU64,
-    late_at: AtomicU64,
-    /// Tombstones before this cluster time are eligible for GC now, and the largest value that this has had.
-    horizon: AtomicU64,
-    swept_until: AtomicU64,
-    /// The horizon does not advance before this local time.
-    horizon_held_until: AtomicU64,
-    /// The newest tombstone that other members or earlier processes have collected.
-    purged_elsewhere: AtomicU64,
-    /// The same as of this process's join.
-    purged_before_join: AtomicU64,
+    local_delay: local_delay::LocalDelay,
+    horizon: horizon::Horizon,
     /// A leaf lock.
     early_gc: Mutex<sweep::EarlyGc>,
     /// Locked before `returns`, anti-entropy and `persisted`.
@@ -304,32 +293,26 @@ impl Node {
         let parts = Parts {
             access: Access::new(config, settings.accept, keys, boot.seed),
             settings,
-            pid: boot.pid,
             link: link.clone(),
             clock,
             rules,
             replica: Arc::clone(&replica),
             states: Arc::clone(&states),
-            reply_cache: ReplyCache::new(
-                window,
-                share(config.reply_cache_mib, 1),
-                memory_bytes,
-                Arc::clone(&replica.numbers),
-                Arc::clone(&budget),
-                boot.seed,
-            ),
-            pending_max: config.pending_max,
             seed: boot.seed,
         };
-        let roles = Roles::new(parts, |shared| {
-            let is_strict = config.consistency == Consistency::Strict;
-            let ramcloud = remote_log.map(|log| RamCloud::new(config, log, buffers));
-            is_strict.then(|| {
-                Strict::new(shared, config, (Arc::clone(&budget), ramcloud), (me, boot.seed), boot.now)
-            })
-        });
-        roles.strict.iter().for_each(|strict| strict.update_seeds(&boot.members, true));
-        Self {
+        let shared = Arc::new(Shared::new(parts));
+        let ramcloud = remote_log.map(|log| RamCloud::new(config, log, buffers));
+        let protocol = Protocol::new(
+            Arc::clone(&shared),
+            config,
+            Arc::clone(&budget),
+            ramcloud,
+            me,
+            boot.seed,
+            boot.now,
+        );
+        let requests = Requests { shared, protocol, pid: boot.pid };
+        let node = Self {
             me,
             site: if config.site.is_none() { listed_site } else { config.site },
             view: ArcSwap::from_pointee(view),
@@ -337,7 +320,7 @@ impl Node {
             states,
             replica,
             anti_entropy,
-            roles,
+            requests,
             budget,
             overhead_bytes,
             metrics,
@@ -350,15 +333,9 @@ impl Node {
             stale_after,
             hint_keep,
             ticked_at: AtomicU64::new(0),
-            swept_at: AtomicU64::new(boot.now.as_nanos()),
             warned_keys: Mutex::default(),
-            lateness: AtomicU64::new(0),
-            late_at: AtomicU64::new(0),
-            horizon: AtomicU64::new(0),
-            swept_until: AtomicU64::new(0),
-            horizon_held_until: AtomicU64::new(0),
-            purged_elsewhere: AtomicU64::new(0),
-            purged_before_join: AtomicU64::new(0),
+            local_delay: local_delay::LocalDelay::default(),
+            horizon: horizon::Horizon::new(boot.now),
             early_gc: Mutex::default(),
             scope: Mutex::default(),
             returns: Mutex::default(),
@@ -379,22 +356,43 @@ impl Node {
             watchdog: Mutex::new(watchdog::Watchdog::new(config)),
             lanes: watchdog::LaneCounters::default(),
             upkeep: Mutex::default(),
-        }
+        };
+        node.update_seeds(&boot.members, true);
+        node
     }
 
     /// Handles one datagram of the client or peer lane to completion; never blocks.
     #[inline]
     pub fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        self.with_output_commit(outbox, |outbox| self.dispatch(now, datagram, outbox));
+    }
+
+    /// Runs a handler. With `durability=sync`, its replies then wait for the fsync that they depend on.
+    #[inline(always)]
+    fn with_output_commit(&self, outbox: &mut Outbox, handler: impl FnOnce(&mut Outbox)) {
         match self.replica.commit_queue() {
-            None => self.dispatch(now, datagram, outbox),
-            Some(queue) => queue.around(outbox, |outbox| self.dispatch(now, datagram, outbox)),
+            None => handler(outbox),
+            Some(queue) => queue.around(outbox, handler),
         }
+    }
+
+    /// Runs the handler of something other than a datagram, such as a connection or a read from the disk.
+    #[inline]
+    pub fn serve(&self, now: Instant, outbox: &mut Outbox, handler: impl FnOnce(&Requests, &mut Turn<'_>)) {
+        self.with_output_commit(outbox, |outbox| {
+            self.detect_worker_pause(now, outbox);
+            let view = self.view.load();
+            handler(
+                &self.requests,
+                &mut Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox },
+            );
+        });
     }
 
     #[inline(never)]
     fn dispatch(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         self.detect_worker_pause(now, outbox);
-        self.note_lateness(now, now.since(datagram.received_at));
+        self.local_delay.note(now, now.since(datagram.received_at));
         let view = self.view.load();
         let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
         if self.link.key().claims(datagram.bytes) {
@@ -412,21 +410,21 @@ impl Node {
         if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
-        match self.roles.front_end.on_datagram(&mut turn, datagram) {
-            Some((client, NodeRequest::Stats)) => {
-                self.roles.shared.answer_text(&mut turn, &client, &self.stats_json());
+        match self.requests.on_datagram(&mut turn, datagram) {
+            Some(NodeRequest::Stats(client)) => {
+                self.requests.shared.answer_text(&mut turn, &client, &self.stats_json());
             }
-            Some((client, NodeRequest::Leave)) => match self.begin_leaving() {
-                Ok(()) => self.roles.shared.answer_status(&mut turn, &client, Status::Success),
+            Some(NodeRequest::Leave(client)) => match self.begin_leaving() {
+                Ok(()) => self.requests.shared.answer_status(&mut turn, &client, Status::Success),
                 Err(refusal @ (Refusal::NoCapacity(_) | Refusal::Wiped(_) | Refusal::TooFewBackups(_))) => {
-                    self.roles.shared.answer_with_text(
+                    self.requests.shared.answer_with_text(
                         &mut turn,
                         &client,
                         Status::OutOfSpace,
                         &refusal.to_string(),
                     );
                 }
-                Err(_) => self.roles.shared.answer_status(&mut turn, &client, Status::InternalFailure),
+                Err(_) => self.requests.shared.answer_status(&mut turn, &client, Status::InternalFailure),
             },
             None => {}
         }
@@ -460,17 +458,6 @@ impl Node {
         id == MemberId::PROGRAM || (id != self.me && self.view.load().index_of(id).is_some())
     }
 
-    /// Whether the reply cache is nearly full.
-    #[must_use]
-    pub fn is_reply_cache_nearly_full(&self) -> bool {
-        self.roles.shared.reply_cache().is_nearly_full()
-    }
-
-    /// Whether a completion record did not fit within the last reply window.
-    pub(crate) fn has_dropped_completions(&self, now: Instant) -> bool {
-        self.roles.shared.reply_cache().is_incomplete(now)
-    }
-
     pub(crate) fn anti_entropy(&self) -> &AntiEntropy {
         &self.anti_entropy
     }
@@ -489,10 +476,10 @@ impl Node {
 
     /// Whether no operations, hints or data remain.
     pub(crate) fn is_empty(&self) -> bool {
-        let (writes, reads) = self.roles.in_progress();
+        let InProgress { writes, reads } = self.requests.in_progress();
         writes + reads + self.replica.hints.usage().0 == 0
             && self.replica.partitions_held().is_empty()
-            && self.roles.strict.as_ref().is_none_or(|strict| strict.is_dispensable())
+            && self.is_dispensable()
     }
 
     fn answer_peer(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
@@ -503,21 +490,19 @@ impl Node {
     pub fn tick(&self, now: Instant, outbox: &mut Outbox) {
         self.detect_worker_pause(now, outbox);
         let view = self.view.load();
-        let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
-        match self.replica.commit_queue() {
-            None => self.roles.tick(&mut turn),
-            Some(queue) => queue.around(turn.outbox, |outbox| {
-                self.roles.tick(&mut Turn { now, view: &view, suspect_after: turn.suspect_after, outbox });
-            }),
-        }
+        let (view, suspect_after) = (&**view, self.suspect_after(now));
+        self.with_output_commit(outbox, |outbox| {
+            self.requests.protocol.tick(&mut Turn { now, view, suspect_after, outbox })
+        });
+        let mut turn = Turn { now, view, suspect_after, outbox };
         let ticked_at = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         if now.since(ticked_at) < TICK_EVERY {
             return;
         }
         self.ticked_at.store(now.as_nanos(), Ordering::Relaxed);
-        self.roles.shared.review_reply_cache(&turn);
+        self.requests.protocol.review(&turn);
         self.note_synced();
-        self.update_fence_timeout(&view);
+        self.update_fence_timeout(view);
         self.ping_silent_peers(&mut turn);
         while let Some((to, claim)) = self.replica.take_durable_claim() {
             if let Some(to) = turn.view.index_of(to) {
@@ -525,13 +510,10 @@ impl Node {
             }
         }
         self.sweep(&mut turn);
-        match self.replica.commit_queue() {
-            None => self.review_items(&mut turn),
-            Some(queue) => queue.around(turn.outbox, |outbox| {
-                self.review_items(&mut Turn { now, view: &view, suspect_after: turn.suspect_after, outbox });
-            }),
-        }
-        if self.roles.strict.is_none() {
+        self.with_output_commit(turn.outbox, |outbox| {
+            self.review_items(&mut Turn { now, view, suspect_after, outbox })
+        });
+        if self.has_floors() {
             self.review_scope(&mut turn);
         }
         self.review_cold_reads(&mut turn);
@@ -561,7 +543,7 @@ impl Node {
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         let ticked_at = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        self.roles.next_deadline().min(ticked_at + TICK_EVERY)
+        self.requests.next_deadline().min(ticked_at + TICK_EVERY)
     }
 
     /// This node's id.
@@ -588,7 +570,7 @@ impl Node {
 
     /// The source of its versions.
     pub fn clock(&self) -> &HybridClock {
-        &self.roles.shared.clock
+        &self.requests.shared.clock
     }
 
     /// The state of each partition on this replica.
@@ -605,7 +587,7 @@ impl Node {
     /// The key with which this node queries other members as a client.
     #[must_use]
     pub fn request_key(&self) -> AccessKey {
-        self.roles.shared.access.cluster_key().clone()
+        self.requests.shared.access.cluster_key().clone()
     }
 
     /// Recently logged events.
@@ -623,11 +605,11 @@ impl Node {
     /// See [`mod@crate::inject`]. A reused writer counts its versions from `origin`.
     pub fn inject(&mut self, bugs: crate::inject::Bugs, origin: Instant) {
         if bugs.reused_writer {
-            self.roles.shared.clock.reuse(origin.as_nanos(), self.me.0);
+            self.requests.shared.clock.reuse(origin.as_nanos(), self.me.0);
         }
         self.reassembly.get_mut().takes_spares_for_parts = bugs.parity_is_used_as_data;
         self.replica.hints.keeps_older.store(bugs.hint_keeps_older, Ordering::Relaxed);
-        self.roles.shared.access.bugs.get_or_init(|| bugs);
+        self.requests.shared.access.bugs.get_or_init(|| bugs);
         self.replica.bugs.get_or_init(|| bugs);
     }
 }

@@ -52,6 +52,15 @@ impl Lane {
     pub const ALL: [Self; 4] = [Self::Client, Self::Replication, Self::Forwarding, Self::Gossip];
 }
 
+/// Where a message in the outbox goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// A client's or member's socket.
+    Address(SocketAddr),
+    /// The memcached connection with this ID. The driver [extracts](Outbox::extract) these before it sends.
+    Connection(u64),
+}
+
 /// One datagram to send; its bytes are [`Outbox::bytes`] of it.
 #[derive(Clone, Debug)]
 pub struct Send {
@@ -60,7 +69,7 @@ pub struct Send {
     /// The address it leaves from.
     pub from: OwnAddress,
     /// Where it goes.
-    pub to: SocketAddr,
+    pub to: Destination,
     /// It is a frame that may be coalesced up to [`crate::peer::LOOPBACK_BYTES_MAX`].
     pub ignores_mtu: bool,
     /// It is a frame that depends on [`Outbox::required`], as every client reply does.
@@ -69,6 +78,16 @@ pub struct Send {
 }
 
 impl Send {
+    /// Its socket address, unless it goes to a connection.
+    #[must_use]
+    #[inline]
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self.to {
+            Destination::Address(address) => Some(address),
+            Destination::Connection(_) => None,
+        }
+    }
+
     /// Its length.
     #[must_use]
     #[inline]
@@ -169,7 +188,7 @@ impl Outbox {
     /// Adds a datagram whose bytes `write` appends to the buffer it is given (which may already hold
     /// other datagrams: append only).
     pub fn send(&mut self, lane: Lane, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
-        self.push(lane, OwnAddress::default(), to, write);
+        self.push(lane, OwnAddress::default(), Destination::Address(to), write);
     }
 
     /// Sets [`Send::ignores_mtu`] of the last datagram.
@@ -181,7 +200,12 @@ impl Outbox {
 
     /// Adds a reply to a client, in the same way; it leaves from the address that the client asked.
     pub fn reply(&mut self, asked: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
-        self.push(Lane::Client, asked, to, write);
+        self.push(Lane::Client, asked, Destination::Address(to), write);
+    }
+
+    /// Adds a reply to a memcached connection.
+    pub fn reply_to_connection(&mut self, id: u64, write: impl FnOnce(&mut Vec<u8>)) {
+        self.push(Lane::Client, OwnAddress::default(), Destination::Connection(id), write);
     }
 
     /// Removes the last datagram.
@@ -191,7 +215,7 @@ impl Outbox {
         }
     }
 
-    fn push(&mut self, lane: Lane, from: OwnAddress, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
+    fn push(&mut self, lane: Lane, from: OwnAddress, to: Destination, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         write(&mut self.buffer);
         self.sends.push(Send {
@@ -209,6 +233,15 @@ impl Outbox {
     #[must_use]
     pub fn sends(&self) -> &[Send] {
         &self.sends
+    }
+
+    /// Those of them that leave by the sockets of these lanes, with their addresses.
+    #[inline]
+    pub fn datagrams(&self, lanes: &[Lane]) -> impl Iterator<Item = (SocketAddr, &Send)> {
+        self.sends
+            .iter()
+            .filter(|send| lanes.contains(&send.lane))
+            .filter_map(|send| Some((send.address()?, send)))
     }
 
     /// The bytes of one of [`Outbox::sends`].

@@ -12,11 +12,10 @@ use super::readers::ReadQueue;
 use super::transport::Sender;
 use crate::events::Event;
 use crate::ids::OwnAddress;
-use crate::memcached::connection_of;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::BUFFERS_PER_JOB_MAX;
-use crate::outbox::{Datagram, Outbox};
+use crate::outbox::{Datagram, Destination, Outbox};
 use crate::outbox::{Lane, Send};
 use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::time::{Duration, Instant};
@@ -277,16 +276,16 @@ impl Runner {
     fn divert(&mut self, first: usize) {
         let (now, mut answered, mut streamed) = (self.clock.now(), Vec::<Arc<Entry>>::new(), 0);
         let (Self { outbox, connections, streams, .. }, mut counted) = (&mut *self, Vec::new());
-        outbox.extract(first, is_for_tcp, |send, bytes| match (connection_of(send.to), &*connections) {
-            (Some(id), Some(connections)) => {
+        outbox.extract(first, is_for_tcp, |send, bytes| match (send.to, &*connections) {
+            (Destination::Connection(id), Some(connections)) => {
                 let (entry, metric) = connections.on_reply(id, now, bytes).unzip();
                 counted.extend(metric.flatten());
                 answered
                     .extend(entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))));
             }
-            (Some(_), None) => {}
-            (None, _) => {
-                streamed += u64::from(streams.as_ref().is_some_and(|streams| streams.send(send.to, bytes)))
+            (Destination::Connection(_), None) => {}
+            (Destination::Address(to), _) => {
+                streamed += u64::from(streams.as_ref().is_some_and(|streams| streams.send(to, bytes)))
             }
         });
         counted.into_iter().for_each(|metric| outbox.count(metric));
@@ -395,7 +394,7 @@ impl Runner {
 #[inline]
 fn is_for_tcp(send: &Send) -> bool {
     if send.lane == Lane::Client {
-        connection_of(send.to).is_some()
+        matches!(send.to, Destination::Connection(_))
     } else {
         DATAGRAM_FRAME_BYTES_MAX < send.bytes()
     }

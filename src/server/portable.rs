@@ -40,11 +40,11 @@ pub(super) fn receive(socket: &UdpSocket, clock: &Clock, batch: &mut Batch) -> i
 /// Sends all datagrams of these lanes, in their order.
 pub(super) fn send(socket: &std::net::UdpSocket, lanes: &[Lane], outbox: &Outbox) -> Sent {
     let mut sent = Sent::default();
-    for send in outbox.sends().iter().filter(|send| lanes.contains(&send.lane)) {
+    for (to, send) in outbox.datagrams(lanes) {
         let bytes = outbox.bytes(send);
         // Once more on an error: a full buffer may be empty a moment later, and a refused connection
         // is the echo of an earlier datagram.
-        match socket.send_to(bytes, send.to).or_else(|_| socket.send_to(bytes, send.to)) {
+        match socket.send_to(bytes, to).or_else(|_| socket.send_to(bytes, to)) {
             Ok(_) => {
                 sent.datagrams += 1;
                 sent.bytes += bytes.len() as u64;

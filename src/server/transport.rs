@@ -196,9 +196,9 @@ impl Sender {
 /// Sends every datagram of some lanes by a socket that is opened for it and closed behind it.
 fn send_each_by_its_own(single_use: SingleUse, lanes: &[Lane], outbox: &Outbox) -> Sent {
     let mut sent = Sent::default();
-    for send in outbox.sends().iter().filter(|send| lanes.contains(&send.lane)) {
+    for (to, send) in outbox.datagrams(lanes) {
         let bytes = outbox.bytes(send);
-        match single_use.open().map(|socket| socket.send_to(bytes, send.to)) {
+        match single_use.open().map(|socket| socket.send_to(bytes, to)) {
             Ok(Ok(_)) => {
                 sent.datagrams += 1;
                 sent.bytes += bytes.len() as u64;

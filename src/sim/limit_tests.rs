@@ -88,7 +88,11 @@ impl Cluster {
         let process = self.0.hosts[node].process.as_mut().unwrap();
         let outbox = &mut process.outbox;
         action(&process.node, outbox);
-        let sent = outbox.sends().iter().map(|send| (send.to, outbox.bytes(send).to_vec())).collect();
+        let sent = outbox
+            .sends()
+            .iter()
+            .map(|send| (send.address().unwrap(), outbox.bytes(send).to_vec()))
+            .collect();
         outbox.clear();
         sent
     }

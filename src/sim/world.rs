@@ -572,7 +572,8 @@ impl World {
         let Host { address, process: Some(process), .. } = &self.hosts[node] else { return };
         // On a reused address, a frame may be for the member that had it before.
         let is_reused = || self.tenants.get(address).is_some_and(|members| 1 < members.len());
-        let own = process.outbox.sends().iter().filter(|send| send.to == *address && !is_reused());
+        let own =
+            process.outbox.sends().iter().filter(|send| send.address() == Some(*address) && !is_reused());
         if let Some(frame) = own.map(|send| process.outbox.bytes(send)).find(|it| it.starts_with(&PEER_MAGIC))
         {
             let at = self.now.since(BEGIN);

@@ -192,7 +192,7 @@ impl Stage {
         let outbox = &self.outboxes[node];
         let mut sent = Sent::default();
         for send in outbox.sends() {
-            match Place::of(send.to) {
+            match send.address().and_then(Place::of) {
                 Some(Place::Node(to)) => {
                     let (from, bytes) = (Place::Node(node).address(), outbox.bytes(send).to_vec());
                     sent.datagrams.push(ClientDatagram { from, to, bytes });

@@ -10,7 +10,7 @@ use violet_base::ids::OwnAddress;
 use violet_base::metrics::Metric;
 use violet_base::time::Instant;
 use violet_client::Key;
-use violet_core::memcached::{Connection, Context, Options, Room, connection_of};
+use violet_core::memcached::{Connection, Context, Options, Room};
 use violet_core::outbox::{ColdRead, Datagram};
 use violet_sim::host::{Host, Plan, Plane, Process};
 use violet_sim::network::{Place, quiet};
@@ -178,9 +178,9 @@ impl Driver {
             let outbox = &mut process_of(host).outbox;
             for send in outbox.sends() {
                 let bytes = outbox.bytes(send).to_vec();
-                if connection_of(send.to).is_some() {
+                if send.address().is_none() {
                     inputs.push(Input::ReplyToConnection(bytes));
-                } else if let Some(Place::Node(to)) = Place::of(send.to) {
+                } else if let Some(Place::Node(to)) = send.address().and_then(Place::of) {
                     inputs.push(Input::Datagram { from, to, bytes });
                 } else {
                     replies.push(bytes);

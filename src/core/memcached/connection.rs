@@ -13,7 +13,8 @@ use crate::node::Node;
 use crate::node::memory::CONNECTION_BYTES;
 use crate::outbox::Outbox;
 use crate::replica::numbers::token_of;
-use crate::requests::FrontEnd;
+use crate::requests::Requests;
+use crate::requests::op::LocalCommand;
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::{Reply, Verb, key_of};
 use violet_client::{Status, Value};
@@ -102,7 +103,7 @@ impl Connection {
     ) {
         let (input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
         self.is_blocked = false;
-        context.node.serve(now, outbox, |front_end, turn| {
+        context.node.serve(now, outbox, |requests, turn| {
             while self.state != State::Closed && self.needed <= input.len() - consumed {
                 match parse(
                     self.state,
@@ -112,7 +113,7 @@ impl Connection {
                     &mut name,
                 ) {
                     Err(needed) => self.needed = needed,
-                    Ok(step) if self.start(&step, context, (front_end, turn), scratch) => {
+                    Ok(step) if self.start(&step, context, requests, turn, scratch) => {
                         (self.state, self.needed, self.is_in_multi_get) = (step.next, 1, step.is_quiet_read);
                         self.progress.renew(now);
                         consumed += step.consumed;
@@ -123,7 +124,7 @@ impl Connection {
                     }
                 }
             }
-            if self.pipeline.send_due(front_end, turn, context.options.timeout, context.room) {
+            if self.pipeline.send_due(requests, turn, context.options.timeout, context.room) {
                 self.unblock(now);
             }
         });
@@ -151,7 +152,8 @@ impl Connection {
         &mut self,
         step: &Step<'_>,
         context: &Context<'_>,
-        (front_end, turn): (&FrontEnd, &mut Turn<'_>),
+        requests: &Requests,
+        turn: &mut Turn<'_>,
         scratch: &mut Vec<u8>,
     ) -> bool {
         if !self.continues_command(step) {
@@ -162,60 +164,49 @@ impl Connection {
             return false;
         }
         if let (Action::Item(_), Some(status)) = (&step.action, pipeline.timed_out()) {
-            pipeline.push_done(style, echo, &Outcome { status, reply: Reply::default() });
+            pipeline.push_done(style, echo, &status.into());
             return true;
         }
         let order = context.options.order;
         let text;
-        let (status, reply) = match &step.action {
+        let outcome = match &step.action {
             Action::Item(command) => {
                 let key = key_of(command.name).expect("the parsers check the length");
                 let access = Access::of(key, command, self.state.follows_touch(), turn.now);
-                if pipeline.conflicts(Some(&access), order) {
+                if pipeline.conflicts(&access, order) {
                     return false;
                 }
-                match front_end.execute_locally(
-                    turn,
-                    (&key, command, token_of(pipeline.next_hash())),
-                    scratch,
-                ) {
-                    Some((_, Some(reply)))
-                        if !pipeline.may_hold(None, reply.value.bytes.len(), context.room) =>
-                    {
-                        return false;
-                    }
-                    Some((status, reply)) => {
-                        read_metric(command.verb, status).into_iter().for_each(|it| turn.outbox.count(it));
-                        (status, reply.unwrap_or_default())
-                    }
-                    None => {
-                        pipeline.push_request(style, echo, Some((access, command)));
-                        return true;
-                    }
+                let local = LocalCommand { key: &key, command, token: token_of(pipeline.next_hash()) };
+                let Some(outcome) = requests.execute_alone(turn, local, scratch) else {
+                    pipeline.push_command(turn.view, step, access, local);
+                    return true;
+                };
+                if !pipeline.may_hold(None, outcome.reply.value.bytes.len(), context.room) {
+                    return false;
                 }
+                read_metric(command.verb, outcome.status).into_iter().for_each(|it| turn.outbox.count(it));
+                outcome
             }
-            Action::Flush if !context.options.allows_flush => (flush_refusal(), Reply::default()),
-            Action::Flush if pipeline.conflicts(None, order) => return false,
+            Action::Flush if !context.options.allows_flush => flush_refusal().into(),
+            Action::Flush if pipeline.is_waiting() => return false,
             Action::Flush => {
-                pipeline.push_request(style, echo, None);
+                pipeline.push_flush(step);
                 return true;
             }
-            Action::Statistics if order != MemcachedOrder::PerKey && pipeline.conflicts(None, order) => {
+            Action::Statistics if order != MemcachedOrder::PerKey && pipeline.is_waiting() => {
                 return false;
             }
             Action::Statistics => {
                 text = statistics::lines(context, turn.now);
-                (
-                    Status::Success,
-                    Reply { value: Value { bytes: text.as_bytes(), version: 0 }, ..Reply::default() },
-                )
+                let value = Value { bytes: text.as_bytes(), version: 0 };
+                Outcome { status: Status::Success, reply: Reply { value, ..Reply::default() } }
             }
             Action::Answer(status) => {
                 turn.outbox.count_many(Metric::MemcachedInvalid, (*status != Status::Success).into());
-                (*status, Reply::default())
+                (*status).into()
             }
         };
-        pipeline.push_done(style, echo, &Outcome { status, reply });
+        pipeline.push_done(style, echo, &outcome);
         true
     }
 

@@ -13,17 +13,18 @@ mod order;
 mod pipeline;
 mod progress;
 pub mod room;
+mod slot;
 mod statistics;
 mod text;
 
-pub use crate::requests::available::front_end::batch::connection_of;
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
 pub use room::Room;
 
 use crate::config::{Config, MemcachedOrder};
+use crate::requests::shared::items::Outcome;
 use crate::time::{Duration, Instant};
-use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Reply};
+use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED};
 use violet_client::{Refusal, Status};
 
 /// Clients enable features by this.
@@ -115,13 +116,6 @@ struct Step<'a> {
 
 /// A step, or the length that the input needs for one.
 type Parsed<'a> = Result<Step<'a>, usize>;
-
-/// The result of an action.
-#[derive(Clone, Copy, Debug)]
-struct Outcome<'a> {
-    status: Status,
-    reply: Reply<'a>,
-}
 
 impl State {
     /// Whether a read in this state is the second half of a get-and-touch.

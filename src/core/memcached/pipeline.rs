@@ -10,16 +10,18 @@
 //! expected to be large is sent only when its reply has room, so that replicas do not send values that are then dropped.
 
 use super::order::Access;
-use super::{Outcome, Room, Style, text};
-use crate::cluster::Turn;
+use super::slot::{Budget, Request, Slot, State, Waiting};
+use super::{Outcome, Room, Step, Style, text};
+use crate::cluster::{ClusterView, Turn};
 use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
-use crate::requests::FrontEnd;
-use crate::requests::available::coordinator::items::transfer_time;
-use crate::requests::available::front_end::batch::connection_address;
+use crate::requests::Requests;
+use crate::requests::op::{LocalCommand, Op, OwnedOp, ReplyTo};
+use crate::requests::shared::items::transfer_time;
 use crate::time::{Duration, Instant};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
-use violet_client::wire::item::{self, CONFLICT, Command, NOT_ACTIVATED, Reply, Verb};
+use violet_client::wire::item::{self, CONFLICT, NOT_ACTIVATED, Reply, Verb};
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, MessageId, Status, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -56,46 +58,13 @@ pub(super) struct Pipeline {
     sent: usize,
 }
 
-/// How much of its timeout a command has used.
-#[derive(Clone, Copy, Debug, Default)]
-struct Budget {
-    /// Counts the connection's commands.
-    command: u64,
-    delay: Duration,
-}
-
-#[derive(Debug)]
-struct Slot {
-    style: Style,
-    echo: Box<[u8]>,
-    state: Result<(Status, Box<[u8]>), Waiting>,
-}
-
-#[derive(Debug)]
-struct Waiting {
-    id: MessageId,
-    sequence: u64,
-    /// What it does to which key, and its datagram; `None` for a flush.
-    request: Option<(Access, Vec<u8>)>,
-    /// That of its command before `started`.
-    budget: Budget,
-    tries: u32,
-    retry_at: Instant,
-    /// `None` while it waits for room.
-    started: Option<Instant>,
-    /// The expected length of a large reply, or 0. It counts as held from `started` on.
-    large_bytes: usize,
-    /// What a timeout is reported as.
-    refusal: Status,
-}
-
 impl Pipeline {
     pub(super) fn new(connection: u64) -> Self {
         Self { connection, ..Self::default() }
     }
 
     fn waiting(&self) -> impl Iterator<Item = &Waiting> {
-        self.slots.iter().filter_map(|slot| slot.state.as_ref().err())
+        self.slots.iter().filter_map(Slot::waiting)
     }
 
     /// Whether there is room for another command.
@@ -105,17 +74,22 @@ impl Pipeline {
         self.slots.len() < window && self.output().len() < output_bytes
     }
 
-    /// Whether a request for one key, or a command about all (`None`), must wait for an earlier one.
-    pub(super) fn conflicts(&self, next: Option<&Access>, order: MemcachedOrder) -> bool {
-        self.waiting().any(|earlier| match (&earlier.request, next) {
-            (Some((earlier, _)), Some(next)) => !next.may_overlap(earlier, order),
-            _ => true,
+    /// Whether a request must wait for an earlier one.
+    pub(super) fn conflicts(&self, next: &Access, order: MemcachedOrder) -> bool {
+        self.waiting().any(|earlier| match &earlier.request {
+            Request::Item { access, .. } => !next.may_overlap(access, order),
+            Request::Flush => true,
         })
+    }
+
+    /// Whether any request is in progress.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting().next().is_some()
     }
 
     /// Whether a read is in progress.
     pub(super) fn is_reading(&self) -> bool {
-        self.waiting().flat_map(|waiting| &waiting.request).any(|(access, _)| access.verb == Verb::Get)
+        self.waiting().any(|waiting| waiting.request.verb() == Verb::Get)
     }
 
     /// Gives the next requests a new timeout.
@@ -152,19 +126,36 @@ impl Pipeline {
         }
         let mut reply = Vec::new();
         outcome.reply.encode(&mut reply);
-        self.slots.push_back(Slot { style, echo: echo.into(), state: Ok((outcome.status, reply.into())) });
+        self.slots.push_back(Slot {
+            style,
+            echo: echo.into(),
+            state: State::Done { status: outcome.status, reply: reply.into() },
+        });
     }
 
-    /// Adds a command, or a flush, that [`Pipeline::send_due`] passes to the cluster.
-    pub(super) fn push_request(
+    /// Adds a command that [`Pipeline::send_due`] passes to the cluster.
+    pub(super) fn push_command(
         &mut self,
-        style: Style,
-        echo: &[u8],
-        command: Option<(Access, &Command<'_>)>,
+        view: &ClusterView,
+        step: &Step<'_>,
+        access: Access,
+        local: LocalCommand<'_>,
     ) {
+        let (id, to) = (self.next_id(), ReplyTo::Connection(self.connection));
+        let op = Box::new(OwnedOp::of_item(view, to, id, *local.key, local.command));
+        self.push_request(step, id, Request::Item { access, op });
+    }
+
+    /// The same for a `flush_all`.
+    pub(super) fn push_flush(&mut self, step: &Step<'_>) {
+        let id = self.next_id();
+        self.push_request(step, id, Request::Flush);
+    }
+
+    fn next_id(&mut self) -> MessageId {
         self.sequence += 1;
         let sequence = self.sequence;
-        let id = SessionId {
+        SessionId {
             session: xxh3_64_with_seed(&(sequence >> u32::BITS).to_le_bytes(), !self.connection)
                 | NOT_PROTOBUF,
             sequence: sequence as u32,
@@ -173,17 +164,14 @@ impl Pipeline {
                 .next()
                 .map_or(0, |oldest| (sequence - oldest.sequence).min(u16::MAX.into()) as u16),
         }
-        .encode();
-        let request = command.map(|(access, command)| {
-            let mut datagram = Vec::with_capacity(128 + command.name.len() + command.value.bytes.len());
-            command.encode(Format::Raw, id, &mut datagram);
-            (access, datagram)
-        });
-        let is_read = command.is_some_and(|(_, command)| command.verb == Verb::Get);
+        .encode()
+    }
+
+    fn push_request(&mut self, step: &Step<'_>, id: MessageId, request: Request) {
         let waiting = Waiting {
-            large_bytes: if is_read { self.large_bytes } else { 0 },
+            large_bytes: if request.verb() == Verb::Get { self.large_bytes } else { 0 },
             id,
-            sequence,
+            sequence: self.sequence,
             request,
             budget: self.budget,
             tries: 0,
@@ -191,24 +179,34 @@ impl Pipeline {
             started: None,
             refusal: Status::Overload,
         };
-        self.slots.push_back(Slot { style, echo: echo.into(), state: Err(waiting) });
+        self.slots.push_back(Slot {
+            style: step.style,
+            echo: step.echo.into(),
+            state: State::Waiting(waiting),
+        });
     }
 
     /// Sends the requests that are new or overdue, and fails the commands that have waited for `timeout`. Returns whether
     /// one has.
     pub(super) fn send_due(
         &mut self,
-        front_end: &FrontEnd,
+        requests: &Requests,
         turn: &mut Turn<'_>,
         timeout: Duration,
         room: Room,
     ) -> bool {
         let timeouts = self.fail_overdue(turn.now, timeout);
         turn.outbox.count_many(Metric::MemcachedTimeouts, timeouts);
-        let address = connection_address(self.connection);
+        self.submit_due(requests, turn, timeout, room);
+        self.emit_done();
+        timeouts != 0
+    }
+
+    fn submit_due(&mut self, requests: &Requests, turn: &mut Turn<'_>, timeout: Duration, room: Room) {
         let is_drained = self.output().len() < OUTPUT_BYTES_MAX;
+        let mut ops = SmallVec::<[Op<'_>; WINDOW_MAX]>::new();
         for (index, slot) in self.slots.iter_mut().enumerate() {
-            let Some(waiting) = slot.state.as_mut().err().filter(|it| it.retry_at <= turn.now) else {
+            let Some(waiting) = slot.waiting_mut().filter(|it| it.retry_at <= turn.now) else {
                 continue;
             };
             let has_room = index == 0 && is_drained && room.allows(waiting.large_bytes);
@@ -218,19 +216,21 @@ impl Pipeline {
             }
             let deadline =
                 *waiting.started.get_or_insert(turn.now) + timeout.saturating_sub(waiting.budget.delay);
-            let request_bytes = waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.len());
+            let request_bytes = waiting.request.op().map_or(0, OwnedOp::datagram_bytes);
             let transfer = transfer_time(2 * (request_bytes + waiting.large_bytes));
             // While large replies fill the buffers, this request is more likely queued behind them than lost.
             let doublings = if room == Room::Ample { (waiting.tries / 4).min(2) } else { 3 };
             waiting.retry_at = deadline.min(turn.now + RETRY_AFTER * (1 << doublings) + transfer);
             waiting.tries += 1;
             match &waiting.request {
-                Some((.., datagram)) => front_end.submit(turn, address, waiting.id, datagram),
-                None => front_end.flush(turn, address, waiting.id),
+                Request::Item { op, .. } => ops.push(op.as_op()),
+                // No other request waits beside it.
+                Request::Flush => requests.flush(turn, self.connection, waiting.id),
             }
         }
-        self.emit_done();
-        timeouts != 0
+        if !ops.is_empty() {
+            requests.submit(turn, &ops);
+        }
     }
 
     /// Fails all requests of the commands that have used up `timeout`. Returns the number of those commands.
@@ -244,8 +244,8 @@ impl Pipeline {
                 return commands;
             };
             for slot in &mut self.slots {
-                if slot.state.as_ref().is_err_and(|it| it.budget.command == budget.command) {
-                    slot.state = Ok((refusal, Box::default()));
+                if slot.waiting().is_some_and(|it| it.budget.command == budget.command) {
+                    slot.finish(refusal, &[]);
                 }
             }
             if self.budget.command == budget.command {
@@ -257,7 +257,7 @@ impl Pipeline {
 
     /// Passes the delay of an answered request on to those of its command that are not sent yet.
     fn charge(&mut self, used: Budget) {
-        let waiting = self.slots.iter_mut().filter_map(|slot| slot.state.as_mut().err());
+        let waiting = self.slots.iter_mut().filter_map(Slot::waiting_mut);
         let unsent = waiting.filter(|it| it.started.is_none()).map(|it| &mut it.budget);
         for budget in unsent.chain([&mut self.budget]).filter(|it| it.command == used.command) {
             budget.delay = budget.delay.max(used.delay);
@@ -267,13 +267,13 @@ impl Pipeline {
     /// Takes the reply to a request. Returns its verb and status if it has ended.
     pub(super) fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<(Verb, Status)> {
         let response = wire::decode_response(Format::Raw, item::COMMAND, datagram).ok()?;
-        let is_it = |slot: &Slot| slot.state.as_ref().is_err_and(|waiting| waiting.id == response.id);
+        let is_it = |slot: &Slot| slot.waiting().is_some_and(|waiting| waiting.id == response.id);
         let index = self.slots.iter().position(is_it)?;
         let reply = response.value.unwrap_or_default().bytes;
         let may_hold = self.may_hold(Some(index), reply.len(), room);
-        let state = &mut self.slots[index].state;
-        let waiting = state.as_mut().err()?;
-        let verb = waiting.request.as_ref().map_or(Verb::Remove, |(access, _)| access.verb);
+        let slot = &mut self.slots[index];
+        let waiting = slot.waiting_mut()?;
+        let verb = waiting.request.verb();
         let prompt = PROMPT_MAX + PROMPT_PER_BYTE * reply.len() as u32;
         let delay = waiting.started.map_or(Duration::ZERO, |at| now.since(at).saturating_sub(prompt));
         let used = Budget { delay: waiting.budget.delay + delay, ..waiting.budget };
@@ -287,10 +287,10 @@ impl Pipeline {
                 (waiting.started, waiting.tries, waiting.large_bytes) = (None, 0, reply.len());
                 waiting.retry_at = Instant::ZERO;
             }
-            Status::Success if is_lost => *state = Ok((Status::InternalFailure, Box::default())),
-            status => *state = Ok((status, reply.into())),
+            Status::Success if is_lost => slot.finish(Status::InternalFailure, &[]),
+            status => slot.finish(status, reply),
         }
-        let has_ended = state.is_ok();
+        let has_ended = slot.waiting().is_none();
         if !delay.is_zero() {
             self.charge(used);
         }
@@ -299,8 +299,8 @@ impl Pipeline {
     }
 
     fn emit_done(&mut self) {
-        while let Some(Slot { style, echo, state: Ok((status, reply)) }) =
-            self.slots.pop_front_if(|slot| slot.state.is_ok())
+        while let Some(Slot { style, echo, state: State::Done { status, reply } }) =
+            self.slots.pop_front_if(|slot| slot.waiting().is_none())
         {
             self.emit(style, &echo, &Outcome { status, reply: Reply::decode(&reply).unwrap_or_default() });
         }
@@ -344,7 +344,7 @@ impl Pipeline {
 
     /// Whether only the cluster can let it proceed.
     pub(super) fn waits_for_cluster(&self) -> bool {
-        let is_sent = |slot: &Slot| slot.state.as_ref().is_err_and(|waiting| waiting.started.is_some());
+        let is_sent = |slot: &Slot| slot.waiting().is_some_and(|waiting| waiting.started.is_some());
         self.output().is_empty() && self.slots.front().is_some_and(is_sent)
     }
 
@@ -355,14 +355,6 @@ impl Pipeline {
 
     /// The memory of its buffers.
     pub(super) fn held_bytes(&self) -> usize {
-        let bytes = |slot: &Slot| match &slot.state {
-            Ok((_, reply)) => reply.len(),
-            Err(waiting) => {
-                waiting.request.as_ref().map_or(0, |(.., datagram)| datagram.capacity())
-                    + waiting.started.map_or(0, |_| waiting.large_bytes)
-            }
-        };
-        self.output.capacity()
-            + self.slots.iter().map(|slot| size_of::<Slot>() + slot.echo.len() + bytes(slot)).sum::<usize>()
+        self.output.capacity() + self.slots.iter().map(Slot::held_bytes).sum::<usize>()
     }
 }

@@ -13,7 +13,7 @@ use violet_client::members::strict::Link;
 
 impl Node {
     fn ramcloud(&self) -> Option<&RamCloud> {
-        self.roles.strict.as_ref()?.ramcloud()
+        self.strict()?.ramcloud()
     }
 
     /// The copies of each log segment; 0 without `backups`.
@@ -95,7 +95,7 @@ impl Node {
     /// Takes the outcome of a task. Only an fsync sends something.
     pub fn on_backup_task(&self, now: Instant, task: &Task, outcome: Outcome, outbox: &mut Outbox) {
         let turn = &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after, outbox };
-        self.roles.strict.iter().for_each(|strict| strict.on_backup_task(turn, task, outcome));
+        self.strict().iter().for_each(|strict| strict.on_backup_task(turn, task, outcome));
     }
 
     /// Has all segments fsynced at once, and returns whether they are. A clean stop needs that before the log is closed.
@@ -113,7 +113,7 @@ impl Node {
         read: ReadCopy<'_>,
         response: &mut Vec<u8>,
     ) -> bool {
-        let (view, strict) = (self.view.load(), self.roles.strict.as_ref());
+        let (view, strict) = (self.view.load(), self.strict());
         strict.is_some_and(|it| {
             view.index_of(from).is_some()
                 && it.answer_backup(self.last_tick(), &view, request, read, response)
@@ -130,7 +130,7 @@ impl Node {
     /// Has a round begun at the next tick, and returns its number.
     #[must_use]
     pub fn request_round(&self, mark: u64) -> Option<u64> {
-        Some(self.roles.strict.as_ref()?.request_round(self.ramcloud()?, mark))
+        Some(self.strict()?.request_round(self.ramcloud()?, mark))
     }
 
     /// Whether that round has ended; `None` without `backups`.

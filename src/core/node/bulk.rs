@@ -53,7 +53,7 @@ impl Node {
         if let Some(question) = request.strip_prefix(&[WATCH]) {
             let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
             let Ok(question) = serde_json::from_slice(question) else { return false };
-            let Some(answer) = self.roles.shared.watch.ask(now, &question) else { return false };
+            let Some(answer) = self.requests.shared.watch.ask(now, &question) else { return false };
             response.extend_from_slice(answer.to_string().as_bytes());
             return true;
         }

@@ -25,7 +25,7 @@ impl Node {
             times: is_current.then(|| (time.as_nanos(), self.purged_until())),
             round,
             hints: (hints + self.pending_handoffs_to(turn, from)) as u64,
-            remembers: 0 < self.roles.shared.reply_cache_bytes(),
+            remembers: self.reply_cache().is_some_and(|cache| 0 < cache.bytes()),
             seen_at,
             outlived: outlived.as_bytes(),
             replaced: turn.view.replaced(),

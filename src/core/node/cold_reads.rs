@@ -10,8 +10,7 @@ use crate::log::{Location, slot_name};
 use crate::metrics::Metric;
 use crate::outbox::{ColdRead, Outbox};
 use crate::peer::Message;
-use crate::requests::Roles;
-use crate::requests::shared::cold::{WAITERS_MAX, Waiter};
+use crate::requests::shared::cold::{Parked, ParkedFrame, WAITERS_MAX};
 use crate::time::{Duration, Instant};
 use violet_client::Key;
 
@@ -46,57 +45,28 @@ impl Node {
         outbox.count(Metric::ColdReads);
         let partition = self.view.load().partition_of(read.key.as_bytes());
         self.replica.on_read(partition, &read.key, &read.value, bytes);
-        let Some((parked_at, waiter)) = read.waiter.and_then(|token| self.roles.shared.unpark(token)) else {
-            return;
-        };
-        match self.replica.commit_queue() {
-            None => self.resume(now, parked_at, waiter, outbox),
-            Some(queue) => queue.around(outbox, |outbox| self.resume(now, parked_at, waiter, outbox)),
-        }
-    }
-
-    fn resume(&self, now: Instant, parked_at: Instant, waiter: Waiter, outbox: &mut Outbox) {
-        self.detect_worker_pause(now, outbox);
-        let view = self.view.load();
-        let turn = &mut Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
-        if parked_at < self.states.fenced_at() {
-            return self.drop_waiter(turn, waiter, Metric::DroppedFenced);
-        }
-        let Roles { front_end, coordinator, .. } = &self.roles;
-        match waiter {
-            Waiter::Request(request) => front_end.resume(turn, &request.arrival(now.since(parked_at))),
-            Waiter::Read(token, op) => front_end.resume_read(turn, token, *op),
-            Waiter::Write(token) => coordinator.on_write_timeout(turn, token),
-            Waiter::Frame { from, late_by, body } => {
-                let delay = Delay { late_by: late_by + now.since(parked_at), received_at: parked_at };
-                match view.index_of(from).zip(Message::decode(&body)) {
-                    Some((from, message)) if delay.late_by < self.stale_after => {
-                        self.on_message(turn, from, &message, delay);
-                    }
-                    _ => turn.outbox.count(Metric::PeerStale),
-                }
+        let Some(token) = read.waiter else { return };
+        self.serve(now, outbox, |requests, turn| {
+            if let Some(Parked { at, waiter }) = requests.protocol.resume(turn, token)
+                && self.states.fenced_at() <= at
+            {
+                self.resume_frame(turn, at, &waiter);
             }
-        }
+        });
     }
 
-    fn drop_waiter(&self, turn: &mut Turn<'_>, waiter: Waiter, reason: Metric) {
-        match waiter {
-            Waiter::Request(_) => turn.outbox.count(reason),
-            Waiter::Read(_, op) => {
-                self.roles.front_end.release(turn, &op);
-                turn.outbox.count(reason);
+    fn resume_frame(&self, turn: &mut Turn<'_>, parked_at: Instant, frame: &ParkedFrame) {
+        let delay = Delay { late_by: frame.late_by + turn.now.since(parked_at), received_at: parked_at };
+        match turn.view.index_of(frame.from).zip(Message::decode(&frame.body)) {
+            Some((from, message)) if delay.late_by < self.stale_after => {
+                self.on_message(turn, from, &message, delay)
             }
-            // The sender or the timer repeats them.
-            Waiter::Frame { .. } | Waiter::Write(_) => {}
+            _ => turn.outbox.count(Metric::PeerStale),
         }
     }
 
-    /// Drops the operations that have waited too long, and asks the other replicas for the unreadable values.
+    /// Asks the other replicas for the unreadable values.
     pub(super) fn review_cold_reads(&self, turn: &mut Turn<'_>) {
-        let shared = &self.roles.shared;
-        while let Some((_, waiter)) = shared.waiters.due(turn.now).and_then(|token| shared.unpark(token)) {
-            self.drop_waiter(turn, waiter, Metric::DroppedColdReads);
-        }
         let unreadable = self.replica.take_unreadable();
         turn.outbox.count_many(Metric::ColdReadsFailed, unreadable.len() as u64);
         for (key, _) in

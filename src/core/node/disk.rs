@@ -19,7 +19,8 @@ use crate::peer::Write;
 use crate::replica::numbers;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
-use crate::requests::shared::reply_cache::{Progress, ReplayedRequests};
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::replayed::ReplayedRequests;
 use crate::requests::strict::{Replayed, Unusable, has_backups};
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
@@ -176,7 +177,7 @@ impl DiskPlane {
         slots: &mut dyn Slots,
         Start { id, now, flush_after, executor, superseded, on_progress }: Start<'_>,
     ) -> Result<Self, Damage> {
-        let window = node.roles.shared.settings.reply_window();
+        let window = node.requests.shared.settings.reply_window();
         let requests = node.replayed_requests();
         let view = node.view();
         let restorer = Restorer::new(&node.replica, &view, &log, executor, now);
@@ -214,7 +215,7 @@ impl DiskPlane {
         let lost_period = loaded.as_ref().and_then(Loaded::lost_period);
         let wiped_at = loaded.as_ref().map_or(0, Loaded::wiped_at);
         let shows_mode = strict.state().is_some() || (0 < entries && integrity != Integrity::Salvaged);
-        if shows_mode && strict.state().is_some() != node.roles.strict.is_some() {
+        if shows_mode && strict.state().is_some() != node.strict().is_some() {
             let involves_backups = 0 < node.backups() || strict.state().is_some_and(has_backups);
             let source =
                 if involves_backups { ReplayError::OtherBackups } else { ReplayError::OtherConsistency };
@@ -225,7 +226,7 @@ impl DiskPlane {
             // Otherwise nothing could be written before the clock is there.
             let latest = loaded.latest().max(loaded.wiped_at());
             persisted.until = Instant::from_nanos(latest);
-            node.roles.shared.clock.observe(latest);
+            node.requests.shared.clock.observe(latest);
         }
         let times = Times { flush_after, keep_for: window };
         let mut writer = match loaded {
@@ -233,11 +234,11 @@ impl DiskPlane {
             None => Writer::begin(&log, (id, slots.count()), now, times),
         };
         // The entries are also the completion records, and strict mode must not execute a retry again.
-        writer.never_compacts_early = node.roles.strict.is_some();
+        writer.never_compacts_early = node.strict().is_some();
         writer.has_no_records = 0 < node.backups();
         let writer = writer.with_pin_bugs(node.replica.injected());
         let lost_period = lost_period
-            .filter(|_| node.roles.strict.is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
+            .filter(|_| node.strict().is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
         if let Some(period) = &lost_period {
             node.begin_healing(period.clone(), wiped_at, &mut persisted);
         }
@@ -290,7 +291,7 @@ impl DiskPlane {
 
     /// Has the log say at its end that all of it is safe. Call it when nothing is changed any more.
     pub fn close(&mut self) {
-        self.node.roles.strict.iter().for_each(|strict| strict.close());
+        self.node.strict().iter().for_each(|strict| strict.close());
         self.writer.close();
     }
 
@@ -298,7 +299,7 @@ impl DiskPlane {
     /// any are left. A strict member keeps its completion records instead, and is repaired by its peers.
     pub fn hurry_repair(&mut self) -> bool {
         let has_peers = 1 < self.node.view().members().len();
-        let hurries = 0 < self.log.state().damaged_slots && !(self.node.roles.strict.is_some() && has_peers);
+        let hurries = 0 < self.log.state().damaged_slots && !(self.node.strict().is_some() && has_peers);
         if hurries {
             self.writer.hurry_repair();
         }
@@ -565,6 +566,6 @@ mod tests {
         }
         let an_hour_earlier = wiped_at - Duration::from_secs(3_600);
         let (node, _) = start(&mut disk, an_hour_earlier);
-        assert!(wiped_at.as_nanos() < node.roles.shared.clock.next(an_hour_earlier).time);
+        assert!(wiped_at.as_nanos() < node.requests.shared.clock.next(an_hour_earlier).time);
     }
 }

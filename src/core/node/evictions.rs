@@ -21,8 +21,7 @@ impl Node {
         let round = self.states.round();
         let mut evictions = self.evictions.lock();
         // A strict node serves only under a lease.
-        if is_majority && self.roles.strict.is_none() && !inject!(self.replica, evicted_members_are_not_told)
-        {
+        if is_majority && self.strict().is_none() && !inject!(self.replica, evicted_members_are_not_told) {
             evictions.extend(evicted.map(|id| (id, round)));
         } else {
             evictions.clear();

@@ -10,11 +10,7 @@ use crate::outbox::Outbox;
 use crate::peer::MemberStatus;
 use crate::replica::state::SyncReason;
 use crate::time::{Duration, Instant};
-use std::sync::atomic::Ordering;
 use violet_client::Key;
-
-/// How long a local queueing delay extends the suspicion timeout.
-const LOCAL_DELAY_WINDOW: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Fences this node if the controller was paused.
@@ -47,7 +43,7 @@ impl Node {
         if inject!(self.replica, any_clock_is_followed) {
             self.clock().advance_to(sent_at, now);
         } else if !inject!(self.replica, own_clocks_are_trusted) {
-            self.roles.shared.clock.follow(sent_at, now);
+            self.requests.shared.clock.follow(sent_at, now);
         }
         let has_lost = peer.take_ahead(self.states.fence_after()).is_some()
             && !inject!(self.replica, frozen_clock_is_not_detected);
@@ -127,24 +123,11 @@ impl Node {
             member.peer.reachability.reset();
         }
         let suspect_after = self.suspect_after(now);
-        self.roles.abandon(&mut Turn { now, view: &view, suspect_after, outbox });
-    }
-
-    pub(super) fn note_lateness(&self, now: Instant, waited: Duration) {
-        let waited = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
-        if self.lateness.load(Ordering::Relaxed) <= waited || !self.has_recent_delay(now) {
-            self.lateness.store(waited, Ordering::Relaxed);
-            self.late_at.store(now.as_nanos(), Ordering::Relaxed);
-        }
-    }
-
-    fn has_recent_delay(&self, now: Instant) -> bool {
-        now.since(Instant::from_nanos(self.late_at.load(Ordering::Relaxed))) < LOCAL_DELAY_WINDOW
+        self.requests.abandon(&mut Turn { now, view: &view, suspect_after, outbox });
     }
 
     /// How long another member may be silent before it is bypassed.
     pub(crate) fn suspect_after(&self, now: Instant) -> Duration {
-        let lateness = Duration::from_nanos(self.lateness.load(Ordering::Relaxed));
-        self.suspect_after + if self.has_recent_delay(now) { lateness } else { Duration::ZERO }
+        self.suspect_after + self.local_delay.recent(now)
     }
 }

@@ -1,20 +1,18 @@
-//! Validates peer frames and dispatches their messages to the roles.
+//! Validates peer frames and dispatches their messages to the control plane or the protocol.
 //!
 //! Invariant: a handler sees only authentic, fresh, unreplayed frames of known members, received after the last fence.
 
 use super::Node;
 use crate::cluster::{ClusterView, FrameLane, Turn};
-use crate::ids::{Form, Generation, MemberId, Version};
+use crate::ids::{Generation, MemberId, Version};
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, Write};
+use crate::peer::{ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE};
 use crate::replica::anti_entropy::Since;
-use crate::requests::Roles;
-use crate::requests::shared::items::Hit;
-use crate::requests::shared::reply_cache::RequestId;
+use crate::requests::shared::cold::Sender;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use violet_client::Key;
@@ -103,12 +101,8 @@ impl Node {
         let reachability = &turn.view.member(from).peer.reachability;
         let mut ends_chain = false;
         for one in answered {
-            if one.version == Version::default() {
-                ends_chain = true;
-                self.roles.coordinator.on_chain_end(turn, from, &one);
-            } else {
-                self.roles.front_end.on_answered(turn, from, &one);
-            }
+            ends_chain |= one.ends_chain();
+            self.requests.protocol.on_answered(turn, from, &one);
         }
         match Message::decode(body) {
             Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, delay),
@@ -146,54 +140,9 @@ impl Node {
     }
 
     pub(super) fn on_message(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, delay: Delay) {
-        let Roles { front_end, coordinator, holder, shared, strict } = &self.roles;
         match *message {
-            Message::Write { ref write, .. }
-            | Message::Chained { ref write, .. }
-            | Message::Hint { ref write }
-                if write.form.is_set() && shared.parks_merge(turn, (from, delay.late_by), message, write) => {
-            }
-            Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
-                // Excess network delay counts as queueing delay.
-                let received_at = turn.now - delay.late_by;
-                let datagram =
-                    Datagram { bytes: datagram, from: client.address, received_at, to: client.asked };
-                let waited = Duration::from_millis(waited_ms.into());
-                coordinator.on_forward(turn, (front_end, fast_path), client, waited, hops, &datagram);
-            }
-            Message::Reply { client, asked, token, datagram } => {
-                front_end.on_reply(turn, (client, asked), token, datagram);
-            }
-            Message::Witness { .. } => holder.on_witness(turn, from, message),
-            Message::Witnessed { token } => front_end.on_witnessed(turn, from, token),
-            Message::Write { ref write, .. } if !coordinator.admits_write(turn, write) => {}
-            Message::Write { .. } => holder.on_write(turn, from, message),
-            Message::Chained { .. } => holder.on_chained(turn, message),
-            Message::Stored { token, outcome, existed } => {
-                coordinator.on_stored(turn, from, token, outcome, existed);
-            }
-            Message::Undo { token, key, version, request, tombstone } => {
-                let write = Write { key, version, value: None, form: Form::Plain, request };
-                coordinator.on_undo(turn, from, &write, tombstone);
-                holder.on_undo(turn, from, token, &write, tombstone);
-            }
-            Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
-            Message::WritesStored { token, outcome } => {
-                coordinator.on_group_stored(turn, from, token, outcome)
-            }
-            Message::Undone { token } => coordinator.on_undone(turn, from, token),
-            Message::Read { .. } => holder.on_read(turn, from, message, delay.late_by),
-            Message::ReadHit { token, version } => front_end.on_read_hit(turn, from, token, version),
-            Message::ReadMiss { token, unknown, removed } => {
-                front_end.on_read_miss(turn, from, token, unknown, removed);
-            }
-            Message::ReadValue { token, version, value, item } => {
-                front_end.on_read_value(turn, from, token, &Hit { value, version, item });
-            }
-            Message::ReadRecord { .. } => front_end.on_record(turn, from, message),
             Message::Hint { .. } | Message::Covered { .. } if !self.admits_repair(turn, from, 0) => {}
             Message::Compare { wiped_at, .. } if !self.admits_repair(turn, from, wiped_at) => {}
-            Message::Hint { write } => holder.on_hint(turn, from, &write),
             Message::HintStored { key, version } => {
                 if self.replica.hints.on_stored(turn.view.member(from).id, &key, version) {
                     turn.outbox.count(Metric::HintsDelivered);
@@ -203,9 +152,6 @@ impl Node {
             Message::CatchUp { round } => self.on_catch_up(turn, from, round),
             Message::HintsLeft { .. } => self.on_hints_left(turn, from, message),
             Message::Notice(body) => self.on_notice(turn, from, body),
-            Message::Strict(body) => {
-                strict.iter().for_each(|strict| strict.on_frame(turn, from, body, delay.late_by))
-            }
             Message::Compare { asked_at, wiped_at, tombstones_from, roots } => {
                 let since = Since { wiped_at, tombstones_from, serves: false, origin: None };
                 self.anti_entropy.on_compare(turn, from, asked_at, since, roots);
@@ -222,16 +168,6 @@ impl Node {
                 self.anti_entropy.on_compared(turn, from, asked_at, since, roots);
             }
             Message::Covered { roots } => self.anti_entropy.on_covered(turn, from, roots),
-            Message::ReadRepair { key, to } => holder.on_read_repair(turn, (from, delay.late_by), key, to),
-            Message::AskCompletion { token, request: key, session, room } => {
-                holder.on_ask_completion(turn, from, token, RequestId { key, session }, room.as_ref());
-            }
-            Message::Completion { token, known, number } => {
-                coordinator.on_completion(turn, from, token, (known, number))
-            }
-            Message::Finished { request: key, session, status } => {
-                holder.on_finished(turn, RequestId { key, session }, status)
-            }
             Message::Probe { stamp, late } => {
                 let peer = &turn.view.member(from).peer;
                 peer.lateness.on_accused(turn.now, late);
@@ -241,7 +177,7 @@ impl Node {
             }
             Message::Echo { stamp, queued_us } => {
                 let queued_there = Duration::from_micros(queued_us.unwrap_or(0).into());
-                coordinator.on_echo(turn, from, stamp, queued_there + turn.now.since(delay.received_at));
+                self.on_echo(turn, from, stamp, queued_there + turn.now.since(delay.received_at));
             }
             Message::Ping => {
                 self.detect_backlog(turn.now, delay.received_at, turn.outbox);
@@ -249,7 +185,22 @@ impl Node {
             }
             // A pong only proves liveness, and `on_body` handles fragments.
             Message::Pong | Message::Fragment(_) => {}
+            _ => self.requests.protocol.on_message(
+                turn,
+                Sender { member: from, late_by: delay.late_by },
+                message,
+            ),
         }
+    }
+
+    /// Updates a member's RTT and lateness from its reply to a probe. The time `queued` at both nodes is load, not distance.
+    fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64, queued: Duration) {
+        let queued = if inject!(self.replica, queueing_counts_as_rtt) { Duration::ZERO } else { queued };
+        let peer = &turn.view.member(from).peer;
+        if !inject!(self.replica, round_trips_do_not_count) {
+            peer.min_rtt.note(turn.now, turn.now.since(Instant::from_nanos(stamp)).saturating_sub(queued));
+        }
+        peer.lateness.on_echo(turn.now, stamp, self.requests.ack_timeout() + peer.round_trip());
     }
 
     fn on_notice(&self, turn: &mut Turn<'_>, from: u16, body: &[u8]) {
@@ -262,7 +213,7 @@ impl Node {
             }
             Some(Notice::ReportReceived(serial)) => self.reports.lock().on_acknowledged(sender, serial),
             Some(Notice::CheckDirectory { round, cluster, member, synced_until }) => {
-                self.hold_horizon(turn.now);
+                self.horizon.hold(turn.now);
                 let history = self.gc_history(cluster, MemberId(member), Instant::from_nanos(synced_until));
                 if history.is_live {
                     self.hold_tombstones(turn.now, sender.id, synced_until, history.purged_until);
@@ -284,12 +235,14 @@ impl Node {
             Some(Notice::Fence { token, key, version: (time, writer), is_set }) => {
                 let Ok(key) = Key::parse(&key) else { return turn.outbox.count(Metric::PeerMalformed) };
                 let version = Version { time, writer };
-                if self.roles.coordinator.forgo_rollback(&key, version) {
+                if self.requests.protocol.forgo_rollback(&key, version) {
                     self.on_fence(turn, from, &key, version, is_set);
                     self.send_notice(turn, from, &Notice::Fenced(token));
                 }
             }
-            Some(Notice::Fenced(token)) => self.roles.coordinator.on_fenced(turn, from, token),
+            Some(notice @ (Notice::Fenced(_) | Notice::Flush(..) | Notice::Flushed(..))) => {
+                self.requests.protocol.on_notice(turn, from, &notice)
+            }
             Some(Notice::SuspectAfterMs(timeout)) => {
                 sender.peer.set_suspect_after_ms(timeout);
                 self.update_fence_timeout(turn.view);
@@ -298,10 +251,6 @@ impl Node {
             Some(Notice::Floors(report)) => self.on_floors(turn, from, &report),
             Some(Notice::CheckReturn(query)) => self.on_check_return(turn, from, query),
             Some(Notice::ReturnHistory(history)) => self.on_return_history(sender.id, history),
-            Some(Notice::Flush(token, floor)) => self.roles.front_end.on_flush(turn, from, token, floor),
-            Some(Notice::Flushed(token, floor, newest)) => {
-                self.roles.front_end.on_flushed(turn, from, token, floor, newest)
-            }
             Some(Notice::CheckProgress(report, probes)) => self.on_progress(turn, from, report, Some(probes)),
             Some(Notice::Progress(report)) => self.on_progress(turn, from, report, None),
             Some(Notice::Evicted) => self.on_evicted(turn, from),
@@ -319,7 +268,7 @@ impl Node {
     fn drop_handed_off(&self, turn: &Turn<'_>, key: &Key, version: Version) {
         let partition = turn.view.partition_of(key.as_bytes());
         let is_mine = turn.view.is_replica_of(partition, turn.view.me());
-        if !is_mine && !self.replica.hints.has_key(key) && !self.roles.coordinator.is_writing(key) {
+        if !is_mine && !self.replica.hints.has_key(key) && !self.requests.protocol.is_writing(key) {
             self.replica.forget_record(partition, key, version);
         }
     }

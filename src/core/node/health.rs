@@ -267,14 +267,14 @@ impl Node {
 
     /// Whether this node is a replica of the partition, is in sync, and knows of no record that it lacks.
     pub(super) fn is_complete(&self, partition: u16) -> bool {
-        if let Some(strict) = &self.roles.strict {
+        if let Some(strict) = self.strict() {
             return strict.is_member(partition);
         }
         let view = self.view.load();
         partition < view.partitions()
             && view.is_read_replica(partition, view.me())
             && matches!(
-                self.roles.shared.rules.state(&view, partition),
+                self.requests.shared.rules.state(&view, partition),
                 ReplicaState::InSync | ReplicaState::HandingOff
             )
             && !self.replica.completeness.is_lacking(partition)

@@ -23,7 +23,7 @@ impl Node {
     /// Answers a loader's request. Returns `false` for any other or an invalid request.
     pub(super) fn answer_import(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        let clock = &self.roles.shared.clock;
+        let clock = &self.requests.shared.clock;
         let time = clock.latest(now).as_nanos().max(clock.last());
         if request == TIME {
             response.extend_from_slice(&time.to_le_bytes());
@@ -34,12 +34,12 @@ impl Node {
             let (wiped_at, is_empty) = (self.replica.emptied_at(), self.replica.partitions_held().is_empty());
             let log_durable = self.replica.local_log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
-            response.extend(self.roles.strict.as_ref().map(|_| strict::STATUS_MARK));
+            response.extend(self.strict().map(|_| strict::STATUS_MARK));
             response.extend(self.replica.eviction.is_on().then_some(import::CACHE_MARK));
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);
-        let Some(strict) = &self.roles.strict else {
+        let Some(strict) = self.strict() else {
             return self.import(time_max, request, read, response)
                 || self.import_legacy(now, time_max, request, read, response);
         };
@@ -108,7 +108,7 @@ impl Node {
                 return response.push(Kept::Refused.code());
             }
             let version = if time_max < record.version.time {
-                self.roles.shared.clock.next(now)
+                self.requests.shared.clock.next(now)
             } else {
                 import::after_wipeout(record.version, self.replica.emptied_at())
             };
@@ -130,7 +130,7 @@ impl Node {
 
     fn import_record(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
         // The next load or wipeout must get a later version, even within the same tick.
-        self.roles.shared.clock.observe(record.version.time);
+        self.requests.shared.clock.observe(record.version.time);
         self.note_foreign_records();
         apply(&self.replica, read, record)
     }

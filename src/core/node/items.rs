@@ -4,10 +4,8 @@ use super::Node;
 use super::operations::Refusal;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
-use crate::outbox::Outbox;
 use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::AGE_EVERY;
-use crate::requests::FrontEnd;
 use crate::time::Instant;
 
 /// What the node's tick remembers.
@@ -20,7 +18,7 @@ impl Node {
     /// Whether record format 2 is activated.
     #[must_use]
     pub fn has_items(&self) -> bool {
-        self.roles.shared.has_items()
+        self.requests.shared.has_items()
     }
 
     /// Activates record format 2 in the cluster.
@@ -31,34 +29,12 @@ impl Node {
         if !self.has_items() && !self.states.condition().has_joined() {
             return Err(Refusal::NotJoined);
         }
-        self.roles.shared.activate(&self.view.load()).map_err(Refusal::OldMember)
-    }
-
-    /// Runs the handlers of a client inside this process, as [`Node::handle`] does those of a datagram.
-    #[inline]
-    pub fn serve<T>(
-        &self,
-        now: Instant,
-        outbox: &mut Outbox,
-        handlers: impl FnOnce(&FrontEnd, &mut Turn<'_>) -> T,
-    ) -> T {
-        let (mut handlers, mut result) = (Some(handlers), None);
-        let mut run = |outbox: &mut Outbox| {
-            self.detect_worker_pause(now, outbox);
-            let turn =
-                &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after(now), outbox };
-            result = handlers.take().map(|handlers| handlers(&self.roles.front_end, turn));
-        };
-        match self.replica.commit_queue() {
-            None => run(outbox),
-            Some(queue) => queue.around(outbox, run),
-        }
-        result.expect("the handlers have run")
+        self.requests.shared.activate(&self.view.load()).map_err(Refusal::OldMember)
     }
 
     /// One bounded step of expiry and eviction.
     pub(super) fn review_items(&self, turn: &mut Turn<'_>) {
-        if !self.roles.front_end.is_activated(turn) {
+        if !self.requests.shared.is_activated(turn.view) {
             return;
         }
         let upkeep = &mut *self.upkeep.lock();
@@ -67,7 +43,7 @@ impl Node {
             self.replica.numbers.age();
         }
         self.update_expiry_time(turn.now);
-        if let Some(strict) = &self.roles.strict {
+        if let Some(strict) = self.strict() {
             return strict.delete_expired(turn);
         }
         if self.states.condition().has_joined() {

@@ -1,7 +1,5 @@
 //! The calls outside the request path that depend on the consistency mode. In strict mode, [`Strict`] takes the place of
 //! anti-entropy, hinted handoff and the reply cache.
-//!
-//! [`Strict`]: crate::requests::strict::Strict
 
 use super::Node;
 use crate::cluster::Turn;
@@ -10,25 +8,57 @@ use crate::log::Integrity;
 use crate::outbox::Outbox;
 use crate::peer::{Message, glance_body};
 use crate::replica::anti_entropy::{Backlog, Verdict};
-use crate::requests::shared::reply_cache::ReplayedRequests;
+use crate::requests::Protocol;
+use crate::requests::available::reply_cache::ReplyCache;
+use crate::requests::shared::replayed::ReplayedRequests;
 use crate::requests::strict::status::{Recovery, StrictStatus};
-use crate::requests::strict::{Replayed, Unusable};
+use crate::requests::strict::{Replayed, Strict, Unusable};
 use crate::time::Instant;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::Key;
 
 impl Node {
+    pub(super) fn strict(&self) -> Option<&Strict> {
+        self.requests.protocol.strict()
+    }
+
+    /// The default mode's completion records.
+    pub(super) fn reply_cache(&self) -> Option<&ReplyCache> {
+        Some(self.requests.protocol.available()?.reply_cache())
+    }
+
+    /// Whether the reply cache is nearly full.
+    #[must_use]
+    pub fn is_reply_cache_nearly_full(&self) -> bool {
+        self.reply_cache().is_some_and(ReplyCache::is_nearly_full)
+    }
+
+    /// Whether a completion record did not fit within the last reply window.
+    pub(crate) fn has_dropped_completions(&self, now: Instant) -> bool {
+        self.reply_cache().is_some_and(|cache| cache.is_incomplete(now))
+    }
+
+    /// Whether members exchange eviction and wipeout floors. Strict mode has neither.
+    pub(super) fn has_floors(&self) -> bool {
+        self.strict().is_none()
+    }
+
+    /// Whether the protocol can do without this node.
+    pub(super) fn is_dispensable(&self) -> bool {
+        self.strict().is_none_or(Strict::is_dispensable)
+    }
+
     /// The state of strict mode; `None` in the default mode.
     #[must_use]
     pub fn strict_status(&self) -> Option<StrictStatus> {
-        Some(self.roles.strict.as_ref()?.status(&self.view.load()))
+        Some(self.strict()?.status(&self.view.load()))
     }
 
     /// In strict mode, the chain of a partition from head to tail.
     #[must_use]
     pub fn strict_chain(&self, partition: u16) -> Option<Vec<MemberId>> {
-        self.roles.strict.as_ref()?.chain(partition)
+        self.strict()?.chain(partition)
     }
 
     /// Plans the recovery from a lost voter majority or lost chains, and starts it if the loss is accepted. It is complete
@@ -37,7 +67,7 @@ impl Node {
     /// # Errors
     /// Why this node cannot do that now.
     pub fn recover(&self, accepts_loss: bool) -> Result<Recovery, &'static str> {
-        let strict = self.roles.strict.as_ref().ok_or("recover needs consistency=strict")?;
+        let strict = self.strict().ok_or("recover needs consistency=strict")?;
         strict.recover(self.last_tick(), &self.view.load(), accepts_loss)
     }
 
@@ -45,7 +75,7 @@ impl Node {
     /// guides the chains, so it needs no transition.
     pub fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
         self.replica.resume_drops();
-        let Some(strict) = &self.roles.strict else {
+        let Some(strict) = self.strict() else {
             let is_checking = self.check_returns(turn);
             let verdict = self.anti_entropy.tick(turn, is_checking);
             self.follow_repair(turn, verdict);
@@ -58,9 +88,7 @@ impl Node {
 
     /// When the controller should call [`Node::continue_copies`] ahead of its next tick. Writes wait for strict copies.
     pub(crate) fn next_copy_deadline(&self) -> Instant {
-        self.roles
-            .strict
-            .as_ref()
+        self.strict()
             .map_or_else(|| self.anti_entropy.next_scan_deadline(), |strict| strict.next_control_deadline())
     }
 
@@ -68,7 +96,7 @@ impl Node {
         if self.next_copy_deadline() <= now {
             let turn =
                 &mut Turn { now, view: &self.view.load(), suspect_after: self.suspect_after(now), outbox };
-            if self.roles.strict.is_some() {
+            if self.strict().is_some() {
                 self.repair(turn);
             } else {
                 self.anti_entropy.resume_scans(turn);
@@ -81,7 +109,7 @@ impl Node {
         if self.on_link_probe(ticket, response.is_some()) {
             return;
         }
-        match &self.roles.strict {
+        match self.strict() {
             Some(strict) => strict.on_bulk(turn, ticket, response),
             None => {
                 self.on_directory_listing(turn, ticket, response);
@@ -92,42 +120,33 @@ impl Node {
     }
 
     pub(super) fn answer_strict(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
-        self.roles
-            .strict
-            .as_ref()
-            .is_some_and(|strict| strict.answer_bulk(self.last_tick(), from, request, response))
+        self.strict().is_some_and(|strict| strict.answer_bulk(self.last_tick(), from, request, response))
     }
 
     /// The outstanding copies.
     pub(super) fn backlog(&self) -> Backlog {
-        self.roles
-            .strict
-            .as_ref()
-            .map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), true))
+        self.strict().map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), true))
     }
 
     /// The same if only the assigned partitions matter, which is cheaper.
     pub fn syncing(&self) -> Backlog {
-        self.roles
-            .strict
-            .as_ref()
-            .map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), false))
+        self.strict().map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), false))
     }
 
     pub(super) fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
-        if self.roles.strict.is_some() { 0 } else { self.anti_entropy.pending_handoffs_to(turn, member) }
+        if self.strict().is_some() { 0 } else { self.anti_entropy.pending_handoffs_to(turn, member) }
     }
 
     /// Passes on the seed list, all of which must found a layout register together.
     pub(crate) fn update_seeds(&self, addresses: &[SocketAddr], is_complete: bool) {
-        self.roles.strict.iter().for_each(|strict| strict.update_seeds(addresses, is_complete));
+        self.strict().iter().for_each(|strict| strict.update_seeds(addresses, is_complete));
     }
 
     /// Takes an authentic frame from a sender that is no member here.
     #[cold]
     #[inline(never)]
     pub(super) fn on_stranger(&self, sender: MemberId, body: &[u8]) {
-        if let Some(strict) = &self.roles.strict
+        if let Some(strict) = self.strict()
             && let Some((_, Message::Strict(body))) = glance_body(body)
         {
             strict.on_stranger(sender.0, body);
@@ -136,23 +155,23 @@ impl Node {
 
     /// Records that a member of another cluster knew an earlier process at this address.
     pub(crate) fn note_former_peer(&self, sender: MemberId) {
-        self.roles.strict.iter().for_each(|strict| strict.note_former_peer(sender.0));
+        self.strict().iter().for_each(|strict| strict.note_former_peer(sender.0));
     }
 
     /// In strict mode with several sites, a voter of the site that has a majority of them.
     #[must_use]
     pub fn voter_of_majority_site(&self) -> Option<MemberId> {
-        self.roles.strict.as_ref()?.voter_of_majority_site(&self.view.load())
+        self.strict()?.voter_of_majority_site(&self.view.load())
     }
 
     /// Whether a restarted node must wait for members with newer data. In strict mode the register says who has it.
     pub(crate) fn needs_startup_barrier(&self) -> bool {
-        self.roles.strict.is_none()
+        self.strict().is_none()
     }
 
     /// Asks the other replicas for a value that the disk does not return.
     pub(super) fn request_repair(&self, turn: &mut Turn<'_>, key: &Key) {
-        if let Some(strict) = &self.roles.strict {
+        if let Some(strict) = self.strict() {
             return strict.request_repair(turn, key);
         }
         let replicas = turn.view.replicas_of(turn.view.partition_of(key.as_bytes()));
@@ -163,16 +182,17 @@ impl Node {
 
     /// The memory of the completion records.
     pub fn completion_bytes(&self) -> usize {
-        self.roles.shared.reply_cache_bytes()
-            + self.roles.strict.as_ref().map_or(0, |strict| strict.record_bytes())
+        self.requests.protocol.completion_bytes()
     }
 
     /// An empty queue for the requests that a replay finds.
     pub(super) fn replayed_requests(&self) -> ReplayedRequests {
-        let requests = ReplayedRequests::new(self.roles.shared.reply_cache());
-        match &self.roles.strict {
-            Some(strict) => requests.for_strict(strict.records_max()),
-            None => requests,
+        match &self.requests.protocol {
+            Protocol::Available(available) => available.reply_cache().replay_queue(),
+            Protocol::Strict(strict) => ReplayedRequests::for_strict(
+                self.requests.shared.settings.reply_window(),
+                strict.records_max(),
+            ),
         }
     }
 
@@ -185,9 +205,11 @@ impl Node {
         strict_state: Replayed,
         requests: ReplayedRequests,
     ) -> Result<(), Unusable> {
-        match &self.roles.strict {
-            Some(strict) => return strict.restore(now, log_id, integrity, strict_state, requests),
-            None => requests.restore(self.roles.shared.reply_cache(), now),
+        match &self.requests.protocol {
+            Protocol::Strict(strict) => {
+                return strict.restore(now, log_id, integrity, strict_state, requests);
+            }
+            Protocol::Available(available) => available.reply_cache().restore(now, requests),
         }
         Ok(())
     }
@@ -196,7 +218,7 @@ impl Node {
     pub(super) fn persist_all(&self) {
         self.persist(&self.persisted.lock());
         self.replica.persist_floor();
-        self.roles.strict.iter().for_each(|strict| strict.persist());
+        self.strict().iter().for_each(|strict| strict.persist());
     }
 
     pub(super) fn last_tick(&self) -> Instant {

@@ -22,7 +22,6 @@ use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 /// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
 pub(super) const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
@@ -185,8 +184,7 @@ impl Node {
             (extension.purged_until, departed_at.unwrap_or(own_until).min(own_until))
         };
         // A full node collects tombstones ahead of the horizon.
-        let horizon =
-            self.swept_until.load(Ordering::Relaxed).max(purged_until + COLLECTING_WITHIN.as_nanos() as u64);
+        let horizon = self.horizon.highest().max(purged_until + COLLECTING_WITHIN.as_nanos() as u64);
         GcHistory { is_live, horizon, purged_until, seen_at: seen_at.as_nanos(), vouched }
     }
 

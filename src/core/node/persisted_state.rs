@@ -15,7 +15,6 @@ use crate::replica::state::Directory;
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
@@ -245,7 +244,7 @@ impl Node {
         persisted.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
         let has_changed = persisted != *stored;
         // The horizon advances all the time, but matters only together with `purged_until`.
-        persisted.swept = self.swept_until.load(Ordering::Relaxed);
+        persisted.swept = self.horizon.highest();
         if has_changed {
             self.replica.note_time(time);
             self.persist(&persisted);
@@ -297,7 +296,7 @@ impl Node {
             persisted.until,
             if is_verified { Directory::Verified } else { Directory::Unverified },
         );
-        self.swept_until.store(persisted.swept, Ordering::Relaxed);
+        self.horizon.restore(persisted.swept);
         let partitions = self.view.load().partitions();
         persisted
             .incomplete

@@ -166,7 +166,7 @@ impl Node {
     }
 
     fn tracks_absences(&self) -> bool {
-        self.roles.strict.is_none()
+        self.strict().is_none()
             && self.states.condition().has_joined()
             && !inject!(self.replica, returning_members_are_not_checked)
     }

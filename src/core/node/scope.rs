@@ -85,7 +85,7 @@ impl Node {
     /// Continues from a log. The floor of an older release applies to the cluster that the log names.
     pub(super) fn restore_floors(&self, logged: LoggedFloors, persisted: &PersistedState) {
         let has_evicted = logged.floor < self.replica.eviction.floor();
-        self.roles.shared.raise_floor(logged.floor.max(self.replica.eviction.floor()));
+        self.requests.shared.raise_floor(logged.floor.max(self.replica.eviction.floor()));
         if self.replica.eviction.learn(&logged.floors) == 0
             && logged.floors.is_empty()
             && persisted.cluster != 0
@@ -135,7 +135,7 @@ impl Node {
     pub(super) fn send_floors(&self, turn: &mut Turn<'_>, to: u16) {
         let (member, eviction, scope) = (turn.view.member(to), &self.replica.eviction, self.scope.lock());
         let floors = eviction.floors();
-        let notice = if self.roles.strict.is_some() || inject!(self.replica, syncs_ignore_the_floor) {
+        let notice = if !self.has_floors() || inject!(self.replica, syncs_ignore_the_floor) {
             return;
         } else if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) && !floors.is_empty() {
             Notice::Floors(FloorReport {
@@ -201,7 +201,7 @@ impl Node {
     pub(super) fn on_floor(&self, turn: &mut Turn<'_>, from: u16, floor: u64, asked_at: Instant) -> bool {
         let (member, eviction, scope) =
             (turn.view.member(from), &self.replica.eviction, &mut *self.scope.lock());
-        self.roles.shared.raise_floor(floor.min(ACTIVATED));
+        self.requests.shared.raise_floor(floor.min(ACTIVATED));
         let is_ours = if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) {
             scope.agreed_at(member).is_some_and(|at| at <= asked_at)
         } else if let Some(brought) = eviction.with_floors(|floors| floors.of(member.id.0)) {
@@ -255,7 +255,7 @@ impl Node {
     /// Puts a member's floor in force, and logs it if it comes from a flush. Outside a cache, every floor does.
     fn adopt_floor(&self, turn: &mut Turn<'_>, from: u16, floor: u64, flushed_at: u64) {
         let (eviction, before) = (&self.replica.eviction, self.replica.eviction.floor().max(ACTIVATED));
-        self.roles.shared.raise_floor(floor);
+        self.requests.shared.raise_floor(floor);
         let flushed_at = if eviction.is_on() { flushed_at } else { floor };
         if before < flushed_at && flushed_at <= floor {
             eviction.note_flush(flushed_at);
@@ -293,7 +293,7 @@ impl Node {
         if self.replica.eviction.is_on()
             && self.replica.capacity_bytes() / 2 < self.replica.usage().live_bytes
         {
-            self.roles.shared.raise_floor(time);
+            self.requests.shared.raise_floor(time);
             turn.outbox.say(
                 Level::Warn,
                 "merge",

@@ -15,7 +15,7 @@ impl Node {
     /// Appends the response to a snapshot request, or in strict mode to a request for links. Returns `false` for any other
     /// or an invalid request.
     pub fn answer_snapshot(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
-        if let (Some(strict), Some(partitions)) = (&self.roles.strict, Link::requested(request)) {
+        if let (Some(strict), Some(partitions)) = (self.strict(), Link::requested(request)) {
             for partition in partitions {
                 strict.link(partition).inspect(|link| link.encode(partition, response));
             }
@@ -75,8 +75,8 @@ impl Node {
     fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {
         let view = self.view.load();
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        let (partitions, swept_until) = (0..view.partitions(), self.swept_until.load(Ordering::Relaxed));
-        let (complete, purged_until) = match &self.roles.strict {
+        let (partitions, swept_until) = (0..view.partitions(), self.horizon.highest());
+        let (complete, purged_until) = match self.strict() {
             // Copies without tombstones cannot be merged, so a client that does not check the chains must use only one.
             Some(strict) => {
                 (partitions.map(|it| strict.is_likely_tail(it)).collect(), PinStatus::NO_TOMBSTONES)

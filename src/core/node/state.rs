@@ -10,6 +10,7 @@ use crate::cluster::MemberState;
 use crate::peer::progress::Impairment;
 use crate::replica::anti_entropy::Backlog;
 use crate::replica::state::{FullySynced, Unready};
+use crate::requests::InProgress;
 use crate::storage::Usage;
 use crate::time::Duration;
 use std::net::SocketAddr;
@@ -76,7 +77,7 @@ pub struct NodeState {
     /// The number and bytes of hints.
     pub hints: (usize, usize),
     /// Writes and reads that wait for other members.
-    pub in_progress: (usize, usize),
+    pub in_progress: InProgress,
     /// Partitions that are syncing, and all that are assigned to this node.
     pub syncing: (usize, usize),
     /// Partitions that are stored here but not assigned to this node.
@@ -117,7 +118,7 @@ impl Node {
             cold_keys: usage.cold_keys,
             tombstones: usage.tombstones,
             hints: self.replica.hints.usage(),
-            in_progress: self.roles.in_progress(),
+            in_progress: self.requests.in_progress(),
             syncing: (backlog.syncing, backlog.owned),
             leftovers: backlog.leftovers,
             members: (0..view.members().len() as u16).map(member).collect(),

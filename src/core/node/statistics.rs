@@ -5,6 +5,7 @@ use super::health::Redundancy;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::COMMANDS;
 use crate::metrics::{Group, Metric, Metrics};
+use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,7 @@ impl Node {
     /// Client requests in flight.
     #[must_use]
     pub fn unanswered(&self) -> usize {
-        self.roles.unanswered()
+        self.requests.unanswered()
     }
 
     /// Partitions that are syncing, not handed off or under-replicated, pulls, and a layout that is not settled.
@@ -46,7 +47,7 @@ impl Node {
                 .map(|metric| (metric.name().to_owned(), metrics.total(*metric).into()))
                 .collect::<serde_json::Map<String, serde_json::Value>>()
         };
-        let (writes, reads) = self.roles.in_progress();
+        let InProgress { writes, reads } = self.requests.in_progress();
         let usage = self.replica.usage();
         let (hints, hint_bytes) = self.replica.hints.usage();
         let view = self.view.load();
@@ -104,8 +105,7 @@ impl Node {
                 "hints": hints,
                 "hint_bytes": hint_bytes,
                 "reply_cache_bytes": self.completion_bytes(),
-                "sessions": self.roles.shared.reply_cache().sessions()
-                    + self.roles.strict.as_ref().map_or(0, |strict| strict.sessions()),
+                "sessions": self.requests.protocol.sessions(),
             },
             // Null without a log.
             "disk": self.replica.log_state().map(|log| serde_json::json!({

@@ -9,13 +9,6 @@ use crate::replica::reclaim::Horizons;
 use crate::storage::ram::TOMBSTONE_NANOS_MIN;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
-
-/// How long the GC horizon stays where a returning node was told it is: until its comparisons take over.
-const HORIZON_HELD_FOR: Duration = Duration::from_secs(5);
-
-/// How often the GC horizon is computed and hints expire.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
 const HINT_KEEPS: u32 = 24;
@@ -62,17 +55,10 @@ impl Node {
         if !self.states.condition().has_joined() {
             return;
         }
-        let swept_at = Instant::from_nanos(self.swept_at.load(Ordering::Relaxed));
-        if SWEEP_EVERY <= turn.now.since(swept_at) {
-            self.swept_at.store(turn.now.as_nanos(), Ordering::Relaxed);
+        if self.horizon.is_due(turn.now) {
             let tombstones_from = self.tombstones_from(turn).as_nanos();
             self.replica.keep_tombstones_from(tombstones_from);
-            let mut horizon = tombstones_from.min(self.others_keep_from(turn));
-            if turn.now.as_nanos() < self.horizon_held_until.load(Ordering::Relaxed) {
-                horizon = horizon.min(self.swept_until.load(Ordering::Relaxed));
-            }
-            self.horizon.store(horizon, Ordering::Relaxed);
-            self.swept_until.fetch_max(horizon, Ordering::Relaxed);
+            self.horizon.set(turn.now, tombstones_from.min(self.others_keep_from(turn)));
             self.review_early_gc(turn);
             let mut expired = self.replica.hints.sweep(self.expired_before(turn.now).as_nanos());
             if self.replica.is_short_with_items() {
@@ -85,7 +71,7 @@ impl Node {
     }
 
     fn horizons(&self, turn: &Turn<'_>) -> Horizons {
-        let (deletes, time) = (self.horizon.load(Ordering::Relaxed), self.clock().latest(turn.now));
+        let (deletes, time) = (self.horizon.current(), self.clock().latest(turn.now));
         let early = self.early_gc.lock();
         let held_from = early.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX);
         // A frame in flight may carry the value that an item has replaced.
@@ -134,25 +120,17 @@ impl Node {
 
     /// Records the newest tombstone that another member or an earlier process has collected.
     pub(super) fn note_purged_elsewhere(&self, time: u64) {
-        self.purged_elsewhere.fetch_max(time, Ordering::Relaxed);
-        if !self.states.condition().has_joined() {
-            self.purged_before_join.fetch_max(time, Ordering::Relaxed);
-        }
+        self.horizon.note_purged_elsewhere(time, self.states.condition().has_joined());
     }
 
     /// The newest tombstone that was collected from this node's copies, or from those that it started with.
     pub(super) fn purged_here(&self) -> u64 {
-        self.purged_before_join.load(Ordering::Relaxed).max(self.replica.purged_until())
-    }
-
-    /// Keeps the GC horizon from advancing for a while.
-    pub(super) fn hold_horizon(&self, now: Instant) {
-        self.horizon_held_until.store((now + HORIZON_HELD_FOR).as_nanos(), Ordering::Relaxed);
+        self.horizon.purged_before_join().max(self.replica.purged_until())
     }
 
     /// The newest tombstone known to have been collected in the cluster.
     pub(super) fn purged_until(&self) -> u64 {
-        self.purged_elsewhere.load(Ordering::Relaxed).max(self.replica.purged_until())
+        self.horizon.purged_elsewhere().max(self.replica.purged_until())
     }
 
     /// Versions before this are older than `hint-keep-s`.

@@ -117,7 +117,7 @@ impl Node {
     /// Why this node cannot do all its work, if that is so.
     #[must_use]
     pub fn impairment(&self) -> Option<Impairment> {
-        if self.roles.strict.as_ref().is_some_and(|strict| strict.is_superseded()) {
+        if self.strict().is_some_and(|strict| strict.is_superseded()) {
             return Some(Impairment::OlderCluster);
         }
         let view = self.view.load();
@@ -191,7 +191,7 @@ impl Node {
 
     /// Whether slow fsyncs have delayed writes for this long, or would if the node returned to service.
     fn is_slow(&self, watchdog: &Watchdog, time: Duration) -> bool {
-        let limit = if self.roles.strict.is_some() { SLOW_FROM } else { LATE_FROM };
+        let limit = if self.strict().is_some() { SLOW_FROM } else { LATE_FROM };
         watchdog.is_sync
             && (time <= watchdog.disks.worst(Meter::slow_for)
                 || (self.states.condition().is_ejected() && watchdog.disks.worst(|it| it.took(limit))))
@@ -242,7 +242,7 @@ impl Node {
     ) -> bool {
         let Some((_, report)) = watchdog.reports.get(&member.id) else {
             // An older release cannot tell, and honors an ejection only in the default mode.
-            return !self.reports_progress(member) && self.roles.strict.is_none();
+            return !self.reports_progress(member) && self.strict().is_none();
         };
         let latency = if symptom == Impairment::DiskStalled {
             watchdog.disks.worst(Meter::latency)

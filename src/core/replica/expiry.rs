@@ -130,7 +130,14 @@ impl Expiry {
     #[must_use]
     #[inline]
     pub fn has_expired(&self, meta: &Meta) -> bool {
-        meta.expires_at != 0 && meta.expires_at <= self.now_ms.load(Relaxed)
+        self.has_passed(meta.expires_at)
+    }
+
+    /// Whether an expiry time has passed; 0 never does.
+    #[must_use]
+    #[inline]
+    pub fn has_passed(&self, expires_at: u64) -> bool {
+        expires_at != 0 && expires_at <= self.now_ms.load(Relaxed)
     }
 
     /// Notes the expiry of an item that was stored.

@@ -41,20 +41,6 @@ impl Replica {
         Ok(uncertain.or_else(|| self.visible(stored)).map(|meta| Record::of(&meta, bytes)))
     }
 
-    /// The same for a client's read, which must not see an item that only the local clock calls expired.
-    ///
-    /// # Errors
-    /// The value is only on disk.
-    pub fn read_visible_record<'a>(
-        &self,
-        partition: u16,
-        key: &Key,
-        bytes: &'a mut Vec<u8>,
-    ) -> Result<Option<Record<'a>>, ColdValue> {
-        bytes.clear();
-        Ok(self.read_stored(partition, key, bytes)?.map(|meta| Record::of(&meta, bytes)))
-    }
-
     /// Looks a key up and appends its stored bytes, which mean nothing if the result is no value.
     ///
     /// # Errors

@@ -154,7 +154,8 @@ impl Replica {
     pub fn rewrite(
         &self,
         partition: u16,
-        (key, request): (&Key, RequestKey),
+        key: &Key,
+        request: RequestKey,
         may_use_reserve: bool,
         change: Change<'_>,
         set: &mut Vec<u8>,

@@ -227,8 +227,8 @@ impl Page<'_> {
             ("tombstones", "Tombstones stored on this node.", state.tombstones),
             ("hints", "Hints held for unavailable replicas.", state.hints.0),
             ("hints_bytes", "Memory used by hints.", state.hints.1),
-            ("writes_in_progress", "In-flight writes waiting for other members.", state.in_progress.0),
-            ("reads_in_progress", "In-flight reads waiting for other members.", state.in_progress.1),
+            ("writes_in_progress", "In-flight writes waiting for other members.", state.in_progress.writes),
+            ("reads_in_progress", "In-flight reads waiting for other members.", state.in_progress.reads),
             ("partitions", "Partitions for which this node is a replica.", state.syncing.1),
             (
                 "partitions_to_copy",

@@ -44,7 +44,8 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
 pub(crate) fn note_sends(outbox: &Outbox) {
     let mut lines = String::new();
     for send in outbox.sends() {
-        let (bytes, to) = (outbox.bytes(send), send.to);
+        let bytes = outbox.bytes(send);
+        let to = send.address().map_or_else(|| "a memcached client".to_owned(), |to| to.to_string());
         if send.lane == Lane::Client {
             if let Some((id, status)) = decode_reply(bytes) {
                 writeln!(lines, "request {id:?} answered to {to}: {status:?}")

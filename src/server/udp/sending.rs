@@ -128,14 +128,14 @@ impl Control {
 unsafe impl Send for BatchSender {}
 
 impl Group {
-    fn of(send: &Outgoing, bytes: usize) -> Self {
+    fn of(to: SocketAddr, send: &Outgoing, bytes: usize) -> Self {
         Self {
             // Full frames cannot share a datagram, so they become segments.
             is_joined: is_frame(send) && bytes != JOINED_BYTES_MAX,
             has_frames: is_frame(send),
             from: send.from,
-            to: send.to,
-            name: send.to.into(),
+            to,
+            name: to.into(),
             segment_bytes: 0,
             bytes: 0,
             datagrams: 0,
@@ -145,8 +145,8 @@ impl Group {
         }
     }
 
-    fn takes(&self, send: &Outgoing, bytes: usize, limits: Segmentation) -> bool {
-        if self.to != send.to || self.has_frames != is_frame(send) {
+    fn takes(&self, to: SocketAddr, send: &Outgoing, bytes: usize, limits: Segmentation) -> bool {
+        if self.to != to || self.has_frames != is_frame(send) {
             return false;
         }
         if self.is_joined {
@@ -223,7 +223,7 @@ impl BatchSender {
     /// order.
     pub(crate) fn send(&mut self, socket: &UdpSocket, lanes: &[Lane], outbox: &Outbox) -> Sent {
         let mut sent = Sent::default();
-        let mut waiting = outbox.sends().iter().filter(|send| lanes.contains(&send.lane));
+        let mut waiting = outbox.datagrams(lanes);
         loop {
             self.group(outbox, waiting.by_ref().take(SEND_BATCH_DATAGRAMS));
             if self.groups.is_empty() {
@@ -234,19 +234,19 @@ impl BatchSender {
         }
     }
 
-    fn group<'a>(&mut self, outbox: &Outbox, sends: impl Iterator<Item = &'a Outgoing>) {
+    fn group<'a>(&mut self, outbox: &Outbox, sends: impl Iterator<Item = (SocketAddr, &'a Outgoing)>) {
         self.assigned.clear();
         self.groups.clear();
-        for send in sends {
+        for (to, send) in sends {
             let bytes = outbox.bytes(send);
             let looked_at = if is_frame(send) { FRAME_GROUPS_LOOKED_AT_MAX } else { GROUPS_LOOKED_AT_MAX };
             let first_looked_at = self.groups.len().saturating_sub(looked_at);
             let limits = self.segmentation;
-            let takes = |group: &Group| group.takes(send, bytes.len(), limits);
+            let takes = |group: &Group| group.takes(to, send, bytes.len(), limits);
             let index = match self.groups[first_looked_at..].iter().rposition(takes) {
                 Some(found) => first_looked_at + found,
                 None => {
-                    self.groups.push(Group::of(send, bytes.len()));
+                    self.groups.push(Group::of(to, send, bytes.len()));
                     self.groups.len() - 1
                 }
             };

@@ -75,7 +75,7 @@ impl Host {
         );
         let answer = outbox.sends()[before..]
             .last()
-            .filter(|send| send.to == from)
+            .filter(|send| send.address() == Some(from))
             .map(|send| outbox.bytes(send).to_vec());
         answer.inspect(|_| outbox.withdraw_last())
     }

@@ -4,7 +4,7 @@
 
 use super::BEGIN;
 use crate::ids::MemberId;
-use crate::outbox::Outbox;
+use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
 use crate::sim::history::History;
@@ -15,16 +15,16 @@ use std::net::SocketAddr;
 pub(super) fn joined(outbox: &Outbox, hosts: &[Host], history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
     let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
     let mut reassembly = Reassembly::default();
-    for send in outbox.sends() {
+    for (address, send) in outbox.datagrams(&Lane::ALL) {
         let bytes = outbox.bytes(send);
-        note_frame(history, hosts, &mut reassembly, send.to, bytes);
+        note_frame(history, hosts, &mut reassembly, address, bytes);
         let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
             let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
-            *to == send.to && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
+            *to == address && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
         };
         match datagrams.last_mut().filter(joins) {
             Some((_, before)) => before.extend_from_slice(bytes),
-            None => datagrams.push((send.to, bytes.to_vec())),
+            None => datagrams.push((address, bytes.to_vec())),
         }
     }
     datagrams

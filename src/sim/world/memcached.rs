@@ -5,8 +5,8 @@
 use super::World;
 use super::bulk::bulk_time;
 use super::events::Event;
-use crate::memcached::{Connection, Context, Options, Room, connection_of};
-use crate::outbox::Send;
+use crate::memcached::{Connection, Context, Options, Room};
+use crate::outbox::{Destination, Send};
 use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::sim::host::{Host, Plane, State};
 use crate::sim::item_load::{ItemLoad, STEP_EVERY};
@@ -105,8 +105,7 @@ impl World {
     /// Takes what leaves over TCP out of a node's outbox.
     pub(super) fn divert(&mut self, node: usize, leaves_at: Instant) {
         let Some(process) = &mut self.hosts[node].process else { return };
-        let is_for_tcp =
-            |send: &Send| connection_of(send.to).is_some() || DATAGRAM_FRAME_BYTES_MAX < send.bytes();
+        let is_for_tcp = |send: &Send| send.address().is_none() || DATAGRAM_FRAME_BYTES_MAX < send.bytes();
         let mut diverted = Vec::new();
         if let Some(first) = process.outbox.sends().iter().position(is_for_tcp) {
             process
@@ -114,9 +113,10 @@ impl World {
                 .extract(first, is_for_tcp, |send, bytes| diverted.push((send.to, Box::<[u8]>::from(bytes))));
         }
         for (to, bytes) in diverted {
-            if let Some(id) = connection_of(to) {
+            if let Destination::Connection(id) = to {
                 self.push(leaves_at, Event::Session { index: id as usize, reply: Some(bytes) });
-            } else if let Some(other) = Host::at(&self.hosts, to)
+            } else if let Destination::Address(to) = to
+                && let Some(other) = Host::at(&self.hosts, to)
                 && let (here, there) = (Place::Node(node), Place::Node(other))
                 && !(self.network.is_cut(here, there) || self.network.is_cut(there, here))
                 && !(self.hosts[node].is_tcp_blocked || self.hosts[other].is_tcp_blocked)

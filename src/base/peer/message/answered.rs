@@ -25,6 +25,15 @@ pub struct Answered {
     pub held: Duration,
 }
 
+impl Answered {
+    /// Whether it reports a chained write instead of a read.
+    #[must_use]
+    #[inline]
+    pub fn ends_chain(&self) -> bool {
+        self.version == Version::default()
+    }
+}
+
 /// Appends a list of at most [`ANSWERED_MAX`]; more would be left out.
 pub fn push_answered(out: &mut Vec<u8>, answered: impl ExactSizeIterator<Item = Answered>) {
     out.push(answered.len().min(ANSWERED_MAX) as u8);

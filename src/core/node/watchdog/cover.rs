@@ -13,7 +13,7 @@ const VOTERS_MIN: usize = 3;
 impl Node {
     /// The fewest members that can acknowledge a write.
     pub(super) fn members_min(&self) -> usize {
-        if self.roles.strict.is_some() { self.backups().max(1) + 1 } else { 1 }
+        if self.strict().is_some() { self.backups().max(1) + 1 } else { 1 }
     }
 
     /// Whether these members, by ascending index, can serve everything that this node does.
@@ -22,7 +22,7 @@ impl Node {
             return false;
         }
         let is_among = |index: &u16| others.binary_search(index).is_ok();
-        if let Some(strict) = &self.roles.strict {
+        if let Some(strict) = self.strict() {
             return strict.is_covered_by(|id| view.index_of(id).as_ref().is_some_and(is_among));
         }
         let reports = self.reports(view);
@@ -43,8 +43,8 @@ impl Node {
 
     /// Whether a layout of these members alone would restore full redundancy.
     pub(super) fn is_replaceable_by(&self, view: &ClusterView, others: &[u16]) -> bool {
-        let replicas = view.changed_replicas().unwrap_or(self.roles.shared.settings.replicas);
-        let voters = if self.roles.strict.is_some() { VOTERS_MIN } else { 0 };
+        let replicas = view.changed_replicas().unwrap_or(self.requests.shared.settings.replicas);
+        let voters = if self.strict().is_some() { VOTERS_MIN } else { 0 };
         let placed = others.iter().filter(|index| view.is_placed(view.member(**index).id));
         replicas.max(voters).max(self.members_min()) <= placed.count()
             && self.failover_fits.load(Ordering::Relaxed)

@@ -35,8 +35,6 @@ pub(crate) enum Trust {
     Unverified,
     /// It passed all checks that are configured.
     Client,
-    /// It is a request within an admitted batch.
-    Batched,
     /// Its sender has the cluster key.
     Operator,
 }
@@ -278,8 +276,9 @@ impl Access {
     #[inline(never)]
     fn charge_last_reply(&self, now: Instant, budget: &ReplyBudget, outbox: &mut Outbox) {
         let Some(reply) = outbox.sends().last() else { return };
-        let route = (reply.from, reply.to);
-        let allowance = budget.spend(now, reply.to, outbox.bytes(reply));
+        let Some(to) = reply.address() else { return };
+        let route = (reply.from, to);
+        let allowance = budget.spend(now, to, outbox.bytes(reply));
         if allowance != Allowance::Sufficient {
             outbox.withdraw_last();
             outbox.count(Metric::RepliesWithheld);

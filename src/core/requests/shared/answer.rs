@@ -1,14 +1,14 @@
 //! Client replies and load shedding.
 //!
-//! Invariant: each call counts its request in the loss ledger exactly once.
+//! Invariant: each call that ends a request counts it in the loss ledger exactly once.
 
-use super::mutation::Change;
-use crate::ids::RequestKey;
+use super::Shared;
+use super::commit::Evidence;
+use crate::cluster::Turn;
+use crate::ids::OwnAddress;
 use crate::metrics::Metric;
-use crate::requests::available::coordinator::siblings;
-use crate::requests::available::front_end::batch;
-use crate::requests::shared::commit::Evidence;
-use crate::requests::{Client, Shared, Turn};
+use crate::replica::state::Join;
+use crate::requests::op::{Client, ReplyTo};
 use violet_client::wire::{self, Format, text_parts};
 use violet_client::{Response, Status, Value};
 
@@ -57,7 +57,7 @@ impl Shared {
     /// their batch. Other raw requests get no reply, because an error code aborts a raw client's run.
     pub(crate) fn shed(&self, turn: &mut Turn<'_>, client: &Client, reason: Metric) {
         turn.outbox.count(reason);
-        if client.format == Format::Protobuf || batch::place_of(client.address).is_some() {
+        if client.format == Format::Protobuf || client.route.to.is_internal() {
             let response = Response::of_status(client.id, Status::Overload);
             let response = Response { overload_wait_ms: Some(OVERLOAD_WAIT_MS), ..response };
             self.reply(turn, client, &response);
@@ -67,33 +67,63 @@ impl Shared {
     /// Drops the delayed duplicate of a request that its client has acknowledged. A batch does not wait for it.
     pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Client) {
         turn.outbox.count(Metric::DroppedDuplicate);
-        if client.front_end.is_none() && batch::place_of(client.address).is_some() {
-            self.send_reply(turn, client.asked, client.address, |_| {});
+        if client.route.front_end.is_none() && client.route.to.is_internal() {
+            self.deliver(turn, &client.route.to, client.route.asked, |_| {});
         }
     }
 
-    /// Answers a retried mutation from its cached status.
-    pub(crate) fn answer_again(&self, turn: &mut Turn<'_>, client: &Client, datagram: &[u8], status: Status) {
+    /// Answers "overloaded" if the join may take long, and otherwise drops the request.
+    #[cold]
+    pub(crate) fn refuse_before_join(&self, turn: &mut Turn<'_>, client: &Client) {
+        if matches!(self.states.condition().join, Join::Refused | Join::AwaitingMembers) {
+            // No backoff is suggested: the wait depends on an operator or another machine.
+            self.answer_status(turn, client, Status::Overload);
+        } else {
+            turn.outbox.count(Metric::DroppedFenced);
+        }
+    }
+
+    /// Answers a retried mutation from its cached status. A success carries `payload` as its value.
+    pub(crate) fn answer_again(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Client,
+        status: Status,
+        payload: Option<&[u8]>,
+    ) {
         turn.outbox.count(Metric::RepliesRepeated);
         let Some(committed) = self.commit(turn, Evidence::Recorded(status)) else {
             return self.answer_status(turn, client, status);
         };
         turn.outbox.count(Metric::Answered);
-        let payload = self.retry_payload(turn, datagram);
-        self.acknowledge(turn, client, committed, payload.as_deref());
+        self.acknowledge(turn, client, committed, payload);
     }
 
-    /// The value of the reply to a mutation that has succeeded earlier.
-    pub(crate) fn retry_payload(&self, turn: &Turn<'_>, datagram: &[u8]) -> Option<Box<[u8]>> {
-        let request = wire::decode_request(datagram, wire::Accept::Auto).ok()?;
-        match Change::decode(&request, datagram, &mut None)? {
-            (key, Change::Item(command)) => self.reply_to_retry(
-                turn.now,
-                (Self::partition_of(turn, &key), &key),
-                command.verb,
-                RequestKey::of(datagram).short(),
-            ),
-            (_, change) => siblings::default_payload(&change),
+    /// Passes another member's reply on to a client of this node.
+    pub(crate) fn relay(&self, turn: &mut Turn<'_>, to: ReplyTo, asked: OwnAddress, datagram: &[u8]) {
+        turn.outbox.count(Metric::RepliesForeign);
+        self.deliver(turn, &to, asked, |out| out.extend_from_slice(datagram));
+    }
+
+    /// Hands an encoded reply to a client of this node.
+    #[inline]
+    pub(super) fn deliver(
+        &self,
+        turn: &mut Turn<'_>,
+        to: &ReplyTo,
+        asked: OwnAddress,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        match *to {
+            ReplyTo::Datagram(address) => {
+                turn.outbox.reply(asked, address, write);
+                self.access.limit_last_reply(turn.now, turn.outbox);
+            }
+            ReplyTo::BatchSlot { batch, place } => {
+                self.gather(turn, batch, |batch| _ = batch.take(place.into(), write))
+            }
+            ReplyTo::Connection(id) => turn.outbox.reply_to_connection(id, write),
+            ReplyTo::Discard => {}
         }
     }
 }

@@ -9,7 +9,7 @@
 //! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
 use crate::ids::RequestKey;
-use crate::requests::available::front_end::batch;
+use crate::requests::op::ReplyTo;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -64,8 +64,8 @@ impl Default for Recent {
 }
 
 /// Includes the port, because clients retry from the same socket.
-fn digest_of(request: RequestKey, from: SocketAddr) -> u64 {
-    request.short().wrapping_add(u64::from(from.port()).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+fn digest_of(request: RequestKey, from: &ReplyTo) -> u64 {
+    request.short().wrapping_add(u64::from(from.to_wire().port()).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// The wildcard for all sockets of an IP address. No real socket has port 0.
@@ -130,10 +130,8 @@ impl Clients {
     }
 
     /// Notes a request that another member is going to answer directly. Proxied ones would dilute the share of retries.
-    pub fn note_asked(&self, now: Instant, client: SocketAddr) {
-        if batch::place_of(client).is_some() {
-            return;
-        }
+    pub fn note_asked(&self, now: Instant, from: &ReplyTo) {
+        let ReplyTo::Datagram(client) = *from else { return };
         for counts in self.counts(now, client) {
             counts.asked.fetch_add(1, Ordering::Relaxed);
         }
@@ -141,10 +139,8 @@ impl Clients {
 
     /// Counts a retry, and proxies the client if it retries half of its requests. Even behind NAT it need not retry all,
     /// because a chain sometimes ends at the front end.
-    fn note_repeat(&self, now: Instant, client: SocketAddr) {
-        if batch::place_of(client).is_some() {
-            return;
-        }
+    fn note_repeat(&self, now: Instant, from: &ReplyTo) {
+        let ReplyTo::Datagram(client) = *from else { return };
         for (counts, client) in self.counts(now, client).into_iter().zip([client, wildcard_of(client)]) {
             let repeated = counts.repeated.fetch_add(1, Ordering::Relaxed) + 1;
             let asked = counts.asked.load(Ordering::Relaxed);
@@ -180,19 +176,19 @@ impl Clients {
     }
 
     /// Notes that another member answers this read.
-    pub fn note_direct_read(&self, now: Instant, request: RequestKey, from: SocketAddr) {
+    pub fn note_direct_read(&self, now: Instant, request: RequestKey, from: &ReplyTo) {
         self.direct_reads.note(now, digest_of(request, from), true);
     }
 
     /// Whether this is a retry of a read that another member answered. Counts the first one.
     #[must_use]
-    pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
+    pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
         self.is_repeat(&self.direct_reads, now, request, from)
     }
 
     /// Records a forwarded mutation, and counts it unless its reply is proxied.
     #[inline]
-    pub fn note_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr, needs_proxy: bool) {
+    pub fn note_forwarded(&self, now: Instant, request: RequestKey, from: &ReplyTo, needs_proxy: bool) {
         if !needs_proxy {
             self.note_asked(now, from);
         }
@@ -201,11 +197,11 @@ impl Clients {
 
     /// Whether this is a retry of a forwarded mutation. Counts it if the last attempt was not proxied.
     #[must_use]
-    pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
+    pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
         self.is_repeat(&self.forwarded, now, request, from)
     }
 
-    fn is_repeat(&self, recent: &Recent, now: Instant, request: RequestKey, from: SocketAddr) -> bool {
+    fn is_repeat(&self, recent: &Recent, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
         let digest = digest_of(request, from);
         let is_repeat = recent.age(now, digest).is_some_and(|age| REPEAT_AFTER_MIN <= age);
         if is_repeat && recent.take_direct(digest) {
@@ -226,9 +222,9 @@ mod tests {
     /// Records requests and retries. Returns whether the client is then proxied.
     fn check_of(clients: &Clients, now: Instant, client: SocketAddr, asked: u32, repeated: u32) -> bool {
         for number in 0..asked {
-            clients.note_asked(now, client);
+            clients.note_asked(now, &ReplyTo::Datagram(client));
             if number < repeated {
-                clients.note_repeat(now, client);
+                clients.note_repeat(now, &ReplyTo::Datagram(client));
             }
         }
         clients.needs_proxy(now, client)
@@ -282,7 +278,8 @@ mod tests {
 
     #[test]
     fn many_retries_of_one_request_count_once() {
-        let (clients, start, from) = (Clients::new(1), Instant::from_nanos(1 << 60), client(1));
+        let (clients, start, from) =
+            (Clients::new(1), Instant::from_nanos(1 << 60), &ReplyTo::Datagram(client(1)));
         clients.note_direct_read(start, RequestKey(1), from);
         clients.note_forwarded(start, RequestKey(2), from, false);
         for retry in 1..=2 * REPEATS_MIN {
@@ -290,36 +287,42 @@ mod tests {
             assert!(clients.is_repeated_read(now, RequestKey(1), from));
             assert!(clients.is_forwarded(now, RequestKey(2), from));
             clients.note_forwarded(now, RequestKey(2), from, true);
-            assert!(!clients.needs_proxy(now, from), "after {retry} retries");
+            assert!(!clients.needs_proxy(now, client(1)), "after {retry} retries");
         }
     }
 
     #[test]
     fn retries_of_proxied_requests_do_not_extend_proxying() {
-        let (clients, start, from) = (Clients::new(1), Instant::from_nanos(1 << 60), client(1));
+        let (clients, start, from) =
+            (Clients::new(1), Instant::from_nanos(1 << 60), &ReplyTo::Datagram(client(1)));
         let send_and_retry = |now: Instant| {
             for request in (1..=REPEATS_MIN).map(|number| RequestKey(number.into())) {
-                clients.note_forwarded(now - REPEAT_AFTER_MIN, request, from, clients.needs_proxy(now, from));
+                clients.note_forwarded(
+                    now - REPEAT_AFTER_MIN,
+                    request,
+                    from,
+                    clients.needs_proxy(now, client(1)),
+                );
                 assert!(clients.is_forwarded(now, request, from));
             }
         };
         send_and_retry(start);
-        assert!(clients.needs_proxy(start, from));
+        assert!(clients.needs_proxy(start, client(1)));
         send_and_retry(start + REMEMBERED_FOR / 2);
-        assert!(!clients.needs_proxy(start + REMEMBERED_FOR, from));
+        assert!(!clients.needs_proxy(start + REMEMBERED_FOR, client(1)));
     }
 
     #[test]
     fn a_retry_needs_the_same_socket_and_a_minimum_delay() {
         let now = Instant::from_nanos(1 << 60);
-        let (request, from) = (RequestKey(5), client(1));
+        let (request, from) = (RequestKey(5), &ReplyTo::Datagram(client(1)));
         let clients = Clients::new(1);
         clients.note_direct_read(now, request, from);
         clients.note_forwarded(now, RequestKey(6), from, false);
         assert!(!clients.is_repeated_read(now, request, from), "too soon");
         let later = now + REPEAT_AFTER_MIN;
         assert!(clients.is_repeated_read(later, request, from));
-        assert!(!clients.is_repeated_read(later, request, client(2)));
+        assert!(!clients.is_repeated_read(later, request, &ReplyTo::Datagram(client(2))));
         assert!(!clients.is_repeated_read(later, RequestKey(6), from));
         assert!(clients.is_forwarded(later, RequestKey(6), from));
     }

@@ -6,16 +6,17 @@
 //! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through [`Shared::acknowledge`] or
 //! [`Batch::acknowledge`], which consume a token. All other reply functions assert this.
 
+use super::Shared;
+use super::batch::Batch;
+use super::targets::{GroupTarget, Target, TargetState};
+use crate::cluster::Turn;
 use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
-use crate::requests::available::coordinator::group::GroupTarget;
-use crate::requests::available::coordinator::write_op::{Phase, TargetState, WriteOp};
-use crate::requests::available::front_end::batch::Batch;
-use crate::requests::{Client, Shared, Turn};
+use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use violet_client::wire::item::CONFLICT;
-use violet_client::{Format, MessageId, Response, Status, Value, wire};
+use violet_client::{Format, Key, MessageId, Response, Status, Value, wire};
 
 /// Permission to acknowledge one mutation, or those of one write group.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ impl Committed {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Evidence<'a> {
     /// The coordinator's record of each holder.
-    Replicated(&'a WriteOp),
+    Replicated(&'a Copies<'a>),
     /// The other replicas of a write group, and the log offset after its entries; 0 if that is not known yet.
     Grouped { targets: &'a [GroupTarget], logged_until: u64 },
     /// The result at one link of a chain. Earlier links forward only what they have stored.
@@ -47,6 +48,18 @@ pub(crate) enum Evidence<'a> {
     Wiped,
 }
 
+/// A write that its coordinator has stored and sent to the other holders.
+#[derive(Debug)]
+pub(crate) struct Copies<'a> {
+    pub(crate) key: &'a Key,
+    pub(crate) targets: &'a [Target],
+    pub(crate) rule: WriteRule,
+    /// The reply if it commits now.
+    pub(crate) status: Status,
+    /// That status depends on what the other holders find.
+    pub(crate) polls_holders: bool,
+}
+
 /// Whether this status tells the client of a mutation that it took effect, or what it found.
 fn is_acknowledgement(status: Status) -> bool {
     matches!(status, Status::Success | Status::NoSuchKey | CONFLICT)
@@ -57,7 +70,7 @@ impl Shared {
     #[inline]
     pub(crate) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
         let (is_committed, status) = match evidence {
-            Evidence::Replicated(op) => (self.satisfies_rule(turn, op), op.status()),
+            Evidence::Replicated(copies) => (self.satisfies_rule(turn, copies), copies.status),
             Evidence::Grouped { targets, .. } => {
                 let is_complete = targets.iter().all(|target| target.waiting == 0);
                 (is_complete || inject!(self.replica, groups_commit_on_first_response), Status::Success)
@@ -75,17 +88,15 @@ impl Shared {
         is_committed.then_some(Committed(status))
     }
 
-    fn satisfies_rule(&self, turn: &Turn<'_>, op: &WriteOp) -> bool {
-        if op.phase != Phase::Writing {
-            return false;
-        }
-        let states = || op.targets.iter().map(|target| target.state);
+    #[inline]
+    fn satisfies_rule(&self, turn: &Turn<'_>, write: &Copies<'_>) -> bool {
+        let states = || write.targets.iter().map(|target| target.state);
         if states().all(TargetState::is_settled) || inject!(self.replica, early_ack) {
             return true;
         }
-        match op.rule {
+        match write.rule {
             // Any holder may still find the key.
-            _ if op.kind.polls_holders() => false,
+            _ if write.polls_holders => false,
             WriteRule::AllLive => false,
             WriteRule::Quorum => {
                 let copies = 1 + states().filter(|state| *state == TargetState::Acknowledged).count();
@@ -120,24 +131,22 @@ impl Shared {
 
     /// Sends a reply directly, or through the front end if the client needs that.
     fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
-        let front_end = client.front_end.filter(|_| client.needs_proxy || client.fast_path != 0);
-        if let Some(front_end) = front_end.and_then(|member| turn.view.index_of(member)) {
+        let ReplyRoute { to, asked, front_end, needs_proxy, fast_path } = client.route;
+        let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
+        let Some(front_end) = front_end else { return self.deliver(turn, &client.route.to, asked, write) };
+        if (needs_proxy || fast_path != 0)
+            && let Some(front_end) = turn.view.index_of(front_end)
+        {
             turn.outbox.count(Metric::RepliesProxied);
             let mut datagram = turn.outbox.lend();
-            wire::encode_response(client.format, response, &mut datagram);
-            let Client { address, asked, fast_path, .. } = *client;
-            let message = Message::Reply { client: address, asked, token: fast_path, datagram: &datagram };
+            write(&mut datagram);
+            let message =
+                Message::Reply { client: to.to_wire(), asked, token: fast_path, datagram: &datagram };
             self.send(turn, front_end, &message);
             turn.outbox.give_back(datagram);
-        } else {
+        } else if !needs_proxy && let ReplyTo::Datagram(address) = to {
             // A node that is not the front end was not asked at any address of its own.
-            let asked = if client.front_end.is_none() { client.asked } else { OwnAddress::default() };
-            let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
-            if client.front_end.is_none() {
-                self.send_reply(turn, asked, client.address, write);
-            } else if !client.needs_proxy {
-                turn.outbox.reply(asked, client.address, write);
-            }
+            turn.outbox.reply(OwnAddress::default(), address, write);
         }
     }
 }

@@ -8,9 +8,10 @@
 //!
 //! Invariant: in buffered mode each function here is one untaken branch.
 
+use super::Shared;
 use super::commit::Evidence;
+use crate::cluster::Turn;
 use crate::peer::{CompletionRecord, Message};
-use crate::requests::{Shared, Turn};
 use violet_client::{Key, Status};
 
 /// Stands for the end of the log when the handler returns.
@@ -58,8 +59,8 @@ impl Shared {
             Evidence::Recorded(_) => self.require_log(turn),
             _ if inject!(self.replica, coordinators_skip_fsync) => {}
             // Waiting for later entries too would add a second fsync to the replicas' one.
-            Evidence::Replicated(op) if op.status() == Status::Success && !op.kind.polls_holders() => {
-                self.require_key(turn, &op.key)
+            Evidence::Replicated(write) if write.status == Status::Success && !write.polls_holders => {
+                self.require_key(turn, write.key)
             }
             Evidence::Grouped { logged_until: offset @ 1.., .. } => turn.outbox.require(offset),
             Evidence::Replicated(_)

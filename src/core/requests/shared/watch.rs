@@ -5,13 +5,14 @@
 //!
 //! Invariant: all buffers are bounded, and without a watcher a request costs one comparison.
 
+use crate::metrics::Metric;
+use crate::requests::op::{Action, ReplyTo};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::{Key, Operation};
+use violet_client::Key;
 
 /// The duration of the lease.
 const KEEP: Duration = Duration::from_secs(20);
@@ -122,21 +123,21 @@ impl Watch {
         &self,
         now: Instant,
         waited: Duration,
-        operation: &Operation<'_>,
-        from: SocketAddr,
+        key: &Key,
+        action: &Action<'_>,
+        from: &ReplyTo,
     ) {
-        let Some(key) = operation.key() else { return };
         if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLED) {
-            let place = usize::from(!matches!(operation, Operation::Get { .. }));
+            let place = usize::from(action.metric() != Metric::RequestsGet);
             let mut watchers = self.watchers.lock();
             for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
                 watcher.hot.sample(*key, place);
             }
         }
-        let name = match operation {
-            Operation::Get { .. } => "get",
-            Operation::Remove { .. } => "remove",
-            Operation::Put { .. } | Operation::PutWithContext { .. } => "put",
+        let name = match action.metric() {
+            Metric::RequestsGet => "get",
+            Metric::RequestsRemove => "remove",
+            _ if action.change().is_some() => "put",
             _ => "question",
         };
         self.note_slow(now, key, name, waited, || "queued on this node".to_owned());
@@ -281,8 +282,10 @@ mod tests {
         Instant::from_nanos(millis * 1_000_000)
     }
 
-    fn get(key: &str) -> Operation<'static> {
-        Operation::Get { key: Key::parse(key.as_bytes()).expect("short enough") }
+    const CLIENT: ReplyTo = ReplyTo::Connection(1);
+
+    fn key_of(name: &str) -> Key {
+        Key::parse(name.as_bytes()).unwrap()
     }
 
     #[test]
@@ -291,7 +294,7 @@ mod tests {
         let _ = watch.ask(at(1), &json!({ "fresh": true }));
         for round in 0..40_000 {
             let key = if round % 3 == 0 { "hot".to_owned() } else { format!("k{}", round % 9_973) };
-            watch.on_request(at(2), Duration::ZERO, &get(&key), SocketAddr::from(([127, 0, 0, 1], 9)));
+            watch.on_request(at(2), Duration::ZERO, &key_of(&key), &Action::Get, &CLIENT);
         }
         let told = watch.ask(at(3), &json!({})).unwrap();
         let reads = |key: &Json| key["reads"].as_u64().expect("a number");
@@ -353,7 +356,7 @@ mod tests {
         };
         questions.iter().for_each(|question| _ = poll(question));
         for (key, millis) in [("a", 0), ("a", 5), ("b", 10)] {
-            watch.on_request(at(1), Duration::from_millis(millis), &get(key), ([127, 0, 0, 1], 9).into());
+            watch.on_request(at(1), Duration::from_millis(millis), &key_of(key), &Action::Get, &CLIENT);
         }
         assert_eq!(poll(&json!({ "watcher": 5, "fresh": true })), [0; 3]);
         let (a, b, hot) = ([2, 0, 0], [1, 0, 0], [0, 0, 1]);

@@ -48,7 +48,7 @@ pub(super) struct Timers {
 impl Strict {
     pub(super) fn confirm_soon(&self, now: Instant, partition: u16) {
         self.slots.to_confirm.add(partition);
-        self.wake_at(now + CONFIRM_AFTER);
+        self.due.wake_at(now + CONFIRM_AFTER);
     }
 
     pub(super) fn on_confirm(&self, now: Instant, confirmed: &[(u16, Epoch, Sequence)]) {
@@ -65,7 +65,7 @@ impl Strict {
             }
         }
         if was_window_full || self.space.is_throttling() {
-            self.release_held(now);
+            self.held.release(now, &self.due);
         }
         self.space.on_released(bytes);
         self.timers.lock().confirmed_kib += kib;
@@ -118,12 +118,12 @@ impl Strict {
         if confirms {
             timers.confirm_at = now + CONFIRM_AFTER / 2;
         } else {
-            self.wake_at(timers.confirm_at);
+            self.due.wake_at(timers.confirm_at);
         }
         if resends {
             timers.resend_at = now + RESEND_CHECK_EVERY;
         } else {
-            self.wake_at(timers.resend_at);
+            self.due.wake_at(timers.resend_at);
         }
         let to_sweep = self.next_sweeps(now, &mut timers.sweep);
         timers.rounds += u32::from(to_sweep.contains(&0));
@@ -199,7 +199,7 @@ impl Strict {
         let mut slot = self.slots.lock(partition);
         let Some(next) = slot.link.successor().filter(|_| !slot.link.is_drained()) else { return };
         self.slots.to_resend.add(partition);
-        self.wake_at(turn.now + RESEND_CHECK_EVERY);
+        self.due.wake_at(turn.now + RESEND_CHECK_EVERY);
         let round_trips: Duration = slot.link.members().iter().map(|id| turn.round_trip(MemberId(*id))).sum();
         // The first transmission in an epoch is no retry.
         let is_retry = slot.sent_at != Instant::ZERO;

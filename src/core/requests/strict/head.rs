@@ -192,7 +192,7 @@ impl Strict {
 
     fn thaw(&self, now: Instant, slot: &mut Slot) {
         if slot.link.thaw() {
-            self.release_held(now);
+            self.held.release(now, &self.due);
         }
     }
 

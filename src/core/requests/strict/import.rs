@@ -15,12 +15,11 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::peer::transfer::Copied;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
-use violet_client::Status;
-use violet_client::Value;
 use violet_client::members::import::Outcome;
 use violet_client::members::item::Item;
 use violet_client::members::strict::{Link, Receipt};
 use violet_client::wire::VALUE_BYTES_MAX;
+use violet_client::{Status, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Imports leave the rest of a partition's window to clients.
@@ -87,7 +86,7 @@ impl Strict {
         let sequence = self.append(now, partition, slot, &write, &bytes);
         // The write was never sent, so it is overdue.
         slot.sent_at = Instant::ZERO;
-        self.wake_at(now);
+        self.due.wake_at(now);
         Receipt { outcome, position: Some((slot.link.epoch(), sequence)) }
     }
 

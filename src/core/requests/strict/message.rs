@@ -12,7 +12,7 @@ use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
 use crate::backup::space::Room;
 use crate::ids::{Form, MemberId, OwnAddress, Version};
-use crate::requests::Client;
+use crate::requests::op::{Action, Client, ReplyRoute, ReplyShape, ReplyTo, decode_item};
 use serde::{Deserialize, Serialize};
 use violet_client::members::fields::{
     Reader, push_address, push_content, push_key, push_u64, push_value, push_version,
@@ -243,6 +243,19 @@ impl<'a> Body<'a> {
     }
 }
 
+impl<'a> Request<'a> {
+    /// What the head executes; `None` if an item command is invalid.
+    #[inline]
+    pub(super) fn action(&self) -> Option<Action<'a>> {
+        Some(match self.command {
+            Command::Get { .. } => Action::Get,
+            Command::Mutate(_, Some(value)) => Action::Put(value),
+            Command::Mutate(_, None) | Command::Expire(_) => Action::Remove,
+            Command::Item(_, datagram) => Action::Item(decode_item(self.client.format, datagram).ok()?.1),
+        })
+    }
+}
+
 impl<'a> Write<'a> {
     /// Appends the write.
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -281,27 +294,29 @@ impl<'a> Write<'a> {
 }
 
 fn push_client(out: &mut Vec<u8>, client: &Client) {
-    push_address(out, client.address);
+    push_address(out, client.route.to.to_wire());
     out.push(
-        client.asked.0 << 2 | u8::from(client.format == Format::Protobuf) << 1 | u8::from(client.needs_proxy),
+        client.route.asked.0 << 2
+            | u8::from(client.format == Format::Protobuf) << 1
+            | u8::from(client.route.needs_proxy),
     );
-    out.push(client.wants_item.into());
+    out.push((client.shape == ReplyShape::Item).into());
     out.extend_from_slice(&client.id.0);
-    push_u64(out, client.front_end.unwrap_or_default().0);
+    push_u64(out, client.route.front_end.unwrap_or_default().0);
 }
 
 #[inline]
 fn read_client(reader: &mut Reader<'_>) -> Option<Client> {
     let (address, flags) = (reader.address()?, reader.u8()?);
-    Some(Client {
-        address,
+    let shape = if reader.flag()? { ReplyShape::Item } else { ReplyShape::Plain };
+    let id = MessageId(*reader.take()?);
+    let route = ReplyRoute {
+        to: ReplyTo::from_wire(address),
         asked: OwnAddress(flags >> 2),
-        format: if flags & 2 == 0 { Format::Raw } else { Format::Protobuf },
-        wants_item: reader.flag()?,
-        id: MessageId(*reader.take()?),
         front_end: Some(MemberId(reader.u64()?)),
-        mutates: true,
         needs_proxy: flags & 1 == 1,
         fast_path: 0,
-    })
+    };
+    let format = if flags & 2 == 0 { Format::Raw } else { Format::Protobuf };
+    Some(Client { route, format, id, shape, mutates: true })
 }

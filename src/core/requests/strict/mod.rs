@@ -5,13 +5,13 @@
 //! |---|---|---|
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register`, `withdrawal`, `rivals` |
-//! | Reads and writes | [`link`] | `routing`, `reads`, `writes`, `confirmations`, `import` |
+//! | Reads and writes | [`link`] | `routing`, `held`, `reads`, `execute`, `writes`, `confirmations`, `import` |
 //! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
 //! | Restarts and recovery | [`compare`] | `labels`, `survey`, `resume`, `recover` |
 //! | `backups` | [`logs`], [`crate::backup`] | [`ramcloud`] |
 //!
-//! It replaces the other roles' handling of keys, and anti-entropy. Gossip and its layout only suggest where data goes.
+//! It takes the place of the default protocol and of anti-entropy. Gossip and its layout only suggest where data goes.
 //!
 //! Invariant: safety depends on no clock and no failure detector. A node that cannot serve safely stays silent or refuses.
 
@@ -19,8 +19,11 @@ pub mod chains;
 pub mod compare;
 pub mod completions;
 mod confirmations;
+mod deadline;
 pub mod detector;
+mod execute;
 mod head;
+mod held;
 mod import;
 pub mod items;
 mod labels;
@@ -62,11 +65,14 @@ use crate::config::Config;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::Message;
-use crate::requests::Shared;
+use crate::requests::op::ReplyTo;
+use crate::requests::shared::Shared;
+use crate::requests::shared::cold::{ParkedFrame, Sender, Waiters};
 use crate::storage::Budget;
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use arc_swap::ArcSwapOption;
 use chains::{Chains, Id, Process};
+use deadline::Deadline;
 use message::{Body, Control};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -96,13 +102,15 @@ pub struct Strict {
     space: space::Space,
     sessions: sessions::Sessions,
     pacing: pacing::Pacing,
-    held: Mutex<routing::Held>,
+    held: held::Held,
+    /// The frames that wait for a value on disk. A request is parked as a frame from this node.
+    pub(super) waiters: Waiters<ParkedFrame>,
     timers: Mutex<confirmations::Timers>,
     copies: Mutex<newcomer::Copies>,
     ramcloud: Option<ramcloud::RamCloud>,
-    /// When [`Strict::tick`] is due, and its part for the register, in nanoseconds.
-    due: AtomicU64,
-    register_due: AtomicU64,
+    /// When [`Strict::tick`] is due, and its part for the register.
+    due: Deadline,
+    register_due: Deadline,
 }
 
 impl Strict {
@@ -111,8 +119,10 @@ impl Strict {
     pub fn new(
         shared: Arc<Shared>,
         config: &Config,
-        (budget, ramcloud): (Arc<Budget>, Option<ramcloud::RamCloud>),
-        (me, seed): (MemberId, u64),
+        budget: Arc<Budget>,
+        ramcloud: Option<ramcloud::RamCloud>,
+        me: MemberId,
+        seed: u64,
         now: Instant,
     ) -> Self {
         let slots = slots::Slots::new(1 << config.partitions_log2);
@@ -126,34 +136,46 @@ impl Strict {
             has_quorum: AtomicBool::new(false),
             is_superseded: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            register: Mutex::new(register::Register::new((me.0, seed), now, shared.settings.suspect_after)),
+            register: Mutex::new(register::Register::new(me.0, seed, now, shared.settings.suspect_after)),
             sessions: sessions::Sessions::new((config.memory_mib as usize) << 20, slots.count()),
             slots,
             pacing: pacing::Pacing::new(config, Arc::clone(&budget)),
             space: space::Space::new(config, budget),
-            held: Mutex::default(),
+            held: held::Held::default(),
+            waiters: Waiters::new(&shared, seed),
             timers: Mutex::default(),
             copies: Mutex::default(),
             ramcloud,
-            due: AtomicU64::new(0),
-            register_due: AtomicU64::new(0),
+            due: Deadline::default(),
+            register_due: Deadline::default(),
             shared,
         }
     }
 
-    /// Handles the body of a strict frame. `late_by` is its excess delay.
+    /// Handles another member's message.
+    #[inline]
+    pub(super) fn on_message(&self, turn: &mut Turn<'_>, from: Sender, message: &Message<'_>) {
+        match *message {
+            Message::Strict(bytes) => self.on_frame(turn, from, bytes),
+            Message::Reply { client, asked, datagram, .. } => {
+                self.shared.relay(turn, ReplyTo::from_wire(client), asked, datagram)
+            }
+            _ => turn.outbox.count(Metric::PeerUnexpected),
+        }
+    }
+
     #[inline(never)]
-    pub fn on_frame(&self, turn: &mut Turn<'_>, from: u16, bytes: &[u8], late_by: Duration) {
+    fn on_frame(&self, turn: &mut Turn<'_>, from: Sender, bytes: &[u8]) {
         if self.is_closed.load(Ordering::Relaxed) {
             return;
         }
-        let sender = turn.view.member(from).id.0;
+        let sender = turn.view.member(from.member).id.0;
         match Body::decode(bytes) {
-            Some(Body::Request(request)) => self.on_request(turn, request, late_by),
+            Some(Body::Request(request)) => self.on_request(turn, request, from.late_by),
             Some(Body::Write { partition, epoch, sequence, write }) => {
-                self.on_write(turn, partition, (epoch, sequence), write);
+                self.on_write(turn, partition, compare::Position { epoch, sequence }, write);
             }
-            Some(Body::Fetch(key, version)) => self.on_fetch(turn, (from, late_by), bytes, &key, version),
+            Some(Body::Fetch(key, version)) => self.on_fetch(turn, from, bytes, &key, version),
             Some(Body::Fetched(key, version, value)) => self.on_fetched(turn, key, version, value),
             Some(Body::Append(append, [chunk, _])) => self.on_append(turn, sender, &append, chunk),
             Some(Body::Ack(ack)) => self.on_ack(turn, sender, &ack),
@@ -171,11 +193,12 @@ impl Strict {
 
     /// Runs the timers of the data plane.
     pub fn tick(&self, turn: &mut Turn<'_>) {
+        self.shared.expire_batches(turn);
         if turn.now < self.next_deadline() {
             return;
         }
         // Each part sets its next deadline, as does any handler that runs meanwhile.
-        self.due.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
+        self.due.clear();
         if !self.is_closed.load(Ordering::Relaxed) {
             self.tick_register(turn);
             self.tick_writes(turn);
@@ -187,13 +210,13 @@ impl Strict {
     /// When [`Strict::tick`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        Instant::from_nanos(self.due.load(Ordering::Relaxed))
+        self.due.get()
     }
 
-    fn wake_at(&self, deadline: Instant) {
-        if deadline.as_nanos() < self.due.load(Ordering::SeqCst) {
-            self.due.fetch_min(deadline.as_nanos(), Ordering::SeqCst);
-        }
+    /// Accounts for the results of counters, and drops what has waited too long for the disk. Its sender retries.
+    pub(super) fn review_tables(&self, now: Instant) {
+        self.shared.replica.numbers.review();
+        while self.waiters.take_overdue(now).is_some() {}
     }
 
     fn process(&self) -> Process {

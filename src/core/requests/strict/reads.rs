@@ -12,8 +12,9 @@ use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::peer::{self, Message};
-use crate::requests::Shared;
-use crate::requests::shared::items::Hit;
+use crate::requests::shared::Shared;
+use crate::requests::shared::cold::Sender;
+use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::storage::{ColdValue, Meta};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,8 @@ impl Strict {
         turn: &mut Turn<'_>,
         partition: u16,
         request: &mut Request<'_>,
-        (epoch, vouched): (Epoch, u8),
+        epoch: Epoch,
+        vouched: u8,
     ) -> Routed {
         let slot = self.slots.lock(partition);
         let link = &slot.link;
@@ -56,31 +58,26 @@ impl Strict {
             return self.towards(turn, next, link.members(), request);
         }
         let mut bytes = turn.outbox.lend();
-        let read = self.shared.replica.read(partition, &request.key, &mut bytes);
-        self.shared.reveal(turn, &request.key);
+        let found = self.shared.read(turn, partition, &request.key, Want::Value, &mut bytes);
         let cloud = self.ramcloud.as_ref().map(|cloud| (cloud, slot));
-        match read {
-            Ok(Some(meta))
-                if self.shared.replica.expiry.has_expired(&meta) && !inject!(self, members_expire_alone) =>
-            {
+        let (client, now) = (self.local(request.client), turn.now);
+        let mut send = |response: &Response<'_>| match &cloud {
+            Some((cloud, _slot)) => {
+                turn.outbox.count(Metric::Answered);
+                cloud.queue_reply(turn, client, response.status, response.value);
+            }
+            None => self.shared.answer(turn, &client, response),
+        };
+        match found {
+            Lookup::Hit(hit) if !self.shared.replica.expiry.has_passed(hit.expires_at) => {
+                self.shared.respond_with(now, &client, &hit, send);
+            }
+            Lookup::Hit(Hit { version, .. }) if !inject!(self, members_expire_alone) => {
                 turn.outbox.give_back(bytes);
-                return Routed::As(Command::Expire(meta.version));
+                return Routed::As(Command::Expire(version));
             }
-            Ok(meta) => {
-                let (client, now) = (self.local(request.client), turn.now);
-                let mut send = |response: &Response<'_>| match &cloud {
-                    Some((cloud, _slot)) => {
-                        turn.outbox.count(Metric::Answered);
-                        cloud.queue_reply(turn, client, response.status, response.value);
-                    }
-                    None => self.shared.answer(turn, &client, response),
-                };
-                match meta.filter(|meta| !meta.removed && !self.shared.replica.expiry.has_expired(meta)) {
-                    Some(meta) => self.shared.respond_with(now, &client, &Hit::of(&meta, &bytes), send),
-                    None => send(&Response::of_status(client.id, Status::NoSuchKey)),
-                }
-            }
-            Err(cold) => self.park_read(turn, request, cold, &mut bytes),
+            Lookup::Hit(_) | Lookup::Miss { .. } => send(&Response::of_status(client.id, Status::NoSuchKey)),
+            Lookup::Cold(cold) => self.park_read(turn, request, cold, &mut bytes),
         }
         turn.outbox.give_back(bytes);
         Routed::Done
@@ -118,11 +115,11 @@ impl Strict {
     ) {
         scratch.clear();
         Body::Request(*request).encode(scratch);
-        let sender = (turn.view.me(), Duration::ZERO);
-        match self.shared.park_frame(turn, sender, &Message::Strict(scratch), &request.key, cold) {
+        let sender = Sender { member: turn.view.me(), late_by: Duration::ZERO };
+        match self.waiters.park_frame(turn, sender, &Message::Strict(scratch), &request.key, cold) {
             Ok(()) => turn.outbox.count(Metric::Forwarded),
             Err(_) if request.client.mutates => turn.outbox.count(Metric::ShedColdReads),
-            Err(_) => self.shared.shed_cold_read(turn, &self.local(request.client)),
+            Err(_) => self.shared.shed(turn, &self.local(request.client), Metric::ShedColdReads),
         }
     }
 
@@ -137,7 +134,7 @@ impl Strict {
     pub(super) fn on_fetch(
         &self,
         turn: &mut Turn<'_>,
-        sender: (u16, Duration),
+        sender: Sender,
         body: &[u8],
         key: &Key,
         version: Version,
@@ -148,11 +145,16 @@ impl Strict {
                     record.filter(|record| record.version == version).and_then(|record| record.value)
                 {
                     turn.outbox.count(Metric::ReadRepairs);
-                    self.send(turn, turn.view.member(sender.0).id.0, &Body::Fetched(*key, version, value), 0);
+                    self.send(
+                        turn,
+                        turn.view.member(sender.member).id.0,
+                        &Body::Fetched(*key, version, value),
+                        0,
+                    );
                 }
             }
             // The sender asks again after its next failed read.
-            Err(cold) => _ = self.shared.park_frame(turn, sender, &Message::Strict(body), key, cold),
+            Err(cold) => _ = self.waiters.park_frame(turn, sender, &Message::Strict(body), key, cold),
         }
     }
 

@@ -89,7 +89,7 @@ pub(super) struct Register {
 }
 
 impl Register {
-    pub(super) fn new((me, seed): (Id, u64), now: Instant, timeout: Duration) -> Self {
+    pub(super) fn new(me: Id, seed: u64, now: Instant, timeout: Duration) -> Self {
         Self {
             seed,
             seeds: BTreeSet::new(),
@@ -189,7 +189,7 @@ impl Strict {
         self.chains.store(register.chains.clone());
         (register.acceptor, register.proposer, register.is_stored) = (Acceptor::default(), None, false);
         (register.recovery, register.survey) = (Pending::Nothing, Survey::default());
-        self.release_held(now);
+        self.held.release(now, &self.due);
         self.wake_register(now);
     }
 
@@ -323,16 +323,16 @@ impl Strict {
     }
 
     pub(super) fn wake_register(&self, deadline: Instant) {
-        self.register_due.fetch_min(deadline.as_nanos(), Ordering::SeqCst);
-        self.wake_at(deadline);
+        self.register_due.wake_at(deadline);
+        self.due.wake_at(deadline);
     }
 
     pub(super) fn tick_register(&self, turn: &mut Turn<'_>) {
-        let due = Instant::from_nanos(self.register_due.load(Ordering::SeqCst));
+        let due = self.register_due.get();
         if turn.now < due {
-            return self.wake_at(due);
+            return self.due.wake_at(due);
         }
-        self.register_due.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
+        self.register_due.clear();
         let (register, now) = (&mut *self.register.lock(), turn.now);
         self.wake_register(now + TICK_EVERY);
         let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);

@@ -68,7 +68,7 @@ impl Marks {
     pub(super) fn take(&self) -> Vec<u16> {
         let words = (0..).zip(&self.0).filter(|(_, word)| word.load(Ordering::SeqCst) != 0);
         let partitions = |(index, word): (u16, &AtomicU64)| {
-            crate::requests::available::front_end::batch::places_in(word.swap(0, Ordering::SeqCst))
+            crate::requests::shared::batch::places_in(word.swap(0, Ordering::SeqCst))
                 .map(move |bit| index * 64 + bit as u16)
         };
         words.flat_map(partitions).collect()

@@ -6,7 +6,7 @@ use super::leader::{choose_voters, review_members};
 use super::message::{Body, Command, Control, Effect, Request, Write};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
 use crate::ids::{MemberId, OwnAddress, Version};
-use crate::requests::Client;
+use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::time::{Duration, Instant};
 use expect_test::expect;
 use violet_client::{Format, Key, MessageId, Status, Value};
@@ -211,17 +211,9 @@ fn voters_are_odd_and_spread_over_sites() {
 fn encodings_are_stable() {
     let (key, version) = (Key::parse(b"k").unwrap(), Version { time: 3, writer: 4 });
     let value = Value { bytes: b"v", version: 5 };
-    let client = Client {
-        address: "10.0.0.1:9".parse().unwrap(),
-        asked: OwnAddress(1),
-        format: Format::Protobuf,
-        id: MessageId([6; 16]),
-        front_end: Some(MemberId(2)),
-        mutates: true,
-        needs_proxy: true,
-        fast_path: 0,
-        wants_item: false,
-    };
+    let to = ReplyTo::Datagram("10.0.0.1:9".parse().unwrap());
+    let route = ReplyRoute { asked: OwnAddress(1), front_end: Some(MemberId(2)), ..ReplyRoute::proxied(to) };
+    let client = Client::of_mutation(route, Format::Protobuf, MessageId([6; 16]));
     let mut write = Vec::new();
     Write {
         request: Some((8, client)),

@@ -4,12 +4,12 @@
 //! Invariant: with `durability=sync` a member forwards a write only after its own fsync.
 
 use super::Strict;
-use super::chains::{Epoch, Id};
+use super::chains::Id;
 use super::compare::Position;
 use super::confirmations::RESEND_AFTER;
 use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
-use super::message::{Body, Command, Effect, Request, Write};
+use super::message::{Body, Command, Request, Write};
 use super::routing::Routed;
 use super::sessions::Standing;
 use super::slots::{Slot, Unconfirmed};
@@ -17,12 +17,13 @@ use super::stored::request_key;
 use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey};
 use crate::metrics::Metric;
-use crate::peer::{self, WriteOutcome};
+use crate::replica::numbers::token_of;
+use crate::requests::op::{Action, Change, Client, Op};
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::items::encoded;
+use crate::requests::shared::store::Update;
 use crate::time::Instant;
-use violet_client::wire::item;
-use violet_client::{Key, Status, Value};
+use violet_client::{Status, Value};
 
 /// The most unconfirmed writes of one partition.
 pub const WINDOW_MAX: usize = 256;
@@ -34,6 +35,7 @@ impl Strict {
         turn: &mut Turn<'_>,
         partition: u16,
         request: &Request<'_>,
+        op: Option<&Op<'_>>,
         hash: u64,
     ) -> Routed {
         let (slot, replica) = (&mut *self.slots.lock(partition), &self.shared.replica);
@@ -49,17 +51,26 @@ impl Strict {
         if !link.may_order() && !is_unchecked {
             return Routed::Hold;
         }
-        let datagram = if let Command::Item(_, datagram) = request.command { datagram } else { &[] };
+        let decoded;
+        let action = match op {
+            Some(op) => Some(&op.action),
+            None => {
+                decoded = request.action();
+                decoded.as_ref()
+            }
+        };
+        let Some(change) = &action.and_then(Action::change) else {
+            turn.outbox.count(Metric::ShedPending);
+            return Routed::Done;
+        };
+        let key = &request.key;
+        let update =
+            &Update { partition, key, change, request: request_key(partition, hash), token: token_of(hash) };
         if let Some(status) = slot.completions.get(hash).filter(|_| !inject!(self, no_dedup)) {
             if link.unconfirmed().iter().any(|write| write.request == hash) {
                 turn.outbox.count(Metric::DroppedDuplicate);
-            } else if let Some(cloud) = &self.ramcloud {
-                [Metric::RepliesRepeated, Metric::Answered].into_iter().for_each(|it| turn.outbox.count(it));
-                let payload = self.shared.retry_payload(turn, datagram);
-                let value = payload.as_deref().map(|bytes| Value { bytes, version: 0 });
-                cloud.queue_reply(turn, self.local(request.client), status, value);
             } else {
-                self.shared.answer_again(turn, &self.local(request.client), datagram, status);
+                self.answer_again(turn, self.local(request.client), update, hash, status);
             }
             return Routed::Done;
         }
@@ -85,37 +96,29 @@ impl Strict {
         if WINDOW_MAX <= link.unconfirmed().len() || !self.space.may_order(link.is_drained(), may_fill_up) {
             return Routed::Hold;
         }
-        let (key, mut item) = (request.key, Vec::new());
+        let mut item = Vec::new();
         // Reporting an item as missing deletes it, and one clock is not enough for that.
         if !replica.expiry.is_certain()
-            && replica.meta(partition, &key).is_some_and(|meta| replica.expiry.has_expired(&meta))
+            && replica.meta(partition, key).is_some_and(|meta| replica.expiry.has_expired(&meta))
         {
             return Routed::Hold;
         }
-        let write = match request.command {
-            Command::Mutate(_, value) => {
-                self.execute(turn.now, partition, (key, value, Form::Plain), hash, is_full)
-            }
+        let executed = match request.command {
+            Command::Mutate(..) | Command::Item(..) => self.execute(turn.now, update, is_full, &mut item),
             Command::Expire(version)
-                if replica.meta(partition, &key).is_some_and(|meta| meta.version == version) =>
+                if replica.meta(partition, key).is_some_and(|meta| meta.version == version) =>
             {
-                self.execute(turn.now, partition, (key, None, Form::Plain), 0, is_full)
+                Ok(self.expire(turn.now, update))
             }
             Command::Expire(_) | Command::Get { .. } => {
                 return Routed::As(Command::Get { epoch: 0, vouched: 0 });
             }
-            Command::Item(..) => {
-                let Ok((_, command)) = item::Command::decode(request.client.format, datagram) else {
-                    turn.outbox.count(Metric::ShedPending);
-                    return Routed::Done;
-                };
-                match self.execute_item(turn.now, (partition, key), (&command, hash), is_full, &mut item) {
-                    Ok(write) => write,
-                    Err(cold) => {
-                        self.park_read(turn, request, cold, &mut Vec::new());
-                        return Routed::Done;
-                    }
-                }
+        };
+        let mut write = match executed {
+            Ok(write) => write,
+            Err(cold) => {
+                self.park_read(turn, request, cold, &mut Vec::new());
+                return Routed::Done;
             }
         };
         // Expired items are about to free their memory.
@@ -126,7 +129,7 @@ impl Strict {
         {
             return Routed::Hold;
         }
-        let write = Write { request: Some((hash, request.client)), epoch: Some(link.epoch()), ..write };
+        (write.request, write.epoch) = (Some((hash, request.client)), Some(link.epoch()));
         turn.outbox.count(Metric::WritesCoordinated);
         turn.outbox.count_many(Metric::RefusedSpace, u64::from(write.status == Status::OutOfSpace));
         turn.outbox.count(if link.is_tail() { Metric::Answered } else { Metric::Forwarded });
@@ -138,6 +141,30 @@ impl Strict {
         Routed::Done
     }
 
+    /// Answers the retry of a committed mutation.
+    #[cold]
+    fn answer_again(
+        &self,
+        turn: &mut Turn<'_>,
+        client: Client,
+        update: &Update<'_>,
+        hash: u64,
+        status: Status,
+    ) {
+        let payload = match update.change {
+            Change::Item(command) => {
+                self.shared.reply_to_retry(turn.now, update.partition, update.key, command.verb, hash)
+            }
+            Change::Put(_) | Change::PutWithContext { .. } | Change::Remove => None,
+        };
+        let Some(cloud) = &self.ramcloud else {
+            return self.shared.answer_again(turn, &client, status, payload.as_deref());
+        };
+        turn.outbox.count(Metric::RepliesRepeated);
+        turn.outbox.count(Metric::Answered);
+        cloud.queue_reply(turn, client, status, payload.as_deref().map(|bytes| Value { bytes, version: 0 }));
+    }
+
     /// Handles a head whose log is behind. Returns whether it still answers, which a read-only one does with "out of space".
     #[cold]
     fn yields(&self, turn: &Turn<'_>, partition: u16, slot: &mut Slot) -> bool {
@@ -147,79 +174,11 @@ impl Strict {
         self.shared.replica.is_read_only()
     }
 
-    /// Decides the outcome of a mutation and applies it here. Deleting an expired item reports "no such key", and a `hash` of
-    /// 0 says that it was found expired earlier.
-    pub(super) fn execute<'a>(
-        &self,
-        now: Instant,
-        partition: u16,
-        (key, value, form): (Key, Option<Value<'a>>, Form),
-        hash: u64,
-        is_full: bool,
-    ) -> Write<'a> {
-        let (replica, clock) = (&self.shared.replica, &self.shared.clock);
-        let meta = replica.meta(partition, &key);
-        let unchanged = |status| Write { request: None, status, effect: None, epoch: None };
-        if value.is_none() && meta.is_none_or(|meta| meta.removed) {
-            return unchanged(Status::NoSuchKey);
-        }
-        if replica.is_read_only()
-            || (is_full && value.is_some_and(|value| self.grows(partition, &key, value)))
-        {
-            return unchanged(Status::OutOfSpace);
-        }
-        clock.observe(meta.map_or(0, |meta| meta.version.time));
-        let effect = Effect { key, version: clock.next(now), value, form };
-        let has_expired =
-            value.is_none() && (hash == 0 || meta.is_some_and(|meta| replica.expiry.has_expired(&meta)));
-        let (status, request) = if has_expired {
-            (Status::NoSuchKey, RequestKey(0))
-        } else {
-            (Status::Success, request_key(partition, hash))
-        };
-        if self.store(partition, &effect, request, false) {
-            Write { effect: Some(effect), ..unchanged(status) }
-        } else {
-            self.note_full(now);
-            unchanged(Status::OutOfSpace)
-        }
-    }
-
-    #[cold]
-    pub(super) fn grows(&self, partition: u16, key: &Key, value: Value<'_>) -> bool {
-        if self.ramcloud.as_ref().is_some_and(|cloud| cloud.refuses_overwrites()) {
-            return true;
-        }
-        let mut bytes = Vec::new();
-        match self.shared.replica.read_stored(partition, key, &mut bytes) {
-            Ok(meta) => meta.is_none() || bytes.len() < value.bytes.len(),
-            Err(cold) => cold.bytes() < value.bytes.len(),
-        }
-    }
-
-    /// Changes a key, and returns whether that fit. A deletion is logged as a tombstone, which names its request in the same
-    /// entry. The tombstone goes at once: copies are replaced and never merged, so no older value can return.
-    pub(super) fn store(
-        &self,
-        partition: u16,
-        effect: &Effect<'_>,
-        request: RequestKey,
-        may_use_reserve: bool,
-    ) -> bool {
-        let (replica, Effect { key, version, value, form }) = (&self.shared.replica, *effect);
-        let write = peer::Write { key, version, value, form, request };
-        let is_stored = replica.apply(partition, &write, may_use_reserve, false).0 == WriteOutcome::Applied;
-        if is_stored && value.is_none() {
-            replica.forget_record(partition, &key, version);
-        }
-        is_stored
-    }
-
     pub(super) fn on_write(
         &self,
         turn: &mut Turn<'_>,
         partition: u16,
-        (epoch, sequence): (Epoch, Sequence),
+        Position { epoch, sequence }: Position,
         bytes: &[u8],
     ) {
         let Some(mut slot) = self.slots.get(partition) else {
@@ -334,7 +293,7 @@ impl Strict {
         if slot.link.is_drained() && !slot.link.is_tail() {
             (slot.sent_at, slot.resends) = (now, 0);
             self.slots.to_resend.add(partition);
-            self.wake_at(now + RESEND_AFTER);
+            self.due.wake_at(now + RESEND_AFTER);
         }
         slot.link.push(|| {
             self.space.on_buffered(bytes.len());

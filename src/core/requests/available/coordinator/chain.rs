@@ -9,17 +9,18 @@
 //!
 //! Invariant: a write that may have reached the tail is never rolled back, because the client may have its reply.
 
-use super::write_op::{Ack, Kind, Phase, Route, TargetState, WriteOp};
-use crate::cluster::HolderInfo;
+use super::Coordinator;
+use super::write_op::{Ack, Kind, Phase, Route, WriteOp};
+use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
-use crate::requests::available::front_end::batch;
+use crate::requests::op::Client;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Arrival, Client, Coordinator, Turn};
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::targets::TargetState;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Status;
 
@@ -40,6 +41,13 @@ impl ChainIndex {
     fn slot(&self, request: RequestKey) -> &AtomicU64 {
         &self.0[request.short() as usize % self.0.len()]
     }
+}
+
+/// The retry of a write that is still running.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retry<'a> {
+    pub(super) client: &'a Client,
+    pub(super) request: RequestKey,
 }
 
 impl Coordinator {
@@ -63,17 +71,17 @@ impl Coordinator {
         let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
         op.route = Route::Chain;
         self.chains.slot(op.request).store(token, Ordering::Relaxed);
-        if op.client.front_end.is_none() {
+        if op.client.route.front_end.is_none() {
             // Another member replies, so a retry may reveal a client that needs a proxy.
-            self.shared.clients.note_forwarded(turn.now, op.request, op.client.address, false);
+            self.shared.clients.note_forwarded(turn.now, op.request, &op.client.route.to, false);
         }
-        let Client { address, format, id, .. } = op.client;
+        let Client { route, format, id, .. } = op.client;
         let message = Message::Chained {
             token,
             coordinator: turn.view.member(turn.view.me()).id,
             next: op.targets.get(1).map(|target| target.member),
             replaces: op.replaces(),
-            client: address,
+            client: route.to.to_wire(),
             format,
             id,
             write: *write,
@@ -94,14 +102,13 @@ impl Coordinator {
         let others = holders.len().saturating_sub(1);
         // The tail cannot reply to proxied, witnessed or batched requests.
         let takes_any_reply =
-            !client.needs_proxy && client.fast_path == 0 && batch::place_of(client.address).is_none();
+            !client.route.needs_proxy && client.route.fast_path == 0 && !client.route.to.is_internal();
         (1..=LENGTH_MAX).contains(&others)
             && op.rule == WriteRule::AllLive
             && (!self.shared.is_sync() || inject!(self.shared.replica, chains_skip_fsync))
             && takes_any_reply
             && op.kind != Kind::RemoveIfPresent
             && (op.existed() || !(op.kind != Kind::Put || self.shared.is_short(turn, holders)))
-            && op.payload.is_none()
             && view.is_settled()
             && holders.len() == view.replicas_of(op.partition).len()
             && holders.iter().all(|holder| holder.primary && is_able(holder))
@@ -141,22 +148,22 @@ impl Coordinator {
         }
         turn.outbox.count(Metric::Delegated);
         self.trace_reply(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
-        self.shared.record(turn, op.request, Progress::Done(Status::Success));
+        self.reply_cache.record_or_count(turn, op.request, Progress::Done(Status::Success));
     }
 
     /// A retry may mean that the client cannot receive the tail's reply.
-    pub(super) fn on_retry_of_running(&self, turn: &mut Turn<'_>, retry: &Arrival<'_>) {
+    pub(super) fn on_retry_of_running(&self, turn: &mut Turn<'_>, retry: Retry<'_>) {
         self.leave_chain(turn, self.chains.slot(retry.request).load(Ordering::Relaxed), Some(retry));
     }
 
     /// Switches a chained write to fan-out after a timeout or the `retry` of its client. Returns whether it was chained.
-    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token, retry: Option<&Arrival<'_>>) -> bool {
+    pub(super) fn leave_chain(&self, turn: &mut Turn<'_>, token: Token, retry: Option<Retry<'_>>) -> bool {
         let left = self.writes.update(token, |op| {
             let chained = op.route == Route::Chain && retry.is_none_or(|retry| retry.request == op.request);
             if chained {
                 (op.route, op.ack) = (Route::FanOut, op.ack.max(Ack::Delegated));
                 if let Some(retry) = retry {
-                    (op.route, op.client) = (Route::FanOutAfterRetry, retry.client);
+                    (op.route, op.client) = (Route::FanOutAfterRetry, *retry.client);
                 }
             }
             (Next::Keep, chained)

@@ -7,63 +7,38 @@
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 
-use crate::cluster::HolderInfo;
+use super::Coordinator;
+use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Room};
 use crate::replica::state::Candidacy;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
-use crate::requests::shared::mutation::{Change, Mutation};
+use crate::requests::available::arrival::{Arrival, WaitingOp};
+use crate::requests::available::mutation::Mutation;
+use crate::requests::op::Op;
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Arrival, Client, Coordinator, Shared, Turn};
+use crate::requests::shared::progress::Progress;
 use crate::time::{Duration, Instant};
 use violet_client::Status;
-use violet_client::wire::{self, Accept, Format};
+use violet_client::wire::Format;
 
 /// A mutation that waits for other members' completion records.
 #[derive(Clone, Debug)]
 pub struct CompletionCheck {
-    client: Client,
+    mutation: WaitingOp,
     request: RequestKey,
-    datagram: Vec<u8>,
-    partition: u16,
     asked_at: Instant,
-    /// The request's age at `asked_at`.
-    waited: Duration,
-    hops: u8,
     waiting: Vec<MemberId>,
     room: Option<Room>,
     /// A replica could not reserve memory.
     lacks_room: bool,
 }
 
-impl Shared {
-    /// Whether other members may have completion records for this partition that this node lacks.
-    pub(crate) fn may_have_missed_requests(
-        &self,
-        turn: &Turn<'_>,
-        partition: u16,
-        holders: &[HolderInfo],
-    ) -> bool {
-        turn.view.is_new_replica(partition)
-            || self.may_lack_completions(turn.now)
-            || self.was_partitioned_from(turn, holders)
-    }
-
-    /// The same for all partitions.
-    pub(crate) fn may_lack_completions(&self, now: Instant) -> bool {
-        self.states.may_lack_completions(now, self.settings.reply_window)
-            || self.reply_cache.is_incomplete(now)
-    }
-
-    /// Whether any holder may have coordinated requests while partitioned from this node.
-    fn was_partitioned_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
-        let was_unreachable = |holder: &HolderInfo| {
-            let peer = &turn.view.member(holder.member).peer;
-            peer.was_unreachable(turn.now, self.settings.reply_window)
-        };
-        !inject!(self.replica, no_completion_lookup_after_partition) && holders.iter().any(was_unreachable)
+impl CompletionCheck {
+    fn arrival<'a>(&self, op: &'a Op<'a>) -> Arrival<'a> {
+        let WaitingOp { waited, hops, .. } = self.mutation;
+        Arrival { op, request: self.request, waited, hops: hops.max(1), fast_path: None }
     }
 }
 
@@ -98,26 +73,21 @@ impl Coordinator {
         &self,
         turn: &mut Turn<'_>,
         arrival: &Arrival<'_>,
-        partition: u16,
         others: &[u16],
         room: Option<Room>,
     ) {
         let token = self.completion_checks.token();
-        self.shared.record(turn, arrival.request, Progress::Asking);
+        self.reply_cache.record_or_count(turn, arrival.request, Progress::Asking);
         for &to in others {
-            let session = self.shared.session_for(turn, to, &arrival.client);
+            let session = self.shared.session_for(turn, to, &arrival.op.client);
             let message = Message::AskCompletion { token, request: arrival.request, session, room };
             self.shared.send(turn, to, &message);
         }
         let farthest = others.iter().map(|member| turn.view.member(*member).peer.round_trip()).max();
         let op = CompletionCheck {
-            client: arrival.client,
+            mutation: WaitingOp::new(arrival.op, arrival.waited, arrival.hops),
             request: arrival.request,
-            datagram: arrival.datagram.to_vec(),
-            partition,
             asked_at: turn.now,
-            waited: arrival.waited,
-            hops: arrival.hops,
             waiting: others.iter().map(|member| turn.view.member(*member).id).collect(),
             room,
             lacks_room: false,
@@ -134,7 +104,8 @@ impl Coordinator {
         turn: &mut Turn<'_>,
         from: u16,
         token: Token,
-        (known, number): (CompletionRecord, Option<u64>),
+        known: CompletionRecord,
+        number: Option<u64>,
     ) {
         let member = turn.view.member(from).id;
         let changed = self.completion_checks.update(token, |op| {
@@ -161,7 +132,7 @@ impl Coordinator {
         let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
         let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
         let changed = self.completion_checks.update(token, |op| {
-            let slowness = self.slowness(op.waited, op.hops);
+            let slowness = self.slowness(op.mutation.waited, op.mutation.hops);
             let waiting = op.waiting.iter().filter_map(|member| view.index_of(*member));
             let late: Vec<u16> = waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
             let farthest = late.iter().map(|member| view.member(*member).peer.round_trip()).max();
@@ -171,7 +142,7 @@ impl Coordinator {
             }
             (
                 Next::WakeAt(now + self.shared.settings.hint_after + farthest),
-                Some((late, op.request, op.client, op.room)),
+                Some((late, op.request, *op.mutation.op.client(), op.room)),
             )
         });
         match changed {
@@ -183,18 +154,21 @@ impl Coordinator {
                 }
             }
             // The members that timed out may have executed it.
-            Some((_, Some(op))) if self.has_waited_long(op.waited, op.hops) => self.give_up(turn, &op),
-            Some((_, Some(op))) => self.execute(turn, &op, false),
+            Some((_, Some(op))) if self.has_waited_long(op.mutation.waited, op.mutation.hops) => {
+                self.give_up(turn, &op)
+            }
+            Some((_, Some(op))) => self.run_checked(turn, &op, false),
             Some((None, None)) | None => {}
         }
     }
 
-    fn act_on(&self, turn: &mut Turn<'_>, op: &CompletionCheck, from: u16, known: CompletionRecord) {
+    fn act_on(&self, turn: &mut Turn<'_>, check: &CompletionCheck, from: u16, known: CompletionRecord) {
+        let op = &check.mutation.op.as_op();
         match known {
-            CompletionRecord::Nothing | CompletionRecord::NoRoom => self.execute(turn, op, false),
+            CompletionRecord::Nothing | CompletionRecord::NoRoom => self.run_checked(turn, check, false),
             CompletionRecord::Running => {
                 // The other coordinator finishes it and answers.
-                self.shared.reply_cache.forget_asking(op.request);
+                self.reply_cache.forget_asking(check.request);
                 turn.outbox.count(Metric::DroppedDuplicate);
             }
             // It may be unfinished, so the member that has it resumes it. If that member is no longer a holder, its
@@ -203,59 +177,47 @@ impl Coordinator {
                 let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
                 let is_holder = holders.as_slice().iter().any(|holder| holder.member == from);
                 if !is_holder && self.shared.rules.may_coordinate(turn, op.partition, Candidacy::Holder) {
-                    return self.execute(turn, op, true);
+                    return self.run_checked(turn, check, true);
                 }
-                self.shared.reply_cache.forget_asking(op.request);
-                self.shared.forward(turn, from, &Self::arrival_of(op));
+                self.reply_cache.forget_asking(check.request);
+                self.shared.forward(turn, from, &check.arrival(op));
             }
             CompletionRecord::Done(code) => {
-                self.repeat_reply(turn, op, Status::from_code(code, Format::Protobuf));
+                self.repeat_reply(turn, &check.arrival(op), Status::from_code(code, Format::Protobuf));
             }
         }
     }
 
     /// Drops a check after a pause or long delay. The client has retried elsewhere by now.
     pub(super) fn give_up(&self, turn: &mut Turn<'_>, op: &CompletionCheck) {
-        self.shared.reply_cache.forget_asking(op.request);
+        self.reply_cache.forget_asking(op.request);
         turn.outbox.count(Metric::DroppedFenced);
     }
 
-    fn repeat_reply(&self, turn: &mut Turn<'_>, op: &CompletionCheck, status: Status) {
-        self.shared.record(turn, op.request, Progress::Done(status));
-        self.shared.answer_again(turn, &op.client, &op.datagram, status);
+    fn repeat_reply(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, status: Status) {
+        self.reply_cache.record_or_count(turn, arrival.request, Progress::Done(status));
+        self.answer_again(turn, arrival, status);
     }
 
     /// Executes a mutation that no holder knows, or finishes one that another coordinator began (`resumed`).
-    fn execute(&self, turn: &mut Turn<'_>, op: &CompletionCheck, resumed: bool) {
+    fn run_checked(&self, turn: &mut Turn<'_>, check: &CompletionCheck, resumed: bool) {
+        let op = &check.mutation.op.as_op();
+        let arrival = &check.arrival(op);
         // Its write or outcome may have arrived during the check.
-        let resumed = match self.shared.reply_cache.look_up(turn.now, Self::arrival_of(op).id()) {
+        let resumed = match self.reply_cache.look_up(turn.now, arrival.id()) {
             Some(Progress::Retired) => return self.shared.drop_retired(turn, &op.client),
-            Some(Progress::Done(status)) => return self.repeat_reply(turn, op, status),
+            Some(Progress::Done(status)) => return self.repeat_reply(turn, arrival, status),
             Some(Progress::Replicated) => true,
             Some(Progress::Running | Progress::Asking) | None => resumed,
         };
-        if op.lacks_room && !resumed {
-            return self.refuse_space(turn, op.partition, &op.client, op.request);
+        if check.lacks_room && !resumed {
+            return self.refuse_space(turn, op.partition, &op.client, check.request);
         }
-        let Ok(request) = wire::decode_request(&op.datagram, Accept::Auto) else { return };
-        let mut slot = None;
-        let Some((key, change)) = Change::decode(&request, &op.datagram, &mut slot) else { return };
-        let arrival = Self::arrival_of(op);
+        let change = op.action.change().expect("only mutations are checked");
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         let token = self.writes.token();
-        self.shared.record(turn, op.request, Progress::Running);
-        let mutation = Mutation { partition: op.partition, key, change, holders: holders.as_slice() };
-        self.run_write(turn, token, &arrival, &mutation, resumed);
-    }
-
-    fn arrival_of(op: &CompletionCheck) -> Arrival<'_> {
-        Arrival {
-            client: op.client,
-            request: op.request,
-            datagram: &op.datagram,
-            waited: op.waited,
-            hops: op.hops.max(1),
-            fast_path: None,
-        }
+        self.reply_cache.record_or_count(turn, check.request, Progress::Running);
+        let mutation = Mutation { partition: op.partition, key: op.key, change, holders: holders.as_slice() };
+        self.run_write(turn, token, arrival, &mutation, resumed);
     }
 }

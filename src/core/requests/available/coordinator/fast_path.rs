@@ -2,11 +2,11 @@
 //!
 //! Invariant: it confirms only a write that it has stored under the front end's version, and never rolls that back.
 
-use crate::cluster::HolderInfo;
+use super::Coordinator;
+use crate::cluster::{HolderInfo, Turn};
 use crate::ids::MemberId;
 use crate::peer::{FastPath, Message};
-use crate::requests::shared::mutation::sum_of;
-use crate::requests::{Coordinator, Turn};
+use crate::requests::available::mutation::sum_of;
 use crate::storage::Meta;
 use crate::time::Instant;
 

@@ -5,17 +5,20 @@
 //!
 //! Invariant: a group commits only when every replica has applied every write that it was sent.
 
+use super::Coordinator;
 use super::replicate::count_write;
-use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, WriteOp};
+use super::write_op::{Ack, Found, Kind, Phase, Route, WriteOp};
+use crate::cluster::Turn;
 use crate::config::WriteRule;
-use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::GroupOutcome;
-use crate::requests::available::front_end::batch::{self, Batch};
+use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::shared::batch::Batch;
 use crate::requests::shared::commit::{Committed, Evidence};
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Client, Coordinator, Turn};
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::targets::{GroupTarget, Target, TargetState};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::{Format, Key, MessageId};
@@ -45,13 +48,6 @@ pub(super) struct GroupedWrite {
     pub(super) kind: Kind,
     pub(super) version: Version,
     pub(super) replaced_tombstone: Option<Version>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct GroupTarget {
-    pub(super) member: MemberId,
-    pub(super) sent: u64,
-    pub(crate) waiting: u64,
 }
 
 impl Coordinator {
@@ -110,7 +106,7 @@ impl Coordinator {
 
     #[inline]
     pub(super) fn complete_grouped(&self, turn: &Turn<'_>, request: RequestKey, committed: &Committed) {
-        self.shared.record(turn, request, Progress::Done(committed.status()));
+        self.reply_cache.record_or_count(turn, request, Progress::Done(committed.status()));
         turn.outbox.count(Metric::Answered);
     }
 
@@ -139,20 +135,11 @@ impl WriteGroup {
             state: if is_in(target.waiting) { TargetState::Waiting } else { TargetState::Acknowledged },
             sent_at: self.sent_at,
         });
+        let route = ReplyRoute::proxied(ReplyTo::BatchSlot { batch: self.batch, place: write.place });
         WriteOp {
             began: self.received_at,
             request: write.request,
-            client: Client {
-                address: batch::address_of(self.batch, write.place.into()),
-                asked: Default::default(),
-                format: write.format,
-                id: write.id,
-                front_end: None,
-                mutates: true,
-                needs_proxy: true,
-                fast_path: 0,
-                wants_item: false,
-            },
+            client: Client::of_mutation(route, write.format, write.id),
             key: write.key,
             partition: write.partition,
             version: write.version,

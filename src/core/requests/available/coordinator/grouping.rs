@@ -3,22 +3,26 @@
 //! Invariant: a write joins only if the single-request path would store it here and send it to exactly its replicas,
 //! without a completion check or memory reservation. Any other write is left untouched.
 
-use super::group::{GroupTarget, GroupedWrite, WriteGroup};
+use super::Coordinator;
+use super::group::{GroupedWrite, WriteGroup};
 use super::write_op::Kind;
+use crate::cluster::Turn;
 use crate::config::WriteRule;
-use crate::ids::{Form, RequestKey, Token, Version};
+use crate::ids::{RequestKey, Token};
 use crate::metrics::Metric;
-use crate::outbox::Datagram;
-use crate::peer::{GroupEntry, SESSIONS_SINCE, Write, WriteOutcome};
+use crate::peer::{GroupEntry, SESSIONS_SINCE};
 use crate::replica::state::ReplicaState;
-use crate::requests::available::front_end::batch::{Batch, BatchedRequest, places_in};
+use crate::requests::available::execute::Executed;
+use crate::requests::available::reply_cache::{Admission, Cost, RequestId};
+use crate::requests::op::{Change, Client, Op};
+use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::commit::Evidence;
-use crate::requests::shared::reply_cache::{Admission, RequestId};
-use crate::requests::{Coordinator, PerRequest, Shared, Turn};
-use crate::storage::Meta;
+use crate::requests::shared::evaluate::Decision;
+use crate::requests::shared::store::{Update, Versioning};
+use crate::requests::shared::targets::GroupTarget;
+use crate::requests::shared::{PerRequest, Shared};
 use crate::time::Instant;
 use smallvec::SmallVec;
-use violet_client::wire::batch::REQUESTS_MAX;
 
 /// A write group in the making.
 pub(crate) struct Grouping<'a> {
@@ -30,7 +34,8 @@ pub(crate) struct Grouping<'a> {
     /// The encoded entries, and where each one starts.
     entries: Vec<u8>,
     starts: PerRequest<u32>,
-    batch_bytes: usize,
+    /// The whole batch, which bounds those buffers.
+    ops: &'a [Op<'a>],
 }
 
 struct Candidate {
@@ -45,15 +50,16 @@ impl<'a> Grouping<'a> {
         coordinator: &'a Coordinator,
         turn: &Turn<'_>,
         batch: Token,
-        datagram: &Datagram<'_>,
+        ops: &'a [Op<'a>],
+        received_at: Instant,
     ) -> Self {
-        let (shared, received_at) = (&coordinator.shared, datagram.received_at);
+        let shared = &coordinator.shared;
         let is_healthy = turn.view.is_settled()
             && turn.view.is_available(turn.view.me(), turn.now, turn.suspect_after)
             && !shared.replica.is_short()
             && !shared.replica.is_behind()
             && !shared.replica.is_read_only()
-            && !shared.may_lack_completions(turn.now)
+            && !coordinator.holder.may_lack_completions(turn.now)
             && !coordinator.has_waited_long(turn.now.since(received_at), 0);
         Self {
             coordinator,
@@ -70,7 +76,7 @@ impl<'a> Grouping<'a> {
             peers: SmallVec::new(),
             entries: Vec::new(),
             starts: PerRequest::new(),
-            batch_bytes: datagram.bytes.len(),
+            ops,
         }
     }
 
@@ -80,30 +86,36 @@ impl<'a> Grouping<'a> {
     pub(crate) fn try_add(
         &mut self,
         turn: &Turn<'_>,
-        request: &BatchedRequest<'_>,
+        op: &Op<'_>,
+        change: &Change<'_>,
+        place: u8,
         batch: &mut Batch,
     ) -> bool {
-        let BatchedRequest { place, format, id, key, partition, value, .. } = *request;
-        let shared = &*self.coordinator.shared;
-        let Some(others) = self.other_replicas(turn, request) else { return false };
-        // Pacing would charge a write that `store` declines twice, so look first where that is likely or costly.
-        if (value.is_none() || shared.reply_cache.is_nearly_full())
-            && !is_plain(value.is_some(), shared.replica.meta(partition, &key))
+        let Op { client: Client { format, id, .. }, ref key, partition, .. } = *op;
+        let (shared, reply_cache) = (&*self.coordinator.shared, &*self.coordinator.reply_cache);
+        let Some(others) = self.other_replicas(turn, op) else { return false };
+        let identity = RequestId::new(RequestKey::of(op.datagram), id);
+        let update = Update { partition, key, change, request: identity.key, token: 0 };
+        let mut scratch = Vec::new();
+        // Pacing would charge a write that is declined below twice, so look first where that is likely or costly.
+        if (change.is_removal() || reply_cache.is_nearly_full())
+            && !shared.decide(turn.now, &update, &mut scratch).is_ok_and(|it| is_groupable(it.decision))
         {
             return false;
         }
-        let identity = RequestId::new(RequestKey::of(request.datagram), id);
-        if shared.reply_cache.begin(turn.now, identity, Shared::cost(turn, 1 + others.len()))
-            != Admission::New
-        {
+        if reply_cache.begin(turn.now, identity, Cost::of_write(turn, 1 + others.len())) != Admission::New {
             return false;
         }
-        let mut write =
-            Write { key, version: Version::default(), value, form: Form::Plain, request: identity.key };
-        let Some(replaced) = store(shared, turn.now, partition, &mut write) else {
-            shared.reply_cache.forget(identity.key);
+        let (mut write, mut replaces, mut replaced_tombstone) = (update.plain_write(), false, None);
+        let executed = shared.execute(turn.now, &update, &mut write, &mut scratch, |decision, held| {
+            replaces = held.is_some_and(|meta| !meta.removed);
+            replaced_tombstone = held.filter(|meta| meta.removed).map(|meta| meta.version);
+            is_groupable(decision).then_some(Versioning::Next)
+        });
+        if !matches!(executed, Executed::Stored) {
+            reply_cache.forget(identity.key);
             return false;
-        };
+        }
         turn.outbox.count(Metric::WritesCoordinated);
         if others.is_empty()
             && let Some(committed) = shared.commit(turn, Evidence::Grouped { targets: &[], logged_until: 0 })
@@ -112,32 +124,31 @@ impl<'a> Grouping<'a> {
             batch.acknowledge(committed, [(place, format, id)].into_iter());
             return true;
         }
-        let replaces = replaced.is_some_and(|meta| !meta.removed);
         self.push(others, &GroupEntry { place, replaces, session: identity.session, write });
         self.group.writes.push(GroupedWrite {
             place,
             format,
             id,
             request: identity.key,
-            key,
+            key: *key,
             partition,
-            kind: if value.is_some() { Kind::Put } else { Kind::Remove },
+            kind: if write.value.is_some() { Kind::Put } else { Kind::Remove },
             version: write.version,
-            replaced_tombstone: replaced.filter(|meta| meta.removed).map(|meta| meta.version),
+            replaced_tombstone,
         });
         true
     }
 
     /// The other replicas of a key, if this node leads it and all of them can take the write.
     #[inline]
-    fn other_replicas<'v>(&mut self, turn: &Turn<'v>, request: &BatchedRequest<'_>) -> Option<&'v [u16]> {
-        let (shared, partition) = (&*self.coordinator.shared, request.partition);
+    fn other_replicas<'v>(&mut self, turn: &Turn<'v>, op: &Op<'_>) -> Option<&'v [u16]> {
+        let (shared, partition) = (&*self.coordinator.shared, op.partition);
         let (first, others) = turn.view.replicas_of(partition).split_first()?;
         let is_eligible = 0 < self.room
             && *first == turn.view.me()
             && shared.rules.state(turn.view, partition) == ReplicaState::InSync
             && !turn.view.is_new_replica(partition)
-            && !shared.replica.witnesses.awaits(&request.key)
+            && !shared.replica.witnesses.awaits(&op.key)
             && others.iter().all(|other| self.has_room_at(turn, *other));
         is_eligible.then_some(others)
     }
@@ -152,7 +163,7 @@ impl<'a> Grouping<'a> {
             && turn.view.is_available(index, turn.now, turn.suspect_after)
             && link.speaks(peer, SESSIONS_SINCE)
             && !peer.member_status().short
-            && !peer.refused_space_within(turn.now, super::put::SPACE_PAUSE)
+            && !peer.refused_space_within(turn.now, super::plan::SPACE_PAUSE)
             && !peer.was_unreachable(turn.now, settings.reply_window);
         let room = if is_healthy { settings.peer_pending_max - peer.in_flight() } else { 0 };
         self.peers.push(Candidate { index, room, places: 0 });
@@ -161,8 +172,8 @@ impl<'a> Grouping<'a> {
 
     fn push(&mut self, others: &[u16], entry: &GroupEntry<'_>) {
         if self.starts.is_empty() {
-            self.entries.reserve(self.batch_bytes * 3 / 2);
-            self.group.writes.reserve(REQUESTS_MAX.min(self.batch_bytes / 64));
+            self.entries.reserve(self.ops.iter().map(|op| op.datagram.len()).sum::<usize>() * 3 / 2);
+            self.group.writes.reserve(self.ops.len());
         }
         self.starts.push(self.entries.len() as u32);
         entry.encode(&mut self.entries);
@@ -201,19 +212,6 @@ impl<'a> Grouping<'a> {
 }
 
 /// Whether a write is neither a PUT over siblings nor a REMOVE that finds no value.
-fn is_plain(is_put: bool, held: Option<Meta>) -> bool {
-    if is_put { held.is_none_or(|meta| !meta.is_set()) } else { held.is_some_and(|meta| !meta.removed) }
-}
-
-/// Versions and stores a plain write if it fits, and returns the record that it replaced.
-#[inline]
-fn store(shared: &Shared, now: Instant, partition: u16, write: &mut Write<'_>) -> Option<Option<Meta>> {
-    let (mut replaced, mut version) = (None, write.version);
-    let outcome = shared.replica.apply_if(partition, write, |meta| {
-        shared.clock.observe(meta.map_or(0, |meta| meta.version.time));
-        (replaced, version) = (meta, shared.clock.next(now));
-        is_plain(write.value.is_some(), meta).then_some(version)
-    });
-    write.version = version;
-    (outcome == Some(WriteOutcome::Applied)).then_some(replaced)
+fn is_groupable(decision: Decision) -> bool {
+    matches!(decision, Decision::Store { .. } | Decision::Remove)
 }

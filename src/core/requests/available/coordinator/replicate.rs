@@ -9,17 +9,18 @@
 //!
 //! Invariant: a target is settled only by its acknowledgement or for a [`Skip`] reason.
 
-use super::write_op::{Ack, Found, Kind, Phase, Route, Target, TargetState, WriteOp};
-use crate::cluster::HolderInfo;
+use super::Coordinator;
+use super::write_op::{Ack, Counted, Found, Kind, Phase, Route, WriteOp};
+use crate::cluster::{HolderInfo, Turn};
 use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::ColdRead;
 use crate::peer::{Message, Write, WriteOutcome};
 use crate::replica::state::Skip;
-use crate::requests::shared::cold::Waiter;
+use crate::requests::available::waiter::Waiter;
 use crate::requests::shared::commit::{Committed, Evidence};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Coordinator, Turn};
+use crate::requests::shared::targets::{Target, TargetState};
 use crate::storage::{ColdValue, Meta, Record};
 use crate::time::Duration;
 use violet_client::{Key, Value};
@@ -64,8 +65,8 @@ impl Coordinator {
     /// Reads the value of a write from the disk, and then retransmits it. Otherwise the next timeout tries again.
     #[cold]
     pub(super) fn retransmit_later(&self, turn: &mut Turn<'_>, token: Token, key: &Key, cold: ColdValue) {
-        if self.shared.may_park(&cold, 0).is_ok() {
-            self.shared.park(turn, key, cold, Waiter::Write(token));
+        if self.waiters.may_park(&cold, 0).is_ok() {
+            self.waiters.park(turn, key, cold, Waiter::Write(token));
         }
     }
 
@@ -82,7 +83,9 @@ impl Coordinator {
         if op.kind.polls_holders() {
             return Ok(removal);
         }
-        if let Some((item, version)) = op.counted.as_deref().filter(|_| !self.holds_nothing(op)) {
+        if let Some(Counted { item, client_version: version }) =
+            op.counted.as_deref().filter(|_| !self.holds_nothing(op))
+        {
             bytes.clone_from(item);
             return Ok(Write {
                 value: Some(Value { bytes, version: *version }),
@@ -202,7 +205,7 @@ impl Coordinator {
 
     /// Commits an operation at most once.
     fn try_commit(&self, turn: &Turn<'_>, op: &mut WriteOp) -> Option<Committed> {
-        let committed = self.shared.commit(turn, Evidence::Replicated(op))?;
+        let committed = self.shared.commit(turn, Evidence::Replicated(&op.copies()?))?;
         (std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent).then_some(committed)
     }
 
@@ -251,7 +254,7 @@ impl Coordinator {
 
     /// The timeout on top of the RTT: `hint_after`, or more while all replicas are slow, so that load alone does not
     /// turn every write into a hint.
-    pub(super) fn ack_timeout(&self) -> Duration {
+    pub(crate) fn ack_timeout(&self) -> Duration {
         self.usual_ack.late_after(self.shared.settings.hint_after, self.shared.settings.suspect_after)
     }
 
@@ -330,7 +333,7 @@ impl Coordinator {
     /// Whether the wipeout of a target may have been requested after this write, and so must erase it.
     fn may_precede_wipe(&self, op: &WriteOp, target: &Target) -> bool {
         // A witness knows the order itself, and would have answered `Applied`.
-        let is_witness = op.client.fast_path != 0 && target.hint_for.is_none();
+        let is_witness = op.client.route.fast_path != 0 && target.hint_for.is_none();
         // A restart would give the newer write's value a version above the wipeout, even if it was acknowledged before.
         let is_superseded =
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);

@@ -6,10 +6,11 @@
 //!
 //! Invariant: a refused PUT leaves the old value in place.
 
-use crate::cluster::HolderInfo;
+use super::Coordinator;
+use crate::cluster::Turn;
 use crate::peer::Room;
-use crate::requests::shared::mutation::{Change, Mutation};
-use crate::requests::{Coordinator, Shared, Turn};
+use crate::requests::available::mutation::Mutation;
+use crate::requests::op::Change;
 use violet_client::members::item;
 use violet_client::wire::item::Verb;
 
@@ -35,20 +36,11 @@ impl Coordinator {
                 kept + item::HEAD_BYTES + command.name.len() + command.value.bytes.len()
             }
             Change::Put(value) if !is_set => value.bytes.len(),
-            Change::Put(value) | Change::PutWithContext(_, value) => {
+            Change::Put(value) | Change::PutWithContext { value, .. } => {
                 held_bytes + value.bytes.len() + SIBLING_OVERHEAD_BYTES
             }
         };
         let value_bytes = u32::try_from(value_bytes).expect("two values are no 4 GiB");
         (held_bytes < value_bytes as usize).then_some(Room { key: mutation.key, value_bytes })
-    }
-}
-
-impl Shared {
-    /// Whether this node or any holder is low on memory.
-    pub(crate) fn is_short(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
-        let is_short = |holder: &HolderInfo| turn.view.member(holder.member).peer.member_status().short;
-        !inject!(self.replica, memory_is_not_reserved)
-            && (self.replica.is_short() || holders.iter().any(is_short))
     }
 }

@@ -6,15 +6,17 @@
 //! Invariants: the client gets "out of space" only after every target has confirmed the undo or, after `UNDO_TRIES_MAX`
 //! retries, a compensating tombstone has been written. No rollback begins if a second coordinator may commit the write.
 
+use super::Coordinator;
 use super::replicate::After;
-use super::write_op::{Ack, Found, Kind, Phase, Target, TargetState, WriteOp};
+use super::write_op::{Ack, Found, Kind, Phase, WriteOp};
+use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Write};
 use crate::replica::state::Skip;
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::reply_cache::Progress;
-use crate::requests::{Coordinator, Turn};
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::targets::{Target, TargetState};
 use violet_client::{Key, Status};
 
 /// Retransmissions of an undo before the client is answered anyway.
@@ -34,7 +36,7 @@ impl Coordinator {
     #[inline]
     pub fn admits_write(&self, turn: &Turn<'_>, write: &Write<'_>) -> bool {
         !self.shared.clock.has_issued(write.version)
-            || match self.shared.reply_cache.look_up(turn.now, write.request.into()) {
+            || match self.reply_cache.look_up(turn.now, write.request.into()) {
                 None | Some(Progress::Retired) => true,
                 Some(Progress::Done(status)) => status != Status::OutOfSpace,
                 Some(Progress::Running | Progress::Asking | Progress::Replicated) => {
@@ -64,7 +66,7 @@ impl Coordinator {
 
     /// Joins the rollback of a write that this node has resumed. Its own frames may have arrived after the sender's undo.
     pub fn on_undo(&self, turn: &mut Turn<'_>, from: u16, write: &Write<'_>, tombstone: Option<Version>) {
-        if self.shared.reply_cache.look_up(turn.now, write.request.into()) != Some(Progress::Running)
+        if self.reply_cache.look_up(turn.now, write.request.into()) != Some(Progress::Running)
             || inject!(self.shared.replica, resumed_writes_survive_undo)
         {
             return;

@@ -4,10 +4,12 @@
 
 use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;
-use crate::ids::{Form, MemberId, RequestKey, Version};
+use crate::ids::{Form, RequestKey, Version};
 use crate::peer::Write;
-use crate::replica::state::Skip;
-use crate::requests::{Client, InlineVec};
+use crate::requests::op::Client;
+use crate::requests::shared::InlineVec;
+use crate::requests::shared::commit::Copies;
+use crate::requests::shared::targets::Target;
 use crate::time::Instant;
 use violet_client::{Key, Status};
 
@@ -38,11 +40,17 @@ pub(crate) struct WriteOp {
     pub(super) replaced_tombstone: Option<Version>,
     /// The value of a success reply.
     pub(super) payload: Option<Box<[u8]>>,
-    /// The item and client version that a counter command has stored. Its replicas need the result even if it is overwritten.
-    pub(super) counted: Option<Box<(Vec<u8>, i32)>>,
+    /// What a counter command has stored. Its replicas need the result even if it is overwritten.
+    pub(super) counted: Option<Box<Counted>>,
     /// What a large value adds to the timeouts, in milliseconds.
     pub(super) transfer_ms: u8,
     pub(crate) targets: InlineVec<Target>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Counted {
+    pub(super) item: Vec<u8>,
+    pub(super) client_version: i32,
 }
 
 /// What the holders are asked to do.
@@ -99,38 +107,6 @@ pub(crate) enum Phase {
     Undoing(u8),
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Target {
-    pub(super) member: MemberId,
-    /// The replica that it keeps a hint for.
-    pub(super) hint_for: Option<MemberId>,
-    pub(crate) state: TargetState,
-    pub(super) sent_at: Instant,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TargetState {
-    Waiting,
-    /// It is late and has a hint, but may still serve reads, so the write is retransmitted.
-    Overdue,
-    /// It has no memory for a new key. The other holders' answers decide whether the write is rolled back.
-    Refused,
-    Acknowledged,
-    Skipped(Skip),
-}
-
-impl TargetState {
-    /// Whether an answer is outstanding.
-    pub(super) fn is_open(self) -> bool {
-        matches!(self, Self::Waiting | Self::Overdue)
-    }
-
-    /// Whether the holder can no longer serve the previous value.
-    pub(crate) fn is_settled(self) -> bool {
-        matches!(self, Self::Acknowledged | Self::Skipped(_))
-    }
-}
-
 impl Kind {
     /// Whether it is an item command that has changed nothing.
     pub(crate) fn has_failed(self) -> bool {
@@ -169,6 +145,18 @@ impl WriteOp {
                 Status::NoSuchKey
             }
         }
+    }
+
+    /// The evidence for the commit point, unless the write is being rolled back.
+    #[inline]
+    pub(super) fn copies(&self) -> Option<Copies<'_>> {
+        (self.phase == Phase::Writing).then(|| Copies {
+            key: &self.key,
+            targets: &self.targets,
+            rule: self.rule,
+            status: self.status(),
+            polls_holders: self.kind.polls_holders(),
+        })
     }
 
     pub(super) fn existed(&self) -> bool {

@@ -7,16 +7,18 @@
 //! Invariant: a late holder is skipped only if [`may_skip`](crate::replica::state::Rules::may_skip) gives a [`Skip`]
 //! reason or the holder has confirmed the fence.
 
+use super::Coordinator;
 use super::replicate::After;
 use super::undo::UNDO_TRIES_MAX;
-use super::write_op::{Kind, Phase, TARGETS_MAX, Target, TargetState, WriteOp};
+use super::write_op::{Kind, Phase, TARGETS_MAX, WriteOp};
+use crate::cluster::Turn;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Coordinator, Turn};
+use crate::requests::shared::targets::{Target, TargetState};
 use crate::time::Duration;
 
 impl Coordinator {

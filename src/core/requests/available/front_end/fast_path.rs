@@ -10,14 +10,18 @@
 //!
 //! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
 
+use super::FrontEnd;
+use crate::cluster::Turn;
 use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::{FastPath, Message, Write};
+use crate::requests::available::arrival::Arrival;
+use crate::requests::available::mutation::{Mutation, sum_of};
+use crate::requests::op::{Change, Client};
+use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Evidence;
-use crate::requests::shared::mutation::{Change, Mutation, sum_of};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Turn};
 
 /// A write that this front end answers as soon as all holders have it.
 #[derive(Debug)]
@@ -60,12 +64,12 @@ impl FrontEnd {
         let waits_for = others.iter().map(|holder| turn.view.member(holder.member).id).collect();
         for holder in others {
             if holder.member != leader {
-                let session = self.shared.session_for(turn, holder.member, &arrival.client);
+                let session = self.shared.session_for(turn, holder.member, &arrival.op.client);
                 let message = Message::Witness { token, coordinator, write, session };
                 self.shared.send(turn, holder.member, &message);
             }
         }
-        let op = FastWrite { client: arrival.client, waits_for };
+        let op = FastWrite { client: arrival.op.client, waits_for };
         self.fast_path.insert(token, turn.now + self.shared.settings.patience, op);
         Some(FastPath { token, version, holders: sum_of(turn, holders) })
     }
@@ -85,7 +89,7 @@ impl FrontEnd {
     }
 
     /// Ends the operation on the coordinator's reply. Returns whether the client was already answered.
-    pub(super) fn end_fast_path(&self, token: Token) -> bool {
+    pub(crate) fn end_fast_path(&self, token: Token) -> bool {
         let ended = self.fast_path.update(token, |op| (Next::Remove, op.waits_for.is_empty()));
         ended.is_some_and(|(was_answered, _)| was_answered)
     }

@@ -5,18 +5,19 @@
 //!
 //! Invariant: the client is answered only when every usable member has the final floor.
 
+use super::FrontEnd;
+use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::peer::notice::Notice;
+use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Next;
-use crate::requests::{Client, FrontEnd, Turn};
 use crate::time::{Duration, Instant};
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::item::NOT_ACTIVATED;
-use violet_client::{MessageId, Status};
+use violet_client::{Format, MessageId, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Limit on flushes in progress.
@@ -37,14 +38,14 @@ pub(in super::super) struct Flush {
 
 impl FrontEnd {
     /// Starts a flush for a client inside this node, unless it is running already.
-    pub fn flush(&self, turn: &mut Turn<'_>, address: SocketAddr, id: MessageId) {
+    pub fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId) {
         turn.outbox.count(Metric::InternalRequests);
-        let (client, token) = (Client::internal(address, id), xxh3_64(&id.0));
+        let (client, token) = (Client::new(ReplyRoute::proxied(to), Format::Raw, id), xxh3_64(&id.0));
         if self.flushes.contains(token) {
             turn.outbox.count(Metric::DroppedDuplicate);
         } else if self.flushes.is_full() || !self.shared.states.condition().has_joined() {
             turn.outbox.count(Metric::ShedPending);
-        } else if !self.is_activated(turn) {
+        } else if !self.shared.is_activated(turn.view) {
             self.shared.answer_status(turn, &client, NOT_ACTIVATED);
         } else {
             let floor = self.shared.clock.next(turn.now).time;

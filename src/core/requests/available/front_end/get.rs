@@ -7,17 +7,21 @@
 //! Invariant: only the front end replies "no such key", based on all reachable holders. A replica without the key is
 //! the fastest, so its miss must not reach the client directly.
 
-use super::read_op::{Asked, AskedState, Decision, ReadOp};
-use crate::cluster::{HolderInfo, Peer};
+use super::FrontEnd;
+use super::local::is_replica;
+use crate::cluster::{HolderInfo, Peer, Turn};
 use crate::config::{FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Answered, Message, ReadRole};
 use crate::replica::state::Reader;
-use crate::requests::shared::cold::{NotParked, Waiter};
-use crate::requests::shared::items::Hit;
+use crate::requests::available::read_op::{Asked, AskedState, Decision, ReadOp};
+use crate::requests::available::waiter::Waiter;
+use crate::requests::op::{Client, Op, ReplyShape};
+use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Next;
-use crate::requests::{Arrival, Client, FrontEnd, InlineVec, Shared, Turn};
+use crate::requests::shared::read::{Hit, Lookup, Want};
+use crate::requests::shared::{InlineVec, Shared};
 use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
@@ -55,6 +59,13 @@ fn rough_wait(peer: &Peer, explores: bool) -> u64 {
     rtt + (1 << waiting.saturating_mul(own).ilog2())
 }
 
+/// The result of answering from the local copy.
+enum Local {
+    Answered,
+    NoValue,
+    Cold(ColdValue),
+}
+
 fn local_state(serves: bool, meta: Option<Meta>) -> AskedState {
     match meta {
         _ if !serves => AskedState::Unknown,
@@ -64,18 +75,20 @@ fn local_state(serves: bool, meta: Option<Meta>) -> AskedState {
 }
 
 impl FrontEnd {
-    pub(super) fn start_read(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key) {
-        self.shared.reply_cache.expire(turn.now);
-        let partition = Shared::partition_of(turn, &key);
-        let quorum = self.shared.settings.read_rule == ReadRule::Quorum;
-        let is_replica = turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me());
-        if is_replica
-            && !quorum
-            && self.shared.rules.may_read(turn, partition, &key, Reader::Local)
-            && self.serve_if_here(turn, arrival, partition, &key)
-        {
-            return;
+    #[inline]
+    pub(super) fn start_read(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
+        self.reply_cache.expire(turn.now);
+        let is_served = is_replica(turn, op.partition)
+            && self.trusts_local_hit(turn, op)
+            && self.serve_if_here(turn, op, waited);
+        if !is_served {
+            self.ask_holders(turn, op, waited);
         }
+    }
+
+    fn ask_holders(&self, turn: &mut Turn<'_>, request: &Op<'_>, waited: Duration) {
+        let Op { key, partition, .. } = *request;
+        let quorum = self.shared.settings.read_rule == ReadRule::Quorum;
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let holders = holders.as_slice();
         let mut mine = AskedState::Unknown;
@@ -83,8 +96,8 @@ impl FrontEnd {
         if holders.iter().any(|holder| holder.member == turn.view.me()) {
             let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
             // A fallback replica may have a stale value from an earlier outage, so replicas take precedence.
-            let may_answer = !is_replica && holders.len() == 1 && !quorum && serves;
-            if may_answer && self.serve_if_here(turn, arrival, partition, &key) {
+            let may_answer = holders.len() == 1 && !is_replica(turn, partition) && !quorum && serves;
+            if may_answer && self.serve_if_here(turn, request, waited) {
                 return;
             }
             let meta = self.shared.replica.meta(partition, &key);
@@ -92,10 +105,10 @@ impl FrontEnd {
             mine = local_state(serves, meta);
         }
         if self.reads.is_full() {
-            return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+            return self.shared.shed(turn, &request.client, Metric::ShedPending);
         }
         let token = self.reads.token();
-        let mut op = self.read_op(turn, arrival, key, partition, holders, mine);
+        let mut op = self.read_op(turn, request, holders, mine);
         op.removed = removed;
         let first = self.first_targets(turn, token, &op, holders);
         if let (true, Some((&best, others))) = (op.decide() != Decision::NoSuchKey, first.split_first()) {
@@ -108,12 +121,11 @@ impl FrontEnd {
     pub(super) fn read_op(
         &self,
         turn: &Turn<'_>,
-        arrival: &Arrival<'_>,
-        key: Key,
-        partition: u16,
+        op: &Op<'_>,
         holders: &[HolderInfo],
         mine: AskedState,
     ) -> ReadOp {
+        let (partition, request) = (op.partition, self.shared.request_key(op));
         let me = turn.view.me();
         let asked = holders.iter().map(|holder| Asked {
             member: turn.view.member(holder.member).id,
@@ -128,10 +140,10 @@ impl FrontEnd {
             WriteRule::AllLive | WriteRule::Quorum => self.shared.majority(turn, owners),
         };
         let oldest_replicas = turn.view.oldest_replicas(partition).len();
-        let from = arrival.client.address;
-        let mut needs_proxy = arrival.client.needs_proxy;
+        let from = &op.client.route.to;
+        let mut needs_proxy = op.client.route.needs_proxy;
         if self.shared.settings.reply_mode == ReplyMode::Auto
-            && self.shared.clients.is_repeated_read(turn.now, arrival.request, from)
+            && self.shared.clients.is_repeated_read(turn.now, request, from)
         {
             // A retry after a direct reply suggests that the client cannot receive from other members.
             needs_proxy = true;
@@ -139,10 +151,14 @@ impl FrontEnd {
             self.shared.clients.note_asked(turn.now, from);
         }
         ReadOp {
-            client: arrival.client,
-            key,
-            request: arrival.request,
-            role: if needs_proxy || arrival.client.wants_item { ReadRole::Return } else { ReadRole::Answer },
+            client: op.client,
+            key: op.key,
+            request,
+            role: if needs_proxy || op.client.shape == ReplyShape::Item {
+                ReadRole::Return
+            } else {
+                ReadRole::Answer
+            },
             quorum: self.shared.settings.read_rule == ReadRule::Quorum,
             started: turn.now,
             majority: most_of(turn.view.replicas_of(partition).len()),
@@ -220,7 +236,7 @@ impl FrontEnd {
         let message = Message::Read {
             token,
             role,
-            client: op.client.address,
+            client: op.client.route.to.to_wire(),
             format: op.client.format,
             id: op.client.id,
             key: op.key,
@@ -270,19 +286,20 @@ impl FrontEnd {
         let partition = Shared::partition_of(turn, &op.key);
         let serves = self.shared.rules.may_read(turn, partition, &op.key, Reader::Local);
         let mut is_unreadable = false;
-        match if serves { self.answer_if_here(turn, &op.client, partition, &op.key) } else { Ok(false) } {
-            Ok(true) => {
+        match if serves { self.answer_if_here(turn, &op.client, partition, &op.key) } else { Local::NoValue }
+        {
+            Local::Answered => {
                 self.release(turn, &op);
                 return self.read_repair(turn, &op, None);
             }
-            Ok(false) => {}
-            Err(cold) => match self.shared.may_park(&cold, 0) {
+            Local::NoValue => {}
+            Local::Cold(cold) => match self.waiters.may_park(&cold, 0) {
                 Ok(()) => {
-                    return self.shared.park(turn, &op.key.clone(), cold, Waiter::Read(token, Box::new(op)));
+                    return self.waiters.park(turn, &op.key.clone(), cold, Waiter::Read(token, Box::new(op)));
                 }
                 Err(NotParked::Full) => {
                     self.release(turn, &op);
-                    return self.shared.shed_cold_read(turn, &op.client);
+                    return self.shared.shed(turn, &op.client, Metric::ShedColdReads);
                 }
                 Err(NotParked::Unreadable) => is_unreadable = true,
             },
@@ -312,18 +329,20 @@ impl FrontEnd {
     /// Answers with this node's own value, now or after reading it from the disk. Returns `false` if it has none that it
     /// can read.
     #[inline]
-    fn serve_if_here(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, partition: u16, key: &Key) -> bool {
-        self.answer_if_here(turn, &arrival.client, partition, key).unwrap_or_else(|cold| {
-            if inject!(self.shared.replica, cold_values_are_missing) {
-                self.reply_missing(turn, &arrival.client);
-                return true;
+    fn serve_if_here(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) -> bool {
+        match self.answer_if_here(turn, &op.client, op.partition, &op.key) {
+            Local::Answered => {}
+            Local::NoValue => return false,
+            Local::Cold(_) if inject!(self.shared.replica, cold_values_are_missing) => {
+                self.reply_missing(turn, &op.client)
             }
-            let parked = self.shared.park_request(turn, arrival, key, cold);
-            if parked == Err(NotParked::Full) {
-                self.shared.shed_cold_read(turn, &arrival.client);
-            }
-            parked != Err(NotParked::Unreadable)
-        })
+            Local::Cold(cold) => match self.waiters.park_request(turn, op, waited, 0, cold) {
+                Ok(()) => {}
+                Err(NotParked::Full) => self.shared.shed(turn, &op.client, Metric::ShedColdReads),
+                Err(NotParked::Unreadable) => return false,
+            },
+        }
+        true
     }
 
     #[cold]
@@ -334,27 +353,22 @@ impl FrontEnd {
     }
 
     /// Answers with this node's own value, if it has one.
-    fn answer_if_here(
-        &self,
-        turn: &mut Turn<'_>,
-        client: &Client,
-        partition: u16,
-        key: &Key,
-    ) -> Result<bool, ColdValue> {
+    fn answer_if_here(&self, turn: &mut Turn<'_>, client: &Client, partition: u16, key: &Key) -> Local {
         let mut bytes = turn.outbox.lend();
-        let read = self.shared.replica.read(partition, key, &mut bytes);
-        let mut is_answered = false;
-        if let Ok(Some(meta @ Meta { removed: false, .. })) = &read {
-            is_answered = true;
-            if self.shared.watch.is_on(turn.now) {
-                self.trace_reply(turn, key, turn.now, turn.view.me());
+        let local = match self.shared.read(turn, partition, key, Want::Value, &mut bytes) {
+            Lookup::Hit(hit) => {
+                if self.shared.watch.is_on(turn.now) {
+                    self.trace_reply(turn, key, turn.now, turn.view.me());
+                }
+                self.shared.answer_hit(turn, client, &hit);
+                self.note_hit(turn, key, hit.version);
+                Local::Answered
             }
-            self.shared.reveal(turn, key);
-            self.shared.answer_hit(turn, client, &Hit::of(meta, &bytes));
-            self.note_hit(turn, key, meta.version);
-        }
+            Lookup::Miss { .. } => Local::NoValue,
+            Lookup::Cold(cold) => Local::Cold(cold),
+        };
         turn.outbox.give_back(bytes);
-        read.map(|_| is_answered)
+        local
     }
 
     /// Handles a holder's report of the version that it has.
@@ -372,7 +386,7 @@ impl FrontEnd {
             }
             turn.outbox.count(Metric::Delegated);
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
-            self.shared.clients.note_direct_read(turn.now, op.request, op.client.address);
+            self.shared.clients.note_direct_read(turn.now, op.request, &op.client.route.to);
             self.note_hit(turn, &op.key, version);
         }
     }

@@ -5,13 +5,14 @@
 //!
 //! Invariant: every hedge is paid from a token bucket, unless the late replica appears to be down.
 
+use super::FrontEnd;
 use super::get::{READ_MAX, rough_rtt};
-use super::read_op::{Asked, AskedState, ReadOp};
+use crate::cluster::Turn;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::ReadRole;
+use crate::requests::available::read_op::{Asked, AskedState, ReadOp};
 use crate::requests::shared::pending::Next;
-use crate::requests::{FrontEnd, Turn};
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
 

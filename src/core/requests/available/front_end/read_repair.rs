@@ -5,11 +5,14 @@
 //!
 //! Invariant: repairs are rate-limited, so an empty replica cannot turn every read into a write.
 
-use super::read_op::{Known, ReadOp};
+use super::FrontEnd;
+use crate::cluster::Turn;
 use crate::ids::{MemberId, Version};
 use crate::metrics::Metric;
 use crate::peer::Message;
-use crate::requests::{FrontEnd, InlineVec, Turn};
+use crate::requests::available::read_op::{Known, ReadOp};
+use crate::requests::shared::InlineVec;
+use crate::requests::shared::cold::Sender;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 
@@ -53,9 +56,12 @@ impl FrontEnd {
                 continue;
             }
             match turn.view.index_of(holder) {
-                Some(to) if to == turn.view.me() => {
-                    self.holder.on_read_repair(turn, (to, Duration::ZERO), op.key(), member)
-                }
+                Some(to) if to == turn.view.me() => self.holder.on_read_repair(
+                    turn,
+                    Sender { member: to, late_by: Duration::ZERO },
+                    op.key(),
+                    member,
+                ),
                 Some(to) => {
                     let message = Message::ReadRepair { key: op.key(), to: member };
                     self.shared.send(turn, to, &message);

@@ -2,21 +2,24 @@
 //!
 //! Invariant: only records of serving holders are merged, and "no such key" follows the same rule as for a GET.
 
+use super::FrontEnd;
 use super::get::READ_MAX;
-use super::read_op::{AskedState, ReadOp};
+use crate::cluster::Turn;
 use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, ReadRole};
 use crate::replica::state::Reader;
+use crate::requests::available::read_op::{AskedState, ReadOp};
+use crate::requests::op::{Client, Op};
 use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Next;
-use crate::requests::{Arrival, Client, FrontEnd, Shared, Turn};
+use crate::requests::shared::read::Want;
 use crate::storage::Record;
 use crate::storage::siblings::Siblings;
 use crate::time::{Duration, Instant};
 use violet_client::members::item::Item;
 use violet_client::wire::VALUE_BYTES_MAX;
-use violet_client::{Key, Response, Status, Value};
+use violet_client::{Response, Status, Value};
 
 /// Limit on GetSiblings in progress. Each may hold 60 KB.
 pub(super) const READS_MAX: usize = 64;
@@ -101,30 +104,31 @@ impl SiblingsRead {
 }
 
 impl FrontEnd {
-    pub(super) fn start_siblings_read(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, key: Key) {
+    pub(super) fn start_siblings_read(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
         if self.siblings_reads.is_full() {
-            return self.shared.shed(turn, &arrival.client, Metric::ShedPending);
+            return self.shared.shed(turn, &op.client, Metric::ShedPending);
         }
-        let partition = Shared::partition_of(turn, &key);
+        let Op { key, partition, .. } = *op;
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let me = turn.view.member(turn.view.me()).id;
-        let read = self.read_op(turn, arrival, key, partition, holders.as_slice(), AskedState::Unknown);
+        let read = self.read_op(turn, op, holders.as_slice(), AskedState::Unknown);
         let mut siblings_read = SiblingsRead { read, merged: Siblings::default(), is_too_long: false };
         if siblings_read.read.asked.iter().any(|asked| asked.member == me) {
             let mut bytes = Vec::new();
-            let record = self.shared.replica.read_visible_record(partition, &key, &mut bytes);
-            match record.map_err(|cold| self.shared.park_request(turn, arrival, &key, cold)) {
+            match self.shared.read(turn, partition, &key, Want::Record, &mut bytes).into_record() {
                 Ok(record) => {
                     let serves = self.shared.rules.may_read(turn, partition, &key, Reader::Local);
-                    siblings_read.take(me, !serves, &record.unwrap_or_default());
+                    siblings_read.take(me, !serves, &record);
                 }
-                Err(Ok(())) => return,
-                Err(Err(NotParked::Full)) => return self.shared.shed_cold_read(turn, &arrival.client),
-                Err(Err(NotParked::Unreadable)) if siblings_read.read.asked.len() == 1 => {
-                    return self.shared.answer_status(turn, &arrival.client, Status::InternalFailure);
-                }
-                // This node stays "unknown".
-                Err(Err(NotParked::Unreadable)) => {}
+                Err(cold) => match self.waiters.park_request(turn, op, waited, 0, cold) {
+                    Ok(()) => return,
+                    Err(NotParked::Full) => return self.shared.shed(turn, &op.client, Metric::ShedColdReads),
+                    Err(NotParked::Unreadable) if siblings_read.read.asked.len() == 1 => {
+                        return self.shared.answer_status(turn, &op.client, Status::InternalFailure);
+                    }
+                    // This node stays "unknown".
+                    Err(NotParked::Unreadable) => {}
+                },
             }
         }
         let token = self.siblings_reads.token();
@@ -145,7 +149,7 @@ impl FrontEnd {
     }
 
     fn ask_for_records(&self, turn: &mut Turn<'_>, token: Token, siblings_read: &mut SiblingsRead) {
-        let Client { address, format, id, .. } = siblings_read.read.client;
+        let Client { route, format, id, .. } = siblings_read.read.client;
         let (key, me) = (siblings_read.read.key, turn.view.me());
         let silent: Vec<MemberId> = siblings_read.silent().collect();
         for member in silent {
@@ -153,7 +157,16 @@ impl FrontEnd {
             siblings_read.read.set(member, AskedState::Waiting(ReadRole::Record));
             let (role, at_least) = (ReadRole::Record, Version::default());
             let as_owner = siblings_read.read.treats_as_replica(member);
-            let message = Message::Read { token, role, client: address, format, id, key, at_least, as_owner };
+            let message = Message::Read {
+                token,
+                role,
+                client: route.to.to_wire(),
+                format,
+                id,
+                key,
+                at_least,
+                as_owner,
+            };
             self.shared.send(turn, to, &message);
         }
     }

@@ -6,9 +6,11 @@
 //!
 //! Invariant: dropping a write fences its partition, because the write may be acknowledged without this node.
 
+use super::Holder;
+use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::Write;
-use crate::requests::{Holder, Shared, Turn};
+use crate::requests::shared::Shared;
 
 impl Holder {
     /// Whether the caller must drop this write. If so, it has been counted and its partition is fenced.

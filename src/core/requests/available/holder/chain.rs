@@ -1,9 +1,11 @@
 //! One link of [chain replication](crate::requests::available::coordinator::chain). Invariant: it forwards only what it has stored.
 
+use super::Holder;
+use crate::cluster::Turn;
 use crate::ids::{OwnAddress, Version};
 use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
+use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::commit::Evidence;
-use crate::requests::{Client, Holder, Turn};
 use violet_client::wire::session::SessionId;
 
 impl Holder {
@@ -29,18 +31,14 @@ impl Holder {
         };
         if let Some(committed) = self.shared.commit(turn, Evidence::Chained { outcome, next }) {
             let me = turn.view.member(turn.view.me()).id;
-            let (asked, front_end, needs_proxy, fast_path) = (OwnAddress::default(), Some(me), false, 0);
-            let client = Client {
-                address: client,
-                asked,
-                format,
-                id,
-                front_end,
-                mutates: true,
-                wants_item: false,
-                needs_proxy,
-                fast_path,
+            let route = ReplyRoute {
+                to: ReplyTo::Datagram(client),
+                asked: OwnAddress::default(),
+                front_end: Some(me),
+                needs_proxy: false,
+                fast_path: 0,
             };
+            let client = Client::of_mutation(route, format, id);
             self.shared.acknowledge(turn, &client, committed, None);
             if let Some(coordinator) = coordinated_by {
                 // The zero version distinguishes a chain's acknowledgement from a read's.

@@ -2,10 +2,14 @@
 //!
 //! Invariant: memory is reserved only for an unknown request, so "no room" never hides a completion record.
 
+use super::Holder;
+use crate::cluster::{HolderInfo, Turn};
 use crate::ids::Token;
 use crate::peer::{CompletionRecord, Message, Room};
-use crate::requests::shared::reply_cache::{Progress, RequestId};
-use crate::requests::{Holder, Shared, Turn};
+use crate::requests::available::reply_cache::RequestId;
+use crate::requests::shared::Shared;
+use crate::requests::shared::progress::Progress;
+use crate::time::Instant;
 use violet_client::{Format, Status};
 
 impl Holder {
@@ -18,7 +22,7 @@ impl Holder {
         request: RequestId,
         room: Option<&Room>,
     ) {
-        let known = match self.shared.reply_cache.look_up(turn.now, request) {
+        let known = match self.reply_cache.look_up(turn.now, request) {
             None if self.is_witness_of(turn, from, request.key) => CompletionRecord::Replicated,
             None if room.is_some_and(|room| !self.reserve_memory(turn, room)) => CompletionRecord::NoRoom,
             None => CompletionRecord::Nothing,
@@ -37,17 +41,45 @@ impl Holder {
 
     /// Records the outcome of a request whose write did not carry it. A local execution or outcome takes precedence.
     pub fn on_finished(&self, turn: &mut Turn<'_>, request: RequestId, status: Status) {
-        let known = self.shared.reply_cache.look_up(turn.now, request);
+        let known = self.reply_cache.look_up(turn.now, request);
         if known.is_some_and(|known| !matches!(known, Progress::Replicated | Progress::Asking)) {
             return;
         }
-        self.shared.record(turn, request, Progress::Done(status));
+        self.reply_cache.record_or_count(turn, request, Progress::Done(status));
         // Log it: a retry may arrive after this node restarts, while the coordinator is down.
         self.shared.replica.note_done(
             self.shared.clock.latest(turn.now),
             request.key,
             status.code(Format::Protobuf),
         );
+    }
+
+    /// Whether other members may have completion records for this partition that this node lacks.
+    pub(crate) fn may_have_missed_requests(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        holders: &[HolderInfo],
+    ) -> bool {
+        turn.view.is_new_replica(partition)
+            || self.may_lack_completions(turn.now)
+            || self.was_partitioned_from(turn, holders)
+    }
+
+    /// The same for all partitions.
+    pub(crate) fn may_lack_completions(&self, now: Instant) -> bool {
+        self.shared.states.may_lack_completions(now, self.shared.settings.reply_window)
+            || self.reply_cache.is_incomplete(now)
+    }
+
+    /// Whether any holder may have coordinated requests while partitioned from this node.
+    fn was_partitioned_from(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+        let was_unreachable = |holder: &HolderInfo| {
+            let peer = &turn.view.member(holder.member).peer;
+            peer.was_unreachable(turn.now, self.shared.settings.reply_window)
+        };
+        !inject!(self.shared.replica, no_completion_lookup_after_partition)
+            && holders.iter().any(was_unreachable)
     }
 
     /// Reserves memory if this node is a replica of the key in service. Returns false if that fails.

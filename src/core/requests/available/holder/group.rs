@@ -2,9 +2,11 @@
 //!
 //! Invariant: each write has the same effect as if it had arrived alone.
 
+use super::Holder;
+use crate::cluster::Turn;
 use crate::ids::Token;
 use crate::peer::{GroupEntry, GroupOutcome, Message, WriteOutcome};
-use crate::requests::{Holder, PerRequest, Shared, Turn};
+use crate::requests::shared::{PerRequest, Shared};
 
 impl Holder {
     /// Handles [`Message::Writes`].

@@ -9,13 +9,17 @@ mod group;
 mod reads;
 pub mod witness;
 
+use super::reply_cache::{ReplyCache, RequestId};
+use super::waiter::Waiter;
+use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
 use crate::replica::claims::Claim;
-use crate::requests::shared::reply_cache::{Progress, RequestId};
-use crate::requests::{Shared, Turn};
+use crate::requests::shared::Shared;
+use crate::requests::shared::cold::{NotParked, Sender, Waiters};
+use crate::requests::shared::progress::Progress;
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +29,8 @@ use violet_client::wire::session::SessionId;
 #[derive(Debug)]
 pub struct Holder {
     pub(super) shared: Arc<Shared>,
+    pub(super) reply_cache: Arc<ReplyCache>,
+    pub(super) waiters: Arc<Waiters<Waiter>>,
     /// The earliest deadline of a queued read acknowledgement, in nanoseconds.
     read_acks_due: AtomicU64,
 }
@@ -32,11 +38,27 @@ pub struct Holder {
 impl Holder {
     /// Creates the role.
     #[must_use]
-    pub fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, read_acks_due: AtomicU64::new(u64::MAX) }
+    pub fn new(shared: Arc<Shared>, reply_cache: ReplyCache, seed: u64) -> Self {
+        let waiters = Arc::new(Waiters::new(&shared, seed));
+        Self { shared, reply_cache: Arc::new(reply_cache), waiters, read_acks_due: AtomicU64::new(u64::MAX) }
     }
 
-    pub(crate) fn next_deadline(&self) -> Instant {
+    /// Whether the write of a sibling set must be merged with a cold value, so that its message was parked or dropped.
+    #[cold]
+    pub(super) fn parks_merge(
+        &self,
+        turn: &mut Turn<'_>,
+        sender: Sender,
+        message: &Message<'_>,
+        write: &Write<'_>,
+    ) -> bool {
+        // The engine refuses a merge with an unreadable value, and the write then replaces it.
+        self.shared.replica.cold(Shared::partition_of(turn, &write.key), &write.key).is_some_and(|cold| {
+            self.waiters.park_frame(turn, sender, message, &write.key, cold) != Err(NotParked::Unreadable)
+        })
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
         let read_acks_due = Instant::from_nanos(self.read_acks_due.load(Ordering::Relaxed));
         read_acks_due.min(self.shared.replica.witnesses.due_at())
     }
@@ -54,7 +76,7 @@ impl Holder {
     }
 
     /// Stores a write, with a hint if this node is a fallback replica. Also returns whether the key had a value.
-    pub(crate) fn take_write(
+    pub(super) fn take_write(
         &self,
         turn: &mut Turn<'_>,
         write: &Write<'_>,
@@ -91,7 +113,7 @@ impl Holder {
         if outcome == WriteOutcome::Applied {
             turn.outbox.count(Metric::WritesApplied);
             if !only_if_present && write.request != RequestKey(0) {
-                self.shared.record(turn, request, Progress::Replicated);
+                self.reply_cache.record_or_count(turn, request, Progress::Replicated);
             }
             if let Some(owner) = hint_for
                 && (existed || !only_if_present)
@@ -109,7 +131,7 @@ impl Holder {
     /// Whether this node knew the request before the coordinator's write arrived. If so, a wipeout in between is
     /// ordered after it: the client may have had the acknowledgement before it sent the wipeout.
     fn knows_request(&self, turn: &Turn<'_>, request: RequestId) -> bool {
-        self.shared.reply_cache.look_up(turn.now, request).is_some()
+        self.reply_cache.look_up(turn.now, request).is_some()
             || self.shared.replica.witnesses.of_request(|known| known == request.key).is_some()
     }
 
@@ -124,7 +146,7 @@ impl Holder {
     ) {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.replica.undo(partition, &write.key, write.version, tombstone);
-        self.shared.reply_cache.forget(write.request);
+        self.reply_cache.forget(write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         self.shared.send(turn, from, &Message::Undone { token });
     }
@@ -151,7 +173,7 @@ impl Holder {
             }
         }
         if write.request != RequestKey(0) {
-            self.shared.record(turn, write.request, Progress::Replicated);
+            self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);
         }
         self.shared.replica.witnesses.release(&write.key, write.request);
         let claim = Claim::Hint { key: write.key, version: write.version };
@@ -162,7 +184,7 @@ impl Holder {
 
     /// Stores a hint and tries to deliver it immediately, so that a replica that only lost a datagram is not stale for
     /// long. Returns false if the hint was dropped.
-    pub(crate) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
+    pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
         if owner == turn.view.member(turn.view.me()).id {
             // An ejected node counts itself as unavailable, but already has the writes that it coordinates.
             return true;

@@ -3,21 +3,24 @@
 //! A holder that replies to the client directly owes the front end an acknowledgement, which is piggybacked on the next
 //! frame. Invariant: no value or miss leaves this node unless [`may_read`](crate::replica::state::Rules::may_read) holds.
 
+use super::Holder;
+use crate::cluster::Turn;
 use crate::ids::{Form, MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::{Message, ReadRole, Write};
 use crate::replica::state::Reader;
-use crate::requests::shared::items::Hit;
-use crate::requests::{Holder, Shared, Turn};
+use crate::requests::shared::Shared;
+use crate::requests::shared::cold::Sender;
+use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::storage::{ColdValue, Record};
-use crate::time::Duration;
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, wire};
 
 impl Holder {
-    /// Serves another front end's read, which was delayed by `late_by`.
-    pub fn on_read(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>, late_by: Duration) {
+    /// Serves another front end's read.
+    pub(crate) fn on_read(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
+        let Sender { member: from, late_by } = sender;
         let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
             return;
         };
@@ -39,31 +42,24 @@ impl Holder {
         let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
         if role == ReadRole::Record {
             let sent = self.send_record(turn, from, token, &key, serves);
-            return sent.unwrap_or_else(|cold| self.read_later(turn, (from, late_by), message, cold));
+            return sent.unwrap_or_else(|cold| self.read_later(turn, sender, message, cold));
         }
         let mut bytes = turn.outbox.lend();
-        let meta = match role {
-            ReadRole::Confirm => self.shared.replica.meta(partition, &key),
-            _ => match self.shared.replica.read(partition, &key, &mut bytes) {
-                Ok(meta) => meta,
-                Err(cold) => {
-                    turn.outbox.give_back(bytes);
-                    return self.read_later(turn, (from, late_by), message, cold);
+        let want = if role == ReadRole::Confirm { Want::Version } else { Want::Value };
+        let is_hidden =
+            |hit: &Hit<'_>| inject!(self.shared.replica, older_values_are_misses) && hit.version < at_least;
+        let hit = match self.shared.read(turn, partition, &key, want, &mut bytes) {
+            Lookup::Hit(hit) if serves && !is_hidden(&hit) => hit,
+            other => {
+                match other {
+                    Lookup::Hit(_) => self.shared.send(turn, from, &miss(Version::default())),
+                    Lookup::Miss { removed } => self.shared.send(turn, from, &miss(removed)),
+                    Lookup::Cold(cold) => self.read_later(turn, sender, message, cold),
                 }
-            },
+                return turn.outbox.give_back(bytes);
+            }
         };
-        self.shared.reveal(turn, &key);
-        let mut hit = meta.filter(|meta| serves && !meta.removed);
-        if inject!(self.shared.replica, older_values_are_misses) {
-            hit = hit.filter(|meta| at_least <= meta.version);
-        }
-        let Some(meta) = hit else {
-            turn.outbox.give_back(bytes);
-            let removed = meta.filter(|meta| meta.removed).map_or(Version::default(), |meta| meta.version);
-            return self.shared.send(turn, from, &miss(removed));
-        };
-        let version = meta.version;
-        let Hit { value, item, .. } = Hit::of(&meta, &bytes);
+        let Hit { value, version, .. } = hit;
         // An older value is reported by its version. The read needs it if the holder of the newer one fails.
         match if at_least <= version { role } else { ReadRole::Confirm } {
             ReadRole::Answer => {
@@ -77,6 +73,7 @@ impl Holder {
                 self.queue_read_ack(turn, from, token, version);
             }
             ReadRole::Return => {
+                let item = (hit.form == Form::Item).then_some((hit.token, hit.expires_at));
                 let message = Message::ReadValue { token, version, value, item };
                 self.shared.send(turn, from, &message);
             }
@@ -90,15 +87,9 @@ impl Holder {
 
     /// Parks a read until its value is in memory. If that is impossible, the front end must ask another holder.
     #[cold]
-    fn read_later(
-        &self,
-        turn: &mut Turn<'_>,
-        sender: (u16, Duration),
-        message: &Message<'_>,
-        cold: ColdValue,
-    ) {
+    fn read_later(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>, cold: ColdValue) {
         let Message::Read { token, role, key, .. } = *message else { return };
-        if self.shared.park_frame(turn, sender, message, &key, cold).is_err() {
+        if self.waiters.park_frame(turn, sender, message, &key, cold).is_err() {
             let (unknown, version) = (true, Version::default());
             let refusal = match role {
                 ReadRole::Record => {
@@ -106,7 +97,7 @@ impl Holder {
                 }
                 _ => Message::ReadMiss { token, unknown, removed: version },
             };
-            self.shared.send(turn, sender.0, &refusal);
+            self.shared.send(turn, sender.member, &refusal);
         }
     }
 
@@ -121,17 +112,16 @@ impl Holder {
     ) -> Result<(), ColdValue> {
         let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
-        let record =
-            if serves { self.shared.replica.read_visible_record(partition, key, &mut bytes)? } else { None };
-        self.shared.reveal(turn, key);
-        let Record { version, value, form, .. } = record.unwrap_or_default();
+        let want = if serves { Want::Record } else { Want::Version };
+        let record = self.shared.read(turn, partition, key, want, &mut bytes).into_record()?;
+        let Record { version, value, form, .. } = if serves { record } else { Record::default() };
         let message = Message::ReadRecord { token, unknown, version, value, form };
         self.shared.send(turn, to, &message);
         Ok(())
     }
 
     /// Sends this node's record to a replica that a read found stale, or that cannot read its own copy.
-    pub fn on_read_repair(&self, turn: &mut Turn<'_>, sender: (u16, Duration), key: Key, member: MemberId) {
+    pub(crate) fn on_read_repair(&self, turn: &mut Turn<'_>, sender: Sender, key: Key, member: MemberId) {
         let partition = Shared::partition_of(turn, &key);
         let Some(to) = turn.view.index_of(member).filter(|to| turn.view.is_replica_of(partition, *to)) else {
             return;
@@ -142,7 +132,7 @@ impl Holder {
             Ok(None) => return,
             Err(cold) => {
                 // Repairs are best effort.
-                let _ = self.shared.park_frame(
+                let _ = self.waiters.park_frame(
                     turn,
                     sender,
                     &Message::ReadRepair { key, to: member },

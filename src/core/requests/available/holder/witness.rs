@@ -4,12 +4,15 @@
 //!
 //! Invariant: a witness serves no reads of the key while it keeps the write.
 
+use super::Holder;
+use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
-use crate::requests::shared::reply_cache::{Progress, RequestId};
-use crate::requests::{Holder, Shared, Turn};
+use crate::requests::available::reply_cache::RequestId;
+use crate::requests::shared::Shared;
+use crate::requests::shared::progress::Progress;
 use crate::time::Duration;
 use violet_client::{Format, Key, Status};
 
@@ -38,7 +41,7 @@ impl Holder {
         let is_here = || {
             self.shared.replica.meta(partition, &write.key).is_some_and(|held| write.version <= held.version)
         };
-        if self.shared.reply_cache.look_up(turn.now, request).is_some() || is_here() {
+        if self.reply_cache.look_up(turn.now, request).is_some() || is_here() {
             return true;
         }
         if self.shared.replica.has_wiped(write.version) {
@@ -48,7 +51,7 @@ impl Holder {
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let Some(index) = turn.view.index_of(coordinator) else { return false };
         // This may be a retry of a finished write, which must not execute again.
-        let may_be_repeat = self.shared.may_have_missed_requests(turn, partition, holders.as_slice())
+        let may_be_repeat = self.may_have_missed_requests(turn, partition, holders.as_slice())
             && !inject!(self.shared.replica, retries_are_witnessed);
         !may_be_repeat && self.become_witness(turn, index, write)
     }
@@ -167,7 +170,7 @@ impl Holder {
         }
         let partition = Shared::partition_of(turn, &write.key);
         if self.shared.replica.replace(partition, &write) == WriteOutcome::Applied {
-            self.shared.record(turn, write.request, Progress::Replicated);
+            self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);
             for &primary in turn.view.replicas_of(partition) {
                 if primary != turn.view.me() {
                     self.keep_hint(turn, turn.view.member(primary).id, &write);

@@ -144,7 +144,7 @@ impl Strict {
             && log.urgent_offset() <= replicator.taken())
             || (is_throttled && replicator.is_releasing());
         if replicator.send(now, wants_sync, &mut Frames { strict: self, turn }) {
-            self.wake_at(now + PROBE_AFTER);
+            self.due.wake_at(now + PROBE_AFTER);
         }
         let is_due = |(segment, _): &(SegmentNumber, _)| {
             *segment != anchored.0 || REVIEW_EVERY <= now.since(anchored.1)

@@ -5,7 +5,7 @@
 use super::RamCloud;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
-use crate::requests::Client;
+use crate::requests::op::Client;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::strict::Strict;
 use std::ops::Range;
@@ -109,7 +109,7 @@ impl Strict {
     /// log has ended, the round never does.
     #[must_use]
     pub fn request_round(&self, cloud: &RamCloud, mark: u64) -> u64 {
-        self.wake_at(crate::time::Instant::ZERO);
+        self.due.wake_at(crate::time::Instant::ZERO);
         let mut replies = cloud.replies.lock();
         replies.is_wanted = true;
         if mark == replies.voided { replies.begun + 1 } else { 0 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use std::collections::BTreeMap;
+use violet_client::Status;
 use violet_link::Rng;
 
 const KIB: usize = 1024;

@@ -7,15 +7,11 @@
 //! Lookups ignore expired records, and [`Table::purge`] removes them. Invariant: a purge runs before the epoch of any
 //! record wraps, and at least one slot is empty.
 
-use super::Progress;
-use violet_client::Status;
-use violet_client::wire::item::CONFLICT;
+use crate::requests::shared::progress::{Progress, STATE_BITS, STATE_MASK, decode, encode};
 
 /// A record lives for this many whole epochs after the one in which it was created.
 pub(super) const EPOCHS_PER_WINDOW: u64 = 16;
 pub(super) const SLOT_BYTES: usize = size_of::<u64>();
-const STATE_BITS: u32 = 3;
-const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
 const EPOCH_MASK: u64 = 31;
 const FINGERPRINT_MASK: u64 = !0xff;
 
@@ -151,32 +147,5 @@ impl Table {
 
     fn age(&self, record: u64) -> u64 {
         self.epoch.wrapping_sub(record >> STATE_BITS) & EPOCH_MASK
-    }
-}
-
-pub(super) fn encode(progress: Progress) -> u64 {
-    match progress {
-        Progress::Running => 1,
-        Progress::Asking => 2,
-        Progress::Replicated => 3,
-        Progress::Done(Status::Success) => 4,
-        Progress::Done(Status::NoSuchKey) => 5,
-        Progress::Done(Status::OutOfSpace) => 6,
-        Progress::Done(CONFLICT) => 0,
-        // No mutation ends with another status. If a peer reports one, retries are dropped.
-        Progress::Done(_) | Progress::Retired => 7,
-    }
-}
-
-pub(super) fn decode(record: u64) -> Progress {
-    match record & STATE_MASK {
-        0 => Progress::Done(CONFLICT),
-        1 => Progress::Running,
-        2 => Progress::Asking,
-        3 => Progress::Replicated,
-        4 => Progress::Done(Status::Success),
-        5 => Progress::Done(Status::NoSuchKey),
-        6 => Progress::Done(Status::OutOfSpace),
-        _ => Progress::Retired,
     }
 }

@@ -4,16 +4,17 @@
 //!
 //! Invariant: paging is stateless. Each page carries the layout's hash, so clients detect a change between pages.
 
-use crate::cluster::{ClusterView, Member, MemberState};
+use super::Shared;
+use crate::cluster::{ClusterView, Member, MemberState, Turn};
 use crate::metrics::Metric;
-use crate::requests::{Arrival, FrontEnd, Shared, Turn};
+use crate::requests::op::Client;
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Key, Response, Status, Value};
 
-impl FrontEnd {
+impl Shared {
     /// Answers with the page that begins at `offset`. A node that has not joined knows no table.
-    pub(super) fn answer_placement(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, offset: u32) {
-        if !self.shared.states.condition().has_joined() {
+    pub(crate) fn answer_placement(&self, turn: &mut Turn<'_>, client: &Client, offset: u32) {
+        if !self.states.condition().has_joined() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         let mut page = Vec::new();
@@ -22,13 +23,9 @@ impl FrontEnd {
             Ok(()) => Status::Success,
             Err(status) => status,
         };
-        page.truncate(arrival.client.value_bytes_max().unwrap_or(usize::MAX));
+        page.truncate(client.value_bytes_max().unwrap_or(usize::MAX));
         let value = (status == Status::Success).then_some(Value { bytes: &page, version: 0 });
-        self.shared.answer(
-            turn,
-            &arrival.client,
-            &Response { value, ..Response::of_status(arrival.client.id, status) },
-        );
+        self.answer(turn, client, &Response { value, ..Response::of_status(client.id, status) });
     }
 }
 
@@ -53,7 +50,7 @@ fn push_page(
 }
 
 /// Lists a key's replicas in order, reachable or not, then its fallback and former replicas.
-pub(super) fn locate(turn: &Turn<'_>, key: &Key) -> String {
+pub(crate) fn locate(turn: &Turn<'_>, key: &Key) -> String {
     let (view, partition) = (turn.view, Shared::partition_of(turn, key));
     let holders = view.holders(partition, turn.now, turn.suspect_after);
     let is_held = |member: u16| holders.as_slice().iter().any(|holder| holder.member == member);
@@ -70,7 +67,7 @@ pub(super) fn locate(turn: &Turn<'_>, key: &Key) -> String {
 }
 
 /// One `address state` line per member. A planned leave is `down left`, so that parsers of two states keep working.
-pub(super) fn list_members(view: &ClusterView) -> String {
+pub(crate) fn list_members(view: &ClusterView) -> String {
     let state = |member: &Member| match member.state {
         MemberState::Alive => "alive",
         MemberState::Down(_) if member.has_left() => "down left",

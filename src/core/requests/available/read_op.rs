@@ -4,7 +4,8 @@
 
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::peer::ReadRole;
-use crate::requests::{Client, InlineVec};
+use crate::requests::op::Client;
+use crate::requests::shared::InlineVec;
 use crate::time::Instant;
 use smallvec::smallvec;
 use violet_client::Key;
@@ -245,7 +246,7 @@ impl ReadOp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::OwnAddress;
+    use crate::requests::op::{ReplyRoute, ReplyTo};
     use AskedState::{Hit, Late, Missed, Not, Unknown, Waiting};
     use expect_test::{Expect, expect};
     use violet_client::{Format, MessageId};
@@ -255,17 +256,7 @@ mod tests {
     }
 
     fn read_of(quorum: bool, states: &[AskedState]) -> ReadOp {
-        let client = Client {
-            address: "127.0.0.1:1".parse().expect("an address"),
-            asked: OwnAddress::default(),
-            format: Format::Raw,
-            id: MessageId([0; 16]),
-            front_end: None,
-            mutates: false,
-            needs_proxy: false,
-            fast_path: 0,
-            wants_item: false,
-        };
+        let client = Client::new(ReplyRoute::proxied(ReplyTo::Discard), Format::Raw, MessageId([0; 16]));
         let asked = (1..).zip(states).map(|(id, state)| Asked {
             member: MemberId(id << 48),
             primary: true,

@@ -12,17 +12,18 @@
 //!
 //! Invariant: within the reply window, a recorded request is never admitted again.
 
-mod replayed;
 mod sessions;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub use replayed::ReplayedRequests;
-
-use super::pacer::Pacer;
+use crate::cluster::Turn;
 use crate::ids::RequestKey;
+use crate::metrics::Metric;
 use crate::replica::numbers::Numbers;
+use crate::requests::shared::pacer::Pacer;
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::replayed::ReplayedRequests;
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
@@ -32,8 +33,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use table::{EPOCHS_PER_WINDOW, SLOT_BYTES, Table};
+use violet_client::MessageId;
 use violet_client::wire::session::SessionId;
-use violet_client::{MessageId, Status};
 
 /// Purging or resizing a shard of this size takes about 2 ms. More shards would cost cache misses while they are small.
 const SHARD_BYTES: usize = 2 * 1024 * 1024;
@@ -56,21 +57,6 @@ pub struct RequestId {
     pub key: RequestKey,
     /// Its place in a client session, if it has one and that is known.
     pub session: Option<SessionId>,
-}
-
-/// The state of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// This node is executing it.
-    Running,
-    /// A [completion check](crate::requests::available::coordinator::completion) is running. Any other state overrides this one.
-    Asking,
-    /// It finished with this status.
-    Done(Status),
-    /// Another coordinator's write reached this replica; whether it was finished is not known.
-    Replicated,
-    /// Its client has acknowledged or abandoned it, so any further copy is a delayed duplicate.
-    Retired,
 }
 
 /// Whether a mutation may start.
@@ -364,6 +350,25 @@ impl ReplyCache {
         now.as_nanos() < self.incomplete_until.load(Relaxed)
     }
 
+    /// Stores a completion record, or counts its loss.
+    #[inline]
+    pub(super) fn record_or_count(&self, turn: &Turn<'_>, request: impl Into<RequestId>, progress: Progress) {
+        if !self.record(turn.now, request.into(), progress) {
+            turn.outbox.count(Metric::CompletionsDropped);
+        }
+    }
+
+    /// An empty queue for the requests that a replay finds.
+    #[must_use]
+    pub fn replay_queue(&self) -> ReplayedRequests {
+        ReplayedRequests::new(self.window, self.share_bytes)
+    }
+
+    /// Takes the requests of a replay. If one does not fit, the cache reports itself as incomplete.
+    pub fn restore(&self, now: Instant, requests: ReplayedRequests) {
+        requests.restore(now, |time, key, progress| _ = self.record(time, key.into(), progress));
+    }
+
     /// Bytes taken by records and sessions.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -418,6 +423,13 @@ impl RequestId {
     #[must_use]
     pub fn new(key: RequestKey, id: MessageId) -> Self {
         Self { key, session: SessionId::of(id) }
+    }
+}
+
+impl Cost {
+    /// What pacing charges for a write with this many holders.
+    pub(super) fn of_write(turn: &Turn<'_>, holders: usize) -> Self {
+        Self { records: holders, has_result: false, is_flooder: turn.outbox.serves_flooders() }
     }
 }
 

@@ -3,10 +3,9 @@
 //! They enter the cache only after the records, which have priority for memory. Until then they are outside the budget,
 //! so each takes only 16 bytes, in small blocks that are freed while the cache fills.
 
-use super::table::{decode, encode};
-use super::{Progress, ReplyCache};
+use super::progress::{Progress, decode, encode};
 use crate::ids::RequestKey;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 
 /// One request is restored per this many bytes of the cache's share. The queue thus takes at most 1/16 of the node's
@@ -51,11 +50,10 @@ impl Request {
 }
 
 impl ReplayedRequests {
-    /// An empty queue, sized for this cache.
+    /// An empty queue for a reply cache with this share of the memory.
     #[must_use]
-    pub fn new(cache: &ReplyCache) -> Self {
-        let (window_ms, len_max) =
-            (cache.window.as_millis() as u64, cache.share_bytes / SHARE_BYTES_PER_REQUEST);
+    pub fn new(window: Duration, share_bytes: usize) -> Self {
+        let (window_ms, len_max) = (window.as_millis() as u64, share_bytes / SHARE_BYTES_PER_REQUEST);
         Self {
             window_ms,
             len: 0,
@@ -70,9 +68,14 @@ impl ReplayedRequests {
     /// The same for strict mode, which has its own size limit. A jump of cluster time must not expire its requests, so idle
     /// time counts only in part.
     #[must_use]
-    pub fn for_strict(self, len_max: usize) -> Self {
-        let (gap_ms_max, window_ms) = (self.window_ms / 8, self.window_ms + self.window_ms / 4);
-        Self { gap_ms_max, window_ms, len_max, ..self }
+    pub fn for_strict(window: Duration, len_max: usize) -> Self {
+        let window_ms = window.as_millis() as u64;
+        Self {
+            gap_ms_max: window_ms / 8,
+            window_ms: window_ms + window_ms / 4,
+            len_max,
+            ..Self::new(window, 0)
+        }
     }
 
     /// Adds a request, unless its key is 0, and drops the oldest ones beyond the window or the size limit.
@@ -114,14 +117,13 @@ impl ReplayedRequests {
         self.blocks.into_iter().flatten().map(|it| (it.shard, it.hash, decode(it.progress.into())))
     }
 
-    /// Moves the requests into the cache.
-    pub fn restore(self, cache: &ReplyCache, now: Instant) {
+    /// Passes the requests to `record` in log order, with times no later than `now`.
+    pub fn restore(self, now: Instant, mut record: impl FnMut(Instant, RequestKey, Progress)) {
         for request in self.blocks.into_iter().flatten() {
             let time_ms = self.latest_ms - request.age_ms(self.latest_ms);
             let time = Instant::from_nanos(time_ms.saturating_mul(NANOS_PER_MILLI)).min(now);
             let key = RequestKey(u128::from(request.shard) << 64 | u128::from(request.hash));
-            // If one does not fit, the cache reports itself as incomplete.
-            let _ = cache.record(time, key.into(), decode(request.progress.into()));
+            record(time, key, decode(request.progress.into()));
         }
     }
 }

@@ -3,10 +3,11 @@
 //! Invariant: each datagram is a valid batch reply, and exceeds the limit only if it has a single entry.
 
 use super::Batch;
+use crate::cluster::Turn;
 use crate::metrics::Metric;
-use crate::requests::{Client, PerRequest, Shared, Turn};
+use crate::requests::shared::{PerRequest, Shared};
 use violet_client::wire::batch::{self, PADDING, REPLY_HEAD_BYTES};
-use violet_client::{Format, Response, Status, Value};
+use violet_client::{Response, Status, Value};
 
 impl Shared {
     pub(super) fn end_batch(&self, turn: &mut Turn<'_>, Batch { client, replies, required, .. }: &Batch) {
@@ -32,17 +33,6 @@ impl Shared {
             }
         }
         turn.outbox.give_back(padded);
-    }
-}
-
-impl Client {
-    /// The longest value of a reply datagram, if the request's ID sets a limit.
-    pub(crate) fn value_bytes_max(&self) -> Option<usize> {
-        let envelope_bytes_max = match self.format {
-            Format::Raw => 19,
-            Format::Protobuf => 48,
-        };
-        Some(batch::reply_datagram_bytes(self.id)? - envelope_bytes_max)
     }
 }
 

@@ -1,0 +1,38 @@
+//! A mutation on its way to its coordinator, and the one form in which an operation waits.
+
+use super::reply_cache::RequestId;
+use crate::ids::RequestKey;
+use crate::peer::FastPath;
+use crate::requests::op::{Op, OwnedOp};
+use crate::time::Duration;
+
+/// A mutation as it arrived at this node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival<'a> {
+    pub(super) op: &'a Op<'a>,
+    pub(super) request: RequestKey,
+    pub(super) waited: Duration,
+    pub(super) hops: u8,
+    pub(super) fast_path: Option<FastPath>,
+}
+
+/// An operation that waits for the disk, a completion check or the end of an isolation check.
+#[derive(Clone, Debug)]
+pub(crate) struct WaitingOp {
+    pub(super) op: Box<OwnedOp>,
+    /// Its age when it began to wait.
+    pub(super) waited: Duration,
+    pub(super) hops: u8,
+}
+
+impl Arrival<'_> {
+    pub(super) fn id(&self) -> RequestId {
+        RequestId::new(self.request, self.op.client.id)
+    }
+}
+
+impl WaitingOp {
+    pub(super) fn new(op: &Op<'_>, waited: Duration, hops: u8) -> Self {
+        Self { op: Box::new(OwnedOp::new(op)), waited, hops }
+    }
+}

@@ -1,0 +1,142 @@
+//! Turns the decision about a change into what the coordinator stores and replicates.
+//!
+//! A REMOVE of an absent key normally writes a tombstone too;
+//! [`needs_tombstone`](crate::replica::state::Rules::needs_tombstone) has the exceptions. If the coordinator has no
+//! record, the status depends on whether another holder had a value.
+//!
+//! Invariant: a reply that reveals a record waits until every replica has that record.
+
+use super::Coordinator;
+use super::write_op::{Found, Kind, WriteOp};
+use crate::cluster::{HolderInfo, Turn};
+use crate::ids::Version;
+use crate::metrics::Metric;
+use crate::peer::FastPath;
+use crate::requests::available::mutation::Mutation;
+use crate::requests::shared::evaluate::Decision;
+use crate::requests::shared::store::Versioning;
+use crate::storage::Meta;
+use crate::time::{Duration, Instant};
+use violet_client::Status;
+
+/// A record of this age has reached every serving replica, even under load.
+pub(super) const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
+/// A replica that had no memory is not offered new keys for this long.
+pub(super) const SPACE_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a mutation does, given the key's current record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    /// Store it and replicate it.
+    Store(Versioning),
+    /// Store nothing here, and have the other holders remove what they have.
+    AskHolders,
+    /// Replicate the existing record.
+    RepeatRecord,
+    /// Every replica has the existing record already.
+    Nothing,
+    /// There is no space.
+    Refuse,
+}
+
+impl Coordinator {
+    /// Runs under the engine's lock of the key. Only the REMOVE of an absent key arrives as `Unchanged`.
+    #[inline]
+    pub(super) fn plan(
+        &self,
+        turn: &Turn<'_>,
+        holders: &[HolderInfo],
+        fast_path: Option<&FastPath>,
+        decision: Decision,
+        held: Option<&Meta>,
+        op: &mut WriteOp,
+    ) -> Plan {
+        let is_absent = matches!(decision, Decision::Unchanged(_));
+        if is_absent && let Some(plan) = self.plan_tombstone(turn, holders, held, op) {
+            return plan;
+        }
+        if self.shared.replica.is_read_only() {
+            turn.outbox.count(Metric::RefusedReadOnly);
+            return Plan::Refuse;
+        }
+        op.found = Found::at_coordinator(held.is_some_and(|meta| !meta.removed));
+        if let Some(meta) = held {
+            op.replaced_tombstone = meta.removed.then_some(meta.version);
+        }
+        if !op.replaces() && self.lacks_space(turn, holders) {
+            return Plan::Refuse;
+        }
+        match decision {
+            Decision::Unchanged(_) if holders.iter().any(|holder| holder.primary) => {
+                (op.kind, op.version) = (Kind::RemoveIfPresent, self.shared.clock.next(turn.now));
+                return Plan::AskHolders;
+            }
+            // With no replica reachable the key is assumed to exist.
+            Decision::Unchanged(_) | Decision::Remove => {
+                (op.kind, op.found) = (Kind::Remove, Found::Everywhere)
+            }
+            Decision::Store { .. } if let Some(fast_path) = fast_path => {
+                // Later writes must supersede what the witnesses hold, even if this version is not used.
+                self.shared.clock.observe(fast_path.version.time);
+                if self.takes_version(turn, fast_path, held.copied(), holders) {
+                    return Plan::Store(Versioning::Given(fast_path.version));
+                }
+            }
+            Decision::Store { .. } | Decision::UpdateSiblings => {}
+        }
+        Plan::Store(Versioning::Next)
+    }
+
+    /// The plan for the REMOVE of an absent key that needs or has a tombstone.
+    fn plan_tombstone(
+        &self,
+        turn: &Turn<'_>,
+        holders: &[HolderInfo],
+        tombstone: Option<&Meta>,
+        op: &mut WriteOp,
+    ) -> Option<Plan> {
+        if tombstone.is_some() && inject!(self.shared.replica, absence_is_not_awaited) {
+            op.kind = Kind::RemoveAgain;
+            return Some(Plan::Nothing);
+        }
+        if self.shared.rules.needs_tombstone(turn, self.shared.is_short(turn, holders)) {
+            op.kind = if tombstone.is_some() { Kind::RemoveAgain } else { Kind::RemoveAbsent };
+            // With no replica reachable the key is assumed to exist.
+            op.found = Found::at_coordinator(!holders.iter().any(|holder| holder.primary));
+            return Some(Plan::Store(Versioning::Next));
+        }
+        (op.kind, op.version) = (Kind::RemoveAgain, tombstone?.version);
+        Some(self.plan_unchanged(turn.now, op.version))
+    }
+
+    /// The plan for an item command whose condition has failed against the record with version `seen`.
+    pub(super) fn plan_failure(&self, now: Instant, status: Status, seen: Version, op: &mut WriteOp) -> Plan {
+        op.kind = if status == Status::NoSuchKey { Kind::Absent } else { Kind::Conflict };
+        op.version = seen;
+        if inject!(self.shared.replica, failed_conditions_do_not_wait) {
+            return Plan::Nothing;
+        }
+        self.plan_unchanged(now, seen)
+    }
+
+    /// The plan for a mutation whose reply depends on the existing record with this version.
+    fn plan_unchanged(&self, now: Instant, version: Version) -> Plan {
+        let age = self.shared.clock.latest(now).since(Instant::from_nanos(version.time));
+        if REMOVAL_KNOWN_AFTER < age { Plan::Nothing } else { Plan::RepeatRecord }
+    }
+
+    /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.
+    pub(super) fn may_have_stale_tombstone(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
+        !self.shared.rules.state(turn.view, mutation.partition).has_current_records()
+            && mutation.holders.iter().any(|holder| holder.primary && holder.member != turn.view.me())
+            && !self.is_writing(&mutation.key)
+    }
+
+    /// Whether a holder recently refused a write for lack of memory.
+    fn lacks_space(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+        let refused = |holder: &HolderInfo| {
+            turn.view.member(holder.member).peer.refused_space_within(turn.now, SPACE_PAUSE)
+        };
+        holders.iter().any(refused)
+    }
+}

@@ -1,0 +1,165 @@
+//! Evaluates a change and stores its result atomically. Single, batched and memcached writes all run here.
+//!
+//! A PUT or REMOVE is evaluated under the key's lock. An item command may need the value, so it is evaluated before, and again
+//! if the record has changed meanwhile (optimistic concurrency).
+//!
+//! Invariant: a result is stored only over the record that it was evaluated against.
+
+use crate::ids::{Form, Version};
+use crate::peer::Write;
+use crate::requests::op::{Change, is_conditional};
+use crate::requests::shared::Shared;
+use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
+use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
+use crate::storage::siblings::{CausalContext, Dot};
+use crate::storage::{ColdValue, Existing, Meta, Written};
+use crate::time::Instant;
+use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_client::{Status, Value};
+
+/// What became of a change.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Executed {
+    Stored,
+    /// The key's set of siblings was updated. `dot` names the new one if the change had a context.
+    StoredSibling {
+        dot: Option<Dot>,
+        existed: bool,
+    },
+    /// The record with this version has failed the condition of an item command. Zero stands for no record.
+    Failed {
+        status: Status,
+        seen: Version,
+    },
+    /// The caller declined this decision.
+    Declined(Decision),
+    NoSpace,
+    /// The causal context became invalid after admission, which happens only if the clock stepped back.
+    InvalidContext,
+    /// It needs a value that is only on disk.
+    Cold(ColdValue),
+}
+
+impl Shared {
+    /// Executes a change. `write` starts as its [`Update::plain_write`] and ends as what was stored, with any new value in
+    /// `scratch`.
+    ///
+    /// `permit` sees the decision and the record under the key's lock, and declines or chooses the version. If it permits the
+    /// REMOVE of an absent key, that stores a tombstone.
+    #[inline(always)]
+    pub(super) fn execute<'a>(
+        &self,
+        now: Instant,
+        update: &Update<'a>,
+        write: &mut Write<'a>,
+        scratch: &'a mut Vec<u8>,
+        mut permit: impl FnMut(Decision, Option<&Meta>) -> Option<Versioning>,
+    ) -> Executed {
+        if let Change::Item(command) = update.change {
+            return self.execute_item(now, update, command, write, scratch, &mut permit);
+        }
+        let (mut declined, mut has_value) = (None, false);
+        let stored = self.store(now, update.partition, write, |held| {
+            let live = held.filter(|meta| !meta.removed);
+            let decision = evaluate(update.change, live, &ItemInputs::default(), scratch);
+            let versioning = permit(decision, held);
+            (declined, has_value) = (versioning.is_none().then_some(decision), live.is_some());
+            versioning.filter(|_| !matches!(decision, Decision::UpdateSiblings))
+        });
+        match (stored, declined) {
+            // A concurrent wipeout is ordered after the write.
+            (Stored::Applied | Stored::Wiped, _) => Executed::Stored,
+            (Stored::NoSpace, _) => Executed::NoSpace,
+            (Stored::Declined, Some(decision)) => Executed::Declined(decision),
+            (Stored::Declined, None) => self.update_siblings(now, update, has_value, write, scratch),
+        }
+    }
+
+    #[inline(never)]
+    fn execute_item<'a>(
+        &self,
+        now: Instant,
+        update: &Update<'a>,
+        command: &Command<'_>,
+        write: &mut Write<'a>,
+        item: &'a mut Vec<u8>,
+        permit: &mut dyn FnMut(Decision, Option<&Meta>) -> Option<Versioning>,
+    ) -> Executed {
+        let is_refresh = command.verb == Verb::Touch && command.expiry == Expiry::Keep;
+        let (decision, version) = loop {
+            item.clear();
+            let Decided { decision, seen } = match self.decide(now, update, item) {
+                Ok(decided) => decided,
+                Err(cold) => return Executed::Cold(cold),
+            };
+            let seen = seen.map(|meta| meta.version);
+            if let Decision::Unchanged(status) = decision {
+                return Executed::Failed { status, seen: seen.unwrap_or_default() };
+            }
+            let (mut attempt, mut has_changed) = (update.write(decision, item), false);
+            let stored = self.store(now, update.partition, &mut attempt, |held| {
+                has_changed = is_conditional(command) && held.map(|meta| meta.version) != seen;
+                if has_changed {
+                    return None;
+                }
+                permit(decision, held).map(|chosen| if is_refresh { Versioning::Backdated } else { chosen })
+            });
+            match stored {
+                Stored::Applied => break (decision, attempt.version),
+                Stored::NoSpace => return Executed::NoSpace,
+                Stored::Declined if !has_changed => return Executed::Declined(decision),
+                Stored::Declined | Stored::Wiped => {}
+            }
+        };
+        *write = Write { version, ..update.write(decision, item) };
+        Executed::Stored
+    }
+
+    /// A set contains its own version, so the engine builds it under the key's lock. A plain PUT replaces all known siblings.
+    #[inline(never)]
+    fn update_siblings<'a>(
+        &self,
+        now: Instant,
+        update: &Update<'a>,
+        may_use_reserve: bool,
+        write: &mut Write<'a>,
+        set: &'a mut Vec<u8>,
+    ) -> Executed {
+        let value = update.change.value().expect("only a PUT updates siblings");
+        let context = match update.change {
+            Change::PutWithContext { context, .. } => CausalContext::decode(context),
+            Change::Put(_) | Change::Remove | Change::Item(_) => None,
+        };
+        let mut executed = Executed::InvalidContext;
+        let mut add = |Existing { meta, siblings, losses }| {
+            let version = self.version(now, meta.map(|meta| meta.version), Versioning::Next);
+            let writer = Dot::writer_after(version.writer, losses);
+            let (siblings, dot) = match &context {
+                Some(context) => {
+                    let updated = siblings.update(context, value, writer, version.time)?;
+                    (updated.siblings, Some(updated.dot))
+                }
+                None => (siblings.replaced_by(Version { writer, ..version }, value), None),
+            };
+            write.version = version;
+            executed = Executed::StoredSibling { dot, existed: meta.is_some_and(|meta| !meta.removed) };
+            Some((version, siblings))
+        };
+        match self.replica.rewrite(
+            update.partition,
+            update.key,
+            update.request,
+            may_use_reserve,
+            &mut add,
+            set,
+        ) {
+            Err(cold) => Executed::Cold(cold),
+            Ok(_) if matches!(executed, Executed::InvalidContext) => executed,
+            Ok(Written::NoSpace) => Executed::NoSpace,
+            Ok(Written::Stored { .. } | Written::Older { .. }) => {
+                (write.value, write.form) = (Some(Value { bytes: set, version: 0 }), Form::Set);
+                executed
+            }
+        }
+    }
+}

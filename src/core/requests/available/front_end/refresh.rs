@@ -1,0 +1,53 @@
+//! Approximates LRU with `when-full=evict`: a hit in the older half of the records writes its record again.
+
+use super::FrontEnd;
+use crate::cluster::Turn;
+use crate::ids::Version;
+use crate::metrics::Metric;
+use crate::replica::state::Network;
+use crate::requests::op::{LocalCommand, OwnedOp, ReplyTo};
+use crate::requests::shared::Shared;
+use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_client::{Key, MessageId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+impl FrontEnd {
+    #[inline]
+    pub(super) fn note_hit(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
+        if self.shared.replica.eviction.is_aging(version.time) {
+            self.refresh(turn, key, version);
+        }
+    }
+
+    #[cold]
+    fn refresh(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
+        // On the minority side of a network partition, the new version would supersede the majority's writes.
+        let is_cut_off = self.shared.states.condition().network != Network::Connected && {
+            let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
+            2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() < members.count()
+        };
+        let replicas = turn.view.replicas_of(Shared::partition_of(turn, key));
+        if is_cut_off
+            || (inject!(self.shared.replica, refreshes_need_equal_healthy_nodes)
+                && !replicas.iter().all(|replica| turn.is_usable(*replica)))
+        {
+            return;
+        }
+        turn.outbox.count(Metric::ItemsRefreshed);
+        let touch =
+            Command { verb: Verb::Touch, name: key.as_bytes(), expiry: Expiry::Keep, ..Command::default() };
+        if self
+            .execute_alone(turn, LocalCommand { key, command: &touch, token: 1 }, &mut Vec::new())
+            .is_none()
+        {
+            // The ID derives from the version, so the coordinator takes all refreshes of one record for one request.
+            let hash = xxh3_64_with_seed(&version.time.to_le_bytes(), version.writer);
+            let id = MessageId((u128::MAX << 64 | u128::from(hash)).to_be_bytes());
+            let owned = OwnedOp::of_item(turn.view, ReplyTo::Discard, id, *key, &touch);
+            let op = owned.as_op();
+            turn.outbox.count(Metric::InternalRequests);
+            self.shared.note_received(turn, &op, &ReplyTo::Discard, turn.now);
+            self.submit(turn, &[op], turn.now, None);
+        }
+    }
+}

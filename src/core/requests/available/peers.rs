@@ -1,0 +1,76 @@
+//! What all three roles need to know about other members, and request forwarding.
+//!
+//! Invariant: a request is forwarded at most `HOPS_MAX` times, even if views disagree.
+
+use super::arrival::Arrival;
+use crate::cluster::{HolderInfo, Holders, REPLICAS_MAX, Turn};
+use crate::ids::MemberId;
+use crate::metrics::Metric;
+use crate::peer::{ClientAddress, Message, SESSIONS_SINCE};
+use crate::requests::op::{Client, ReplyRoute};
+use crate::requests::shared::Shared;
+use crate::time::Instant;
+use violet_client::wire::session::SessionId;
+
+/// Enough hops to visit every replica, plus one.
+const HOPS_MAX: u8 = REPLICAS_MAX as u8 + 1;
+
+impl Shared {
+    /// Forwards a request to a member, which becomes responsible for the reply.
+    pub(super) fn forward(&self, turn: &mut Turn<'_>, to: u16, arrival: &Arrival<'_>) {
+        if HOPS_MAX <= arrival.hops {
+            return turn.outbox.count(Metric::DroppedHops);
+        }
+        turn.outbox.count(Metric::Forwarded);
+        if self.watch.is_on(turn.now) {
+            let to = turn.view.member(to).address;
+            self.watch.on_step(turn.now, &arrival.op.key, || format!("forwarded to its coordinator {to}"));
+        }
+        let ReplyRoute { to: client, asked, needs_proxy, front_end, .. } = arrival.op.client.route;
+        let message = Message::Forward {
+            client: ClientAddress { address: client.to_wire(), needs_proxy, asked },
+            front_end: front_end.unwrap_or(turn.view.member(turn.view.me()).id),
+            waited_ms: u32::try_from(arrival.waited.as_millis()).unwrap_or(u32::MAX),
+            hops: arrival.hops + 1,
+            fast_path: arrival.fast_path,
+            datagram: arrival.op.datagram,
+        };
+        self.send(turn, to, &message);
+    }
+
+    /// Whether this node or any holder is low on memory.
+    pub(super) fn is_short(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
+        let is_short = |holder: &HolderInfo| turn.view.member(holder.member).peer.member_status().short;
+        !inject!(self.replica, memory_is_not_reserved)
+            && (self.replica.is_short() || holders.iter().any(is_short))
+    }
+
+    /// The members that a write of this partition goes to.
+    pub(super) fn holders(&self, turn: &Turn<'_>, partition: u16) -> Holders {
+        let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
+        if inject!(self.replica, no_dual_write) { holders.without_former() } else { holders }
+    }
+
+    /// Whether a member has reached its in-flight limit. This bulkhead keeps a stuck member from filling the tables of
+    /// healthy nodes.
+    pub(super) fn is_full(&self, turn: &Turn<'_>, member: u16) -> bool {
+        self.settings.peer_pending_max <= turn.view.member(member).peer.in_flight()
+            && !inject!(self.replica, no_bound_per_peer)
+    }
+
+    /// The session of a request, if the member can decode it.
+    pub(super) fn session_for(&self, turn: &Turn<'_>, to: u16, client: &Client) -> Option<SessionId> {
+        SessionId::of(client.id).filter(|_| self.link.speaks(&turn.view.member(to).peer, SESSIONS_SINCE))
+    }
+
+    /// Records a timeout. It counts as lateness only if the member has sent something since; otherwise it is silence.
+    pub(super) fn note_late(&self, turn: &Turn<'_>, member: MemberId, asked_at: Instant) {
+        if let Some(index) = turn.view.index_of(member) {
+            let peer = &turn.view.member(index).peer;
+            peer.usual_read.note(turn.now.since(asked_at));
+            if asked_at < peer.heard_at() {
+                peer.lateness.note(turn.now, true);
+            }
+        }
+    }
+}

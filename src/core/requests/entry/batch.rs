@@ -1,0 +1,61 @@
+//! Request batching by scatter-gather: many requests in one datagram, and their replies in another.
+//!
+//! Invariant: each request is executed and deduplicated as if it had arrived alone.
+
+use super::Requests;
+use crate::cluster::Turn;
+use crate::ids::RequestKey;
+use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyShape, ReplyTo, decode};
+use crate::requests::shared::PerRequest;
+use crate::requests::shared::batch::Batch;
+use violet_client::{Status, wire};
+
+impl Requests {
+    #[inline(never)]
+    pub(super) fn on_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, sender: &Client) {
+        let (shared, received_at) = (&*self.shared, datagram.received_at);
+        turn.outbox.take_up(received_at).count(Metric::RequestsOther);
+        let requests = match wire::batch::requests(sender.format, datagram.bytes) {
+            Ok(requests) => requests,
+            Err(status) => return shared.answer_status(turn, sender, status),
+        };
+        if shared.batches.is_full() {
+            return shared.shed(turn, sender, Metric::ShedPending);
+        }
+        let token = RequestKey::of(datagram.bytes).short();
+        if shared.batches.contains(token) {
+            return turn.outbox.count(Metric::DroppedDuplicate);
+        }
+        let mut ops = PerRequest::new();
+        let (mut refused, mut count) = (Vec::new(), 0);
+        for request in requests {
+            let to = ReplyTo::BatchSlot { batch: token, place: count };
+            let route = ReplyRoute { asked: datagram.to, ..ReplyRoute::proxied(to) };
+            count += 1;
+            match decode(turn.view, request, shared.settings.accept, route) {
+                Decoded::Op(op) if op.action.is_batchable() => ops.push(op),
+                Decoded::Invalid(client, status) if client.shape == ReplyShape::Plain => {
+                    refused.push((client, status))
+                }
+                Decoded::Op(Op { client, .. })
+                | Decoded::Invalid(client, _)
+                | Decoded::Batch(client)
+                | Decoded::Command(client, _) => {
+                    turn.outbox.take_up(received_at).count(Metric::RequestsOther);
+                    refused.push((client, Status::UnknownCommand));
+                }
+                Decoded::Dropped(reason) => turn.outbox.count(reason),
+            }
+        }
+        turn.outbox.count_many(Metric::BatchedRequests, count.into());
+        for op in &ops {
+            shared.note_received(turn, op, &sender.route.to, received_at);
+        }
+        self.protocol.submit(turn, &ops, received_at, Some(Batch::new(token, *sender, count.into())));
+        for (client, status) in refused {
+            shared.answer_status(turn, &client, status);
+        }
+    }
+}

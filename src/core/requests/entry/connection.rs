@@ -1,0 +1,35 @@
+//! The commands of a memcached connection, which its parser has decoded.
+
+use super::Requests;
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::requests::op::{LocalCommand, Op, ReplyTo};
+use crate::requests::shared::items::Outcome;
+use violet_client::MessageId;
+
+impl Requests {
+    /// Executes a command at once, if this node can do that alone. Otherwise it must be submitted.
+    #[inline]
+    pub(crate) fn execute_alone<'a>(
+        &self,
+        turn: &mut Turn<'_>,
+        local: LocalCommand<'_>,
+        scratch: &'a mut Vec<u8>,
+    ) -> Option<Outcome<'a>> {
+        self.protocol.execute_alone(turn, local, scratch)
+    }
+
+    /// Starts operations in order. Like a datagram, each may be lost, so the caller retries them.
+    pub(crate) fn submit(&self, turn: &mut Turn<'_>, ops: &[Op<'_>]) {
+        turn.outbox.count_many(Metric::InternalRequests, ops.len() as u64);
+        for op in ops {
+            self.shared.note_received(turn, op, &op.client.route.to, turn.now);
+        }
+        self.protocol.submit(turn, ops, turn.now, None);
+    }
+
+    /// Starts a `flush_all`, unless it is running already.
+    pub(crate) fn flush(&self, turn: &mut Turn<'_>, connection: u64, id: MessageId) {
+        self.protocol.flush(turn, ReplyTo::Connection(connection), id);
+    }
+}

@@ -1,0 +1,142 @@
+//! One operation on a key, whichever entry point it came through.
+//!
+//! [`decode`] makes an [`Op`] of a datagram, and [`OwnedOp`] keeps one that must wait.
+//!
+//! Invariant: the bytes of an action lie within its operation's datagram.
+
+mod client;
+mod decode;
+mod owned;
+
+pub use client::{Client, ReplyTo};
+pub(crate) use client::{ReplyRoute, ReplyShape};
+pub(crate) use decode::{Decoded, decode, decode_item};
+pub(crate) use owned::OwnedOp;
+
+use crate::metrics::Metric;
+use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_client::{Key, Value};
+
+/// A decoded request for one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Op<'a> {
+    pub(crate) client: Client,
+    pub(crate) key: Key,
+    pub(crate) partition: u16,
+    pub(crate) action: Action<'a>,
+    /// The encoded request. Its hash identifies retries, and members forward it.
+    pub(crate) datagram: &'a [u8],
+}
+
+/// What an operation asks for. Unlike the client's `Operation`, this is no public API and may gain variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    Get,
+    GetSiblings,
+    Locate,
+    Put(Value<'a>),
+    PutWithContext { context: &'a [u8], value: Value<'a> },
+    Remove,
+    Item(Command<'a>),
+}
+
+/// What a mutating action does to its key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change<'a> {
+    /// Replaces all values.
+    Put(Value<'a>),
+    /// Replaces the values that its causal context covers.
+    PutWithContext {
+        context: &'a [u8],
+        value: Value<'a>,
+    },
+    Remove,
+    /// Stores what the command evaluates to.
+    Item(&'a Command<'a>),
+}
+
+/// An item command of a client in this process. It becomes an [`Op`] only if it needs a request ID and a datagram.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalCommand<'a> {
+    pub(crate) key: &'a Key,
+    pub(crate) command: &'a Command<'a>,
+    /// The compare-and-set token of a new item.
+    pub(crate) token: u64,
+}
+
+impl Action<'_> {
+    /// Its change, unless it only reads.
+    #[inline]
+    pub(crate) fn change(&self) -> Option<Change<'_>> {
+        match *self {
+            Self::Get | Self::GetSiblings | Self::Locate => None,
+            Self::Put(value) => Some(Change::Put(value)),
+            Self::PutWithContext { context, value } => Some(Change::PutWithContext { context, value }),
+            Self::Remove => Some(Change::Remove),
+            Self::Item(ref command) => Change::of_item(command),
+        }
+    }
+
+    /// Whether a batch may contain it.
+    pub(crate) fn is_batchable(&self) -> bool {
+        match self {
+            Self::Get | Self::Put(_) | Self::Remove => true,
+            Self::GetSiblings | Self::Locate | Self::PutWithContext { .. } | Self::Item(_) => false,
+        }
+    }
+
+    /// The request counter that it increments.
+    #[inline]
+    pub(crate) fn metric(&self) -> Metric {
+        match self {
+            Self::Get => Metric::RequestsGet,
+            Self::Put(_) => Metric::RequestsPut,
+            Self::Remove => Metric::RequestsRemove,
+            Self::Item(command) => metric_of(command.verb),
+            Self::GetSiblings | Self::Locate | Self::PutWithContext { .. } => Metric::RequestsOther,
+        }
+    }
+}
+
+impl<'a> Change<'a> {
+    /// The change of an item command, unless it only reads.
+    #[inline]
+    pub(crate) fn of_item(command: &'a Command<'a>) -> Option<Self> {
+        match command.verb {
+            Verb::Get => None,
+            Verb::Remove if !is_conditional(command) => Some(Self::Remove),
+            _ => Some(Self::Item(command)),
+        }
+    }
+
+    /// The value that it stores as it is.
+    pub(crate) fn value(&self) -> Option<Value<'a>> {
+        match *self {
+            Self::Put(value) | Self::PutWithContext { value, .. } => Some(value),
+            Self::Remove | Self::Item(_) => None,
+        }
+    }
+
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(self, Self::Remove)
+    }
+
+    /// Whether its reply is a number, which a retry must get too.
+    pub(crate) fn counts(&self) -> bool {
+        matches!(self, Self::Item(command) if command.verb.counts())
+    }
+}
+
+/// Whether the outcome depends on the stored record.
+pub(crate) fn is_conditional(command: &Command<'_>) -> bool {
+    !matches!(command.verb, Verb::Set | Verb::Remove) || command.token != 0 || command.expiry == Expiry::Keep
+}
+
+/// The request counter of an item command.
+pub(crate) fn metric_of(verb: Verb) -> Metric {
+    match verb {
+        Verb::Get => Metric::RequestsGet,
+        Verb::Remove => Metric::RequestsRemove,
+        _ => Metric::RequestsPut,
+    }
+}

@@ -1,0 +1,46 @@
+//! What a coordinator knows about the other copies of a write. The [commit point](super::commit) decides by it.
+
+use crate::ids::MemberId;
+use crate::replica::state::Skip;
+use crate::time::Instant;
+
+/// One holder of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target {
+    pub(crate) member: MemberId,
+    /// The replica that it keeps a hint for.
+    pub(crate) hint_for: Option<MemberId>,
+    pub(crate) state: TargetState,
+    pub(crate) sent_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetState {
+    Waiting,
+    /// It is late and has a hint, but may still serve reads, so the write is retransmitted.
+    Overdue,
+    /// It has no memory for a new key. The other holders' answers decide whether the write is rolled back.
+    Refused,
+    Acknowledged,
+    Skipped(Skip),
+}
+
+impl TargetState {
+    /// Whether an answer is outstanding.
+    pub(crate) fn is_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::Overdue)
+    }
+
+    /// Whether the holder can no longer serve the previous value.
+    pub(crate) fn is_settled(self) -> bool {
+        matches!(self, Self::Acknowledged | Self::Skipped(_))
+    }
+}
+
+/// One replica of a write group. The masks have a bit per write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupTarget {
+    pub(crate) member: MemberId,
+    pub(crate) sent: u64,
+    pub(crate) waiting: u64,
+}
