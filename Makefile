@@ -381,7 +381,7 @@ $(LINTERS)/installed:
 	@touch $@
 
 k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (8 minutes); needs root and micromamba
-	PYTHONPATH=planetlab/helm:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \
+	PYTHONPATH=planetlab/helm:testclient:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \
 	  --tools $(K8S_TOOLS)/bin --logs $(DIR)/k8s-check $(K8S_OPTIONS)
 
 $(K8S_TOOLS)/installed:

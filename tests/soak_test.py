@@ -1,4 +1,4 @@
-"""Tests the checker and the verdicts of the soak test, without processes: `python3 -B tests/soak_test.py`."""
+"""Tests the shared checker and the soak test's verdicts, without processes: `python3 -B tests/soak_test.py`."""
 
 import itertools
 import math
@@ -14,8 +14,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "testclient"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "client/python"))
 
+from harness.checker import Counter, Register, Violation, initial_value
 from soak import faults, report, resources
-from soak.checker import Counter, Register, Violation
 from soak.journal import Journal
 from soak.load import KINDS
 from soak.modes import MODES
@@ -83,6 +83,26 @@ class CheckerTest(unittest.TestCase):
         put(register, 40)
         with self.catches("stale read"):
             register.check_read(unanswered, 41, 41)
+
+    def test_a_preloaded_key_must_have_its_own_whole_value(self) -> None:
+        register, value = Register.preloaded("k", 100), initial_value("k", 100)
+        self.assertEqual(len(value), 100)
+        register.check_read(value, 1, 1)
+        with self.catches("lost write"):
+            register.check_read(None, 1, 1)
+        for wrong in (value[:-1], value + b"0", initial_value("j", 100), b""):
+            with self.catches("wrong value"):
+                register.check_read(wrong, 1, 1)
+
+    def test_by_default_an_acknowledged_write_ends_all_doubt(self) -> None:
+        register = Register.preloaded("k", 40)
+        earlier = [put(register, 0, acked=False), put(register, 1, acked=False), initial_value("k", 40)]
+        for value in earlier:
+            register.check_read(value, 1.5, 1.5)
+        register.check_read(put(register, 1.5), 2, 2)
+        for value in earlier:
+            with self.catches("stale read"):
+                register.check_read(value, 2, 2)
 
     def test_early_and_late_expiry_are_caught(self) -> None:
         register = Register("k", MODE["default"])

@@ -1,16 +1,16 @@
 """Fills a cluster with backups, kills a master, verifies every key, and writes recovery.html and recovery.json."""
 
 import argparse
-import fcntl
 import json
-import os
 import signal
 import sys
 from dataclasses import asdict
 from pathlib import Path
 
+from harness.checker import Violation
+from harness.launcher import Failed, lock_directory
+
 from . import measure, page, simulate
-from .nodes import Failed
 
 
 def sizes(text: str) -> list[int]:
@@ -33,11 +33,7 @@ def main() -> None:
     given = parser.parse_args()
     if not (4 <= given.nodes <= 32 and 10 <= given.megabytes <= 10_000):
         parser.error("allowed: --nodes 4 to 32, --megabytes 10 to 10000")
-    try:
-        given.dir.mkdir(parents=True, exist_ok=True)
-        fcntl.flock(os.open(given.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        parser.error(f"another recovery test is running in {given.dir}")
+    lock_directory(parser, given.dir, "recovery test")
     setup = measure.Setup(given.violet, given.dir, given.port, given.nodes, given.megabytes)
 
     pull_ns = measure.pull_cpu_ns_per_byte(setup)
@@ -62,7 +58,7 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         main()
-    except (Failed, OSError) as error:
+    except (Failed, Violation, OSError) as error:
         sys.exit(f"recovery: {error}")
     except KeyboardInterrupt:
         sys.exit("recovery: interrupted")

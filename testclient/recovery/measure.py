@@ -1,9 +1,10 @@
 """Measures a recovery with real processes, the default mode's partition copy, and this machine's disk and loopback."""
 
+import json
 import os
 import shutil
+import signal
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -12,7 +13,10 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from .nodes import GET, LOCATE, Failed, Node, wait_for
+from harness.checker import Register, initial_value
+from harness.launcher import Failed, run_client, wait_for
+
+from .nodes import GET, LOCATE, Node
 
 VALUE_BYTES = 1_000
 KEYS_PER_CALL = 50_000
@@ -40,14 +44,15 @@ class Setup:
     nodes: int
     megabytes: int
 
-    def start(self, stack: ExitStack, number: int, seeds: int, flags: list[str]) -> Node:
+    def start(self, stack: ExitStack, number: int, seeds: int, has_backups: bool = False) -> Node:
         """Starts a node, which the stack kills and deletes."""
         directory, ports = self.directory / f"node-{number}", [self.port + seed for seed in range(seeds)]
         shutil.rmtree(directory, ignore_errors=True)
-        memory = ["--memory-mib", str(max(160, 2 * self.megabytes))]
-        node = Node(self.violet, directory, self.port + number, ports, memory + flags)
+        settings = {"data": directory / "data", "replicas": 1, "backups": 2} if has_backups else {}
+        memory_mib = max(160, 2 * self.megabytes)
+        node = Node(self.violet, directory, self.port + number, ports, memory_mib=memory_mib, **settings)
         stack.callback(shutil.rmtree, directory / "data", ignore_errors=True)
-        stack.callback(node.kill)
+        stack.enter_context(node.process)
         return node
 
 
@@ -68,47 +73,40 @@ class Recovery:
     timeline: dict[str, dict[str, tuple[float, float]]]
 
 
-def _key(number: int) -> bytes:
+def _key(number: int) -> str:
     # Of full length, so that both wire formats name the same key.
-    return b"key-%028d" % number
+    return f"key-{number:028}"
 
 
-def _value(key: bytes) -> bytes:
-    return (key * 32)[:VALUE_BYTES]
+def _check(key: str, value: bytes | None) -> None:
+    now = time.monotonic()
+    Register.preloaded(key, VALUE_BYTES).check_read(value, now, now)
 
 
-def _lines(keys: list[bytes]) -> bytes:
-    return b"".join(b'{"key":"%s","value":"%s"}\n' % (key, _value(key)) for key in keys)
-
-
-def _calls(count: int) -> Iterator[list[bytes]]:
+def _calls(count: int) -> Iterator[list[str]]:
     for first in range(0, count, KEYS_PER_CALL):
         yield [_key(number) for number in range(first, min(count, first + KEYS_PER_CALL))]
 
 
-def _client(setup: Setup, nodes: list[Node], command: list[str], lines: bytes) -> bytes:
-    servers = ",".join(node.address for node in nodes)
-    arguments = [str(setup.violet.with_name("violet-client")), "--servers", servers, *command]
-    result = subprocess.run(arguments, input=lines, capture_output=True, check=False)
-    if result.returncode != 0:
-        raise Failed(f"{command[0]} has failed: {result.stderr.decode()[-500:]}")
-    return result.stdout
+def _client(setup: Setup, nodes: list[Node], command: list[str], records: list[dict[str, str]]) -> str:
+    client, lines = setup.violet.with_name("violet-client"), "".join(f"{json.dumps(record)}\n" for record in records)
+    return run_client(client, [node.address for node in nodes], *command, stdin=lines).stdout
 
 
 def _fill(setup: Setup, nodes: list[Node], count: int) -> None:
     for keys in _calls(count):
-        _client(setup, nodes, ["put-many"], _lines(keys))
+        records = [{"key": key, "value": initial_value(key, VALUE_BYTES).decode()} for key in keys]
+        _client(setup, nodes, ["put-many"], records)
 
 
-def _verify(setup: Setup, nodes: list[Node], keys: list[bytes]) -> None:
-    wanted = b"".join(b'{"key":"%s"}\n' % key for key in keys)
-    lines = _client(setup, nodes, ["get-many", "--file", "-"], wanted).splitlines()
-    for key, line, expected in zip(keys, lines, _lines(keys).splitlines(), strict=True):
-        if not line.startswith(expected[:-1]):
-            raise Failed(f"{key.decode()} is missing or wrong after the recovery: {line[:100]!r}")
+def _verify(setup: Setup, nodes: list[Node], keys: list[str]) -> None:
+    lines = _client(setup, nodes, ["get-many", "--file", "-"], [{"key": key} for key in keys]).splitlines()
+    for key, record in zip(keys, map(json.loads, lines), strict=True):
+        value = record.get("value") if record.get("key") == key else None
+        _check(key, None if value is None else value.encode())
 
 
-def _sample(master: Node, count: int) -> list[bytes]:
+def _sample(master: Node, count: int) -> list[str]:
     keys = [_key(number) for number in range(count)]
     places = zip(keys, master.ask(LOCATE, keys), strict=True)
     return [key for key, place in places if (place or b"").startswith(f"{master.address} ".encode())]
@@ -124,14 +122,13 @@ def _timeline(node: Node, killed_at: float) -> dict[str, tuple[float, float]]:
 def recovery(setup: Setup) -> Recovery:
     """Fills a cluster, kills a master, and verifies every key."""
     with ExitStack() as stack:
-        flags = ["--data", "data", "--replicas", "1", "--backups", "2"]
-        nodes = [setup.start(stack, number, setup.nodes, flags) for number in range(setup.nodes)]
+        nodes = [setup.start(stack, number, setup.nodes, has_backups=True) for number in range(setup.nodes)]
         wait_for("the cluster to start", lambda: all(node.is_settled(setup.nodes) for node in nodes))
         count, (*survivors, master) = setup.nodes * setup.megabytes * 1_000_000 // VALUE_BYTES, nodes
         _fill(setup, nodes, count)
         sample, before = _sample(master, min(count, setup.nodes * SAMPLE_KEYS)), master.stats()
-        cpu_before, killed_at = sum(node.cpu_seconds() for node in survivors), time.time()
-        master.process.kill()
+        cpu_before, killed_at = sum(node.process.cpu_seconds() for node in survivors), time.time()
+        master.process.send_signal(signal.SIGKILL)
 
         def has_logged(node: Node, name: str) -> bool:
             return any(event.name == name for event in node.events(killed_at))
@@ -139,10 +136,13 @@ def recovery(setup: Setup) -> Recovery:
         for node in survivors:
             wait_for("the recovery", partial(has_logged, node, "recovery-done"), every=0.01)
         seconds = time.time() - killed_at
-        cpu_seconds = sum(node.cpu_seconds() for node in survivors) - cpu_before
-        if not sample or survivors[0].ask(GET, sample) != [_value(key) for key in sample]:
+        cpu_seconds = sum(node.process.cpu_seconds() for node in survivors) - cpu_before
+        values = survivors[0].ask(GET, sample)
+        if not sample or None in values:
             raise Failed("some keys of the dead master are not readable after its recovery")
         sample_seconds = time.time() - killed_at
+        for key, value in zip(sample, values, strict=True):
+            _check(key, value)
         wait_for("re-replication", lambda: all(has_logged(node, "rereplication-done") for node in survivors))
         for keys in _calls(count):
             _verify(setup, survivors, keys)
@@ -165,13 +165,13 @@ def recovery(setup: Setup) -> Recovery:
 def pull_cpu_ns_per_byte(setup: Setup) -> float:
     """The CPU time of both ends while a node in the default mode, without a log, copies as much data from another."""
     with ExitStack() as stack:
-        source = setup.start(stack, 0, 1, [])
+        source = setup.start(stack, 0, 1)
         wait_for("the source to start", lambda: source.is_settled(1))
         _fill(setup, [source], setup.megabytes * 1_000_000 // VALUE_BYTES)
-        memory, cpu_before = source.stats()["memory"], source.cpu_seconds()
-        target = setup.start(stack, 1, 1, [])
+        memory, cpu_before = source.stats()["memory"], source.process.cpu_seconds()
+        target = setup.start(stack, 1, 1)
         wait_for("the copy", lambda: (target.stats() or {}).get("memory", {}).get("keys") == memory["keys"])
-        cpu_seconds = source.cpu_seconds() + target.cpu_seconds() - cpu_before
+        cpu_seconds = source.process.cpu_seconds() + target.process.cpu_seconds() - cpu_before
         return round(cpu_seconds * 1e9 / int(memory["payload_bytes"]), 2)
 
 

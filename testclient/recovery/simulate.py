@@ -4,7 +4,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from .nodes import Failed
+from harness.launcher import Failed
 
 BYTES_PER_NODE = 600_000_000
 SCALE = 100

@@ -1,7 +1,6 @@
 """Runs each mode under a verifying load and repeated faults, prints a table, and writes soak.json."""
 
 import argparse
-import fcntl
 import json
 import multiprocessing
 import os
@@ -14,6 +13,8 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
+
+from harness.launcher import executable, lock_directory
 
 from . import report
 from .cluster import Setup
@@ -36,8 +37,8 @@ def modes(text: str) -> list[Mode]:
 def options() -> tuple[Setup, list[Mode], int]:
     """Parses and checks the command line, and clears the results of an earlier run."""
     parser = argparse.ArgumentParser(prog="soak", description=__doc__)
-    parser.add_argument("--violet", type=Path, required=True, help="the server's binary")
-    parser.add_argument("--client", type=Path, required=True, help="the binary of violet-client")
+    parser.add_argument("--violet", type=executable, required=True, help="the server's binary")
+    parser.add_argument("--client", type=executable, required=True, help="the binary of violet-client")
     parser.add_argument("--dir", type=Path, required=True, help="for the nodes' files and the results")
     parser.add_argument("--modes", type=modes, default=",".join(m.name for m in MODES), help="default: %(default)s")
     parser.add_argument("--minutes", type=float, default=20, help="per mode, 0.1 to 1440 (default: %(default)s)")
@@ -47,14 +48,8 @@ def options() -> tuple[Setup, list[Mode], int]:
     given = parser.parse_args()
     if not (0.1 <= given.minutes <= 1440 and given.parallel >= 1 and 1024 <= given.port <= 65_500):
         parser.error("allowed: --minutes 0.1 to 1440, --parallel 1 or more, --port 1024 to 65500")
-    for binary in (given.violet, given.client):
-        if not (binary.is_file() and os.access(binary, os.X_OK)):
-            parser.error(f"{binary} is not an executable file")
     try:
-        given.dir.mkdir(parents=True, exist_ok=True)
-        fcntl.flock(os.open(given.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        parser.error(f"another soak test is running in {given.dir}")
+        lock_directory(parser, given.dir, "soak test")
     except OSError as error:
         parser.error(f"cannot use --dir: {error}")
     for port in range(given.port, given.port + 2 * len(given.modes)):
@@ -71,8 +66,8 @@ def options() -> tuple[Setup, list[Mode], int]:
         (given.dir / "soak.json").unlink(missing_ok=True)
     except OSError as error:
         parser.error(f"cannot use --dir: {error}")
-    violet, client, directory = (path.resolve() for path in (given.violet, given.client, given.dir))
-    return Setup(violet, client, directory, given.port, given.minutes, given.seed), given.modes, given.parallel
+    setup = Setup(given.violet, given.client, given.dir.resolve(), given.port, given.minutes, given.seed)
+    return setup, given.modes, given.parallel
 
 
 def work(setup: Setup, mode: Mode, pipe: Connection) -> None:

@@ -9,20 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from harness.launcher import WAIT_SECONDS, Failed, Process, TooSlow, run_client, serve_command
+
 from .journal import Journal
 from .modes import Mode
 
 NODES = 5
-# The bound on a recovery, on a command of violet-client and on the final reads.
-WAIT_SECONDS = 120
-
-
-class Failed(Exception):
-    """The run cannot go on."""
-
-
-class TooSlow(Exception):
-    """A wait of WAIT_SECONDS has timed out, so the run cannot go on."""
 
 
 @dataclass(frozen=True)
@@ -56,7 +48,7 @@ class Cluster:
 
     def __init__(self, setup: Setup, mode: Mode, journal: Journal) -> None:
         self.setup, self.mode, self.journal, self.directory = setup, mode, journal, setup.directory
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Process] = {}
         # From the start of a node until the cluster has settled.
         self.is_starting = False
         self._hosts = 0
@@ -65,7 +57,6 @@ class Cluster:
         self._key = self.directory / "cluster.key"
         self._key.touch(0o600)
         self._key.write_text(os.urandom(16).hex())
-        self._environment = {name: value for name, value in os.environ.items() if not name.startswith("VIOLET_")}
 
     def new_node(self, name: str = "") -> Node:
         """An unused address, for a new node or for the one with this name."""
@@ -82,12 +73,18 @@ class Cluster:
         self.is_starting = True
         for node in nodes:
             self.journal.note(f"starting {node.name} on {node.address}")
-            command = [str(self.setup.violet), "serve", "--listen", node.address, *self.mode.flags.split()]
-            command += ["--servers", ",".join(seed.address for seed in self.nodes), "--bootstrap-expect", str(NODES)]
-            command += ["--data", str(self.data(node)), "--cluster-key-file", str(self._key)]
-            command += ["--memory-mib", str(self.mode.memory_mib), "--memcached", f"{node.host}:{node.port + 1}"]
-            with (self.directory / f"{node.name}.log").open("a") as log:
-                self.processes[node.name] = subprocess.Popen(command, stdout=log, stderr=log, env=self._environment)
+            command = serve_command(
+                self.setup.violet,
+                node.address,
+                [seed.address for seed in self.nodes],
+                bootstrap_expect=NODES,
+                data=self.data(node),
+                cluster_key_file=self._key,
+                memory_mib=self.mode.memory_mib,
+                memcached=f"{node.host}:{node.port + 1}",
+            )
+            command += self.mode.flags.split()
+            self.processes[node.name] = Process(node.name, command, self.directory / f"{node.name}.log")
 
     def stop(self, how: signal.Signals | None, *nodes: Node) -> None:
         """Sends a signal, if any, to all these nodes, and then waits for them to exit."""
@@ -97,7 +94,7 @@ class Cluster:
             for node in nodes:
                 self.processes[node.name].send_signal(how)
         for node in nodes:
-            status = self.processes[node.name].wait(WAIT_SECONDS)
+            status = self.processes[node.name].wait()
             del self.processes[node.name]
             if status != (-signal.SIGKILL if how == signal.SIGKILL else 0):
                 raise Failed(f"{node.name} stopped with status {status}")
@@ -105,26 +102,19 @@ class Cluster:
     def close(self) -> None:
         """Kills all processes."""
         for process in self.processes.values():
-            process.kill()
+            process.send_signal(signal.SIGKILL)
         for process in self.processes.values():
-            process.wait()
+            process.kill()
 
     def check_running(self, but: tuple[Node, ...] = ()) -> None:
         """Fails if a node has exited by itself."""
         for name, process in self.processes.items():
-            if process.poll() is not None and all(name != node.name for node in but):
-                last_line = (self.directory / f"{name}.log").read_text(errors="replace").strip().rpartition("\n")[2]
-                raise Failed(f"{name} exited with status {process.returncode}: {last_line}")
+            if all(name != node.name for node in but):
+                process.check_running()
 
     def client(self, *words: str, node: Node | None = None, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs violet-client against a node, by default the first."""
-        command = [str(self.setup.client), "--servers", (node or self.nodes[0]).address]
-        command += ["--cluster-key-file", str(self._key), *words]
-        done = subprocess.run(command, capture_output=True, text=True, env=self._environment, timeout=WAIT_SECONDS)
-        if check and done.returncode != 0:
-            error = TooSlow if done.returncode == 3 else Failed
-            raise error(f"violet-client {words[0]} exited with status {done.returncode}: {done.stderr.strip()}")
-        return done
+        return run_client(self.setup.client, [(node or self.nodes[0]).address], *words, key_file=self._key, check=check)
 
     def stats(self, node: Node) -> Any:
         """A node's statistics."""

@@ -7,8 +7,10 @@ import signal
 import time
 from collections.abc import Iterator
 
-from .checker import Violation
-from .cluster import Cluster, Failed, Node
+from harness.checker import Violation
+from harness.launcher import Failed
+
+from .cluster import Cluster, Node
 from .load import Writer
 from .modes import Mode
 

@@ -9,10 +9,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from harness.checker import Counter, Register, Violation
+from harness.launcher import WAIT_SECONDS
+
 import violet
 
-from .checker import Counter, Register, Violation
-from .cluster import WAIT_SECONDS, Cluster, Node
+from .cluster import Cluster, Node
 from .memcached import Memcached
 
 WRITERS = 6
@@ -127,7 +129,7 @@ class Writer:
 
     def _write(self, kind: Kind, register: Register) -> None:
         key, removes = register.key, self.random.random() < REMOVE_SHARE
-        size = self.random.randint(0, min(kind.value_bytes_max, register.mode.value_bytes_max))
+        size = self.random.randint(0, min(kind.value_bytes_max, self.cluster.mode.value_bytes_max))
         ttl = self.random.choice(TTL_SECONDS) if kind.expires and not removes else 0
         write = register.begin(None if removes else size, time.monotonic(), ttl or math.inf)
         value, acknowledged = register.value(write), False
@@ -167,7 +169,7 @@ class Writer:
     def _increment(self, counter: Counter) -> None:
         floor = counter.begin()
         # An evicted counter resumes within its bounds. In the other modes a lost one starts over, and is caught.
-        number = self._client.increment(counter.key, initial=counter.attempted if counter.mode.evicts else 1)
+        number = self._client.increment(counter.key, initial=counter.attempted if counter.promises.evicts else 1)
         self.counts.update(("checks", "increments"))
         counter.check_increment(number, floor)
 

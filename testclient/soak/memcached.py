@@ -2,7 +2,7 @@
 
 import socket
 
-from .checker import Violation
+from harness.checker import Violation
 
 
 class Memcached:

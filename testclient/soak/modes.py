@@ -1,20 +1,21 @@
 """The rows of the mode table in docs/guarantees.md, and what each promises."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+
+from harness.checker import Promises
 
 
 @dataclass(frozen=True)
-class Mode:
+class Mode(Promises):
     """A mode's settings, and the promises that differ between modes."""
 
     name: str
     flags: str
     memory_mib: int = 64
-    linearizable: bool = False
     survives_kill_all: bool = False
-    evicts: bool = False
     has_snapshots: bool = True
     value_bytes_max: int = 1 << 20
+    in_doubt_seconds: float = field(default=30, kw_only=True)
 
 
 MODES = (

@@ -2,16 +2,17 @@
 
 import collections
 import shutil
-import subprocess
 import threading
 import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
 
+from harness.checker import Counter
+from harness.launcher import Failed, TooSlow
+
 from . import faults, resources
-from .checker import Counter
-from .cluster import Cluster, Failed, Setup, TooSlow
+from .cluster import Cluster, Setup
 from .journal import Journal
 from .load import REQUESTS_PER_SECOND, WRITERS, Writer
 from .modes import Mode
@@ -41,7 +42,7 @@ class Run:
         self._spawn(self.journal.measure_delays, self.stop_all)
         try:
             self._soak()
-        except (TooSlow, subprocess.TimeoutExpired) as error:
+        except TooSlow as error:
             self.journal.miss_deadline(str(error), self.step_began)
         except Failed as error:
             self.journal.fail(str(error))

@@ -1,7 +1,6 @@
 """Upgrades a cluster of each mode node by node, and rolls it back, under the soak test's verifying load."""
 
 import argparse
-import os
 import random
 import shutil
 import signal
@@ -9,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 
+from harness.launcher import executable
 from soak.cluster import Setup
 from soak.report import Result, exit_status
 
@@ -18,20 +18,13 @@ from .run import MODES, Run
 VERDICTS = {"passed": "KEPT", "failed": "BROKEN", "undecided": "UNDECIDED"}
 
 
-def binary(text: str) -> Path:
-    """Parses the path of a program."""
-    if not (Path(text).is_file() and os.access(text, os.X_OK)):
-        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
-    return Path(text).resolve()
-
-
 def main() -> int:
     """Runs the command, and returns its exit status."""
     parser = argparse.ArgumentParser(prog="upgrade", description=__doc__)
     parser.add_argument("modes", nargs="+", choices=MODES)
-    parser.add_argument("--violet", type=binary, required=True, help="the server's binary")
-    parser.add_argument("--other", type=binary, required=True, help="that of the earlier release")
-    parser.add_argument("--client", type=binary, required=True, help="the binary of violet-client")
+    parser.add_argument("--violet", type=executable, required=True, help="the server's binary")
+    parser.add_argument("--other", type=executable, required=True, help="that of the earlier release")
+    parser.add_argument("--client", type=executable, required=True, help="the binary of violet-client")
     parser.add_argument("--dir", type=Path, required=True, help="for the nodes' files")
     parser.add_argument("--port", type=int, default=25410, help="the first of two (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: random")

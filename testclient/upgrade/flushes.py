@@ -5,7 +5,8 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import TypeVar
 
-from soak.cluster import WAIT_SECONDS, Cluster, Failed, Node, TooSlow
+from harness.launcher import WAIT_SECONDS, Failed, TooSlow
+from soak.cluster import Cluster, Node
 from soak.memcached import Memcached
 
 KEYS_PER_FLUSH = 10

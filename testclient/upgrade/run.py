@@ -3,16 +3,16 @@
 import collections
 import shutil
 import signal
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
+from harness.checker import Counter, Violation
+from harness.launcher import Failed, TooSlow
 from soak import modes
-from soak.checker import Counter, Violation
-from soak.cluster import Cluster, Failed, Node, Setup, TooSlow
+from soak.cluster import Cluster, Node, Setup
 from soak.journal import Journal
 from soak.load import WRITERS, Writer
 
@@ -43,7 +43,7 @@ class Run:
         threading.Thread(target=self.journal.measure_delays, args=(stop,), daemon=True).start()
         try:
             self._upgrade_and_roll_back()
-        except (TooSlow, subprocess.TimeoutExpired) as error:
+        except TooSlow as error:
             self.journal.miss_deadline(str(error), start)
         except (Failed, Violation) as error:
             self.journal.fail(str(error))

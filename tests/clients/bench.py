@@ -13,9 +13,13 @@ import socket
 import statistics
 import subprocess
 import sys
-import time
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "testclient"))
+
+from harness.launcher import Failed, Process, serve_command
 
 LOADS = {"text": [], "binary": ["--binary"], "text, 16 keys per get": ["--division=16"]}
 #: Enough for everything that memcaslap writes in one round.
@@ -55,28 +59,23 @@ class Client:
 
 
 @contextlib.contextmanager
-def serve(command: list[str], port: int) -> Iterator[int]:
-    """Runs a server on its core until it stores, and yields its process ID."""
+def serve(command: list[str], port: int) -> Iterator[Process]:
+    """Runs a server on its core, and yields it once it stores."""
+
+    def stores() -> bool:
+        with contextlib.suppress(ConnectionError):
+            Client(port).store([b"ready"])
+            return True
+        return False
+
     pinned = ["taskset", "-c", str(SERVER_CORE), *command]
-    with subprocess.Popen(pinned, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
-        try:
-            deadline = time.monotonic() + START_SECONDS_MAX
-            while True:
-                with contextlib.suppress(ConnectionError):
-                    Client(port).store([b"ready"])
-                    break
-                if process.poll() is not None or deadline < time.monotonic():
-                    process.kill()
-                    sys.exit(f"{command[0]} did not start\n{process.communicate()[1]}")
-                time.sleep(0.05)
-            yield process.pid
-        finally:
-            process.kill()
+    with tempfile.NamedTemporaryFile() as log, Process(command[0], pinned, Path(log.name)) as server:
+        server.wait_until_ready(stores, START_SECONDS_MAX)
+        yield server
 
 
-def violet(binary: str, port: int, mib: int, *flags: str) -> list[str]:
-    addresses = [f"--listen=127.0.0.1:{port + 1}", f"--memcached=127.0.0.1:{port}"]
-    return [binary, "serve", *addresses, f"--memory-mib={mib}", *flags]
+def violet(binary: str, port: int, mib: int, **settings: str) -> list[str]:
+    return serve_command(binary, f"127.0.0.1:{port + 1}", memcached=f"127.0.0.1:{port}", memory_mib=mib, **settings)
 
 
 def memcached(port: int, mib: int) -> list[str]:
@@ -84,17 +83,13 @@ def memcached(port: int, mib: int) -> list[str]:
     return ["memcached", "--listen=127.0.0.1", f"--port={port}", f"--memory-limit={mib}", "--threads=1", *user]
 
 
-def cpu_seconds(pid: int) -> float:
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
-
-
 def throughput(command: list[str], port: int, flags: list[str], seconds: int) -> tuple[float, float]:
     """Returns the operations per second, and per second of the server's CPU time."""
     load = ["memcaslap", f"--servers=127.0.0.1:{port}", "--threads=1", "--concurrency=64", "--fixed_size=100"]
-    with serve(command, port) as pid:
-        before = cpu_seconds(pid)
+    with serve(command, port) as server:
+        before = server.cpu_seconds()
         output = subprocess.check_output([*load, "--verify=0.01", f"--time={seconds}s", *flags], text=True)
-        used = cpu_seconds(pid) - before
+        used = server.cpu_seconds() - before
     total = re.search(r"Ops: (\d+) TPS: (\d+)", output)
     if not total or "ERROR" in output or re.search(r"(get_misses|verify_misses|verify_failed): [1-9]", output):
         sys.exit(f"{command[0]} lost or refused data:\n{output}")
@@ -144,11 +139,14 @@ def main() -> int:
 
     weights = list(itertools.accumulate(rank**-ZIPF for rank in range(1, KEYS + 1)))
     trace = random.Random(1).choices([b"key%07d" % key for key in range(KEYS)], cum_weights=weights, k=REQUESTS)
-    hits, items = hit_ratio(violet(options.violet, port, CACHE_MIB, "--when-full=evict"), port, trace)
+    hits, items = hit_ratio(violet(options.violet, port, CACHE_MIB, when_full="evict"), port, trace)
     their_hits, their_items = hit_ratio(memcached(port, round(items / ITEMS_PER_MIB)), port, trace)
     print(f"hit ratio: {hits:.1f}% with {items:,} items; memcached {their_hits:.1f}% with {their_items:,}")
     return 0 if is_met and their_hits - hits <= 5 else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except Failed as error:
+        sys.exit(str(error))

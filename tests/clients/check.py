@@ -6,17 +6,19 @@ tool is SKIPPED. One whose client fails to install has FAILED.
 
 import argparse
 import contextlib
-import fcntl
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "testclient"))
+
+from harness.launcher import Command, Failed, Process, lock_directory
 
 HERE = Path(__file__).resolve().parent
 NODES = 5
@@ -26,12 +28,6 @@ MEMJS = "memjs@1.3.2"
 MEMCACHED_OFFSET = 100
 COMMAND_SECONDS_MAX = 600
 START_SECONDS_MAX = 90
-
-Command = list[str | Path]
-
-
-class Failed(Exception):
-    """A check has failed."""
 
 
 class Skipped(Exception):
@@ -108,23 +104,19 @@ class Cluster:
     def __init__(self, violet: Path, directory: Path, port: int, nodes: int, setting: str) -> None:
         self.directory = directory
         self.addresses = [f"127.0.0.1:{port + MEMCACHED_OFFSET + node}" for node in range(nodes)]
-        self.command: Command = [violet, "cluster", f"--nodes={nodes}", f"--port={port}", "--dir", directory, "--data"]
+        self.command = [violet, "cluster", f"--nodes={nodes}", f"--port={port}", "--dir", directory, "--data"]
         self.command += ["--set", f"memcached={self.addresses[0]}", "--set", setting]
 
     def start(self) -> None:
-        log = self.directory / "cluster.log"
-        with log.open("w") as output:
-            self.process = subprocess.Popen(self.command, stdout=output, stderr=output)
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while " ready on " not in log.read_text():
-            if self.process.poll() is not None or deadline < time.monotonic():
-                self.stop()
-                raise Failed(f"the cluster did not start\n{log.read_text()}")
-            time.sleep(0.1)
+        self.process = Process("the cluster", self.command, self.directory / "cluster.log")
+        try:
+            self.process.wait_until_ready(lambda: " ready on " in self.process.output(), START_SECONDS_MAX)
+        except BaseException:
+            self.stop()
+            raise
 
     def stop(self) -> None:
-        self.process.terminate()
-        self.process.wait()
+        self.process.stop()
 
     def restart(self) -> None:
         self.stop()
@@ -234,10 +226,7 @@ def main() -> int:
     )
     options = parser.parse_args()
     try:
-        options.dir.mkdir(parents=True, exist_ok=True)
-        fcntl.flock(os.open(options.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        parser.error(f"another check is running in {options.dir}")
+        lock_directory(parser, options.dir, "check")
     except OSError as error:
         sys.exit(f"cannot use --dir: {error}")
     # Unwinding stops the cluster.

@@ -12,9 +12,12 @@ import sys
 import threading
 import time
 
+from harness.checker import Register, Violation, initial_value
+
 import violet
 
 WRITERS = 4
+VALUE_BYTES = 100
 HOT_KEYS_PER_WRITER = 25
 #: Between requests of a writer, for at most 200 requests per second in total.
 PAUSE_SECONDS = 0.02
@@ -39,18 +42,26 @@ def cold_key(number: int) -> str:
     return f"cold-{number}"
 
 
-def _value(key: str, version: int) -> bytes:
-    return f"{key} {version} ".encode().ljust(100, b".")
+def _preload(client: violet.Client, keys: list[str]) -> list[Register]:
+    client.put_many([(key, initial_value(key, VALUE_BYTES)) for key in keys])
+    return [Register.preloaded(key, VALUE_BYTES) for key in keys]
+
+
+def _is_wrong(register: Register, found: bytes | None, begun: float) -> bool:
+    try:
+        register.check_read(found, begun, time.monotonic())
+    except Violation as error:
+        print(f"workload: {error}", file=sys.stderr)
+        return True
+    return False
 
 
 class _Writer(threading.Thread):
     def __init__(self, number: int, server: str, stop: threading.Event) -> None:
         super().__init__()
         self.tally = Tally()
-        #: The values that a read of each key may return.
-        self.allowed = {key: {_value(key, 0)} for key in (f"hot-{number}-{n}" for n in range(HOT_KEYS_PER_WRITER))}
         self._client = violet.Client(server)
-        self._client.put_many([(key, _value(key, 0)) for key in self.allowed])
+        self.registers = _preload(self._client, [f"hot-{number}-{n}" for n in range(HOT_KEYS_PER_WRITER)])
         self._must_stop = stop
 
     def run(self) -> None:
@@ -58,28 +69,28 @@ class _Writer(threading.Thread):
         while not self._must_stop.wait(PAUSE_SECONDS) and (begun := time.monotonic()) < deadline:
             self.tally.requests += 1
             try:
-                self._request(random.choice(list(self.allowed)))
+                self._request(random.choice(self.registers), begun)
             except violet.VioletError as error:
                 print(f"workload: {type(error).__name__}: {error}", file=sys.stderr)
                 self.tally.failures.append(begun)
             self.tally.slowest_seconds = max(self.tally.slowest_seconds, time.monotonic() - begun)
 
-    def _request(self, key: str) -> None:
+    def _request(self, register: Register, begun: float) -> None:
         if random.getrandbits(1):
-            value = _value(key, self.tally.requests)
-            self.allowed[key].add(value)
-            self._client.put(key, value)
-            self.allowed[key] = {value}
-        elif (found := self._client.get(key)) not in self.allowed[key]:
-            print(f"workload: read {found!r}, expected one of {self.allowed[key]}", file=sys.stderr)
+            write, acknowledged = register.begin(VALUE_BYTES, begun), False
+            try:
+                self._client.put(register.key, register.value(write))
+                acknowledged = True
+            finally:
+                register.finish(write, time.monotonic(), acknowledged)
+        elif _is_wrong(register, self._client.get(register.key), begun):
             self.tally.stale += 1
 
 
 def main(server: str, cold_keys: int) -> None:
     """Runs the load. The client has its default retry schedule."""
     client, stop = violet.Client(server), threading.Event()
-    allowed = {key: {_value(key, 0)} for key in map(cold_key, range(cold_keys))}
-    client.put_many([(key, _value(key, 0)) for key in allowed])
+    registers = _preload(client, [cold_key(number) for number in range(cold_keys)])
     writers = [_Writer(number, server, stop) for number in range(WRITERS)]
     for writer in writers:
         writer.start()
@@ -89,13 +100,14 @@ def main(server: str, cold_keys: int) -> None:
     total = Tally()
     for writer in writers:
         writer.join()
-        allowed |= writer.allowed
+        registers += writer.registers
         total.requests += writer.tally.requests
         total.stale += writer.tally.stale
         total.failures += writer.tally.failures
         total.slowest_seconds = max(total.slowest_seconds, writer.tally.slowest_seconds)
-    total.keys = len(allowed)
-    total.lost = sum(found not in allowed[key] for key, found in zip(allowed, client.get_many(allowed), strict=True))
+    total.keys, begun = len(registers), time.monotonic()
+    values = client.get_many([register.key for register in registers])
+    total.lost = sum(_is_wrong(register, found, begun) for register, found in zip(registers, values, strict=True))
     print(json.dumps(dataclasses.asdict(total)))
 
 

@@ -4,10 +4,6 @@ import math
 import threading
 from dataclasses import dataclass
 
-from .modes import Mode
-
-# A write without a reply may still overtake the writes that start within so many seconds after it.
-IN_DOUBT_SECONDS = 30.0
 # An item may be readable for so long after its expiry.
 EXPIRY_LAG_SECONDS = 0.1
 # Expiry is stored in whole milliseconds, on the nodes' estimate of each other's clocks.
@@ -16,6 +12,16 @@ CLOCK_ERROR_SECONDS = 0.01
 
 class Violation(Exception):
     """A broken promise."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Promises:
+    """What differs between the clusters that are checked."""
+
+    linearizable: bool = False
+    evicts: bool = False
+    # A write without a reply may still overtake the writes that start within so many seconds after it.
+    in_doubt_seconds: float = 0
 
 
 @dataclass(eq=False)
@@ -32,18 +38,23 @@ class Write:
 class Register:
     """The states that a key may have. One thread writes and reads the key; another may check a snapshot."""
 
-    def __init__(self, key: str, mode: Mode) -> None:
-        self.key, self.mode, self.writes = key, mode, 0
+    def __init__(self, key: str, promises: Promises) -> None:
+        self.key, self.promises, self.writes = key, promises, 0
         self._current = Write(0, None)
         self._in_doubt: list[Write] = []
         self._since_snapshot: list[Write] | None = None
         self._lock = threading.Lock()
 
+    @classmethod
+    def preloaded(cls, key: str, size: int) -> "Register":
+        """A key whose `initial_value` was acknowledged before any other request, in a cluster that does not evict."""
+        register = cls(key, Promises())
+        register._current = Write(0, size, end=0)
+        return register
+
     def value(self, write: Write) -> bytes:
         """The value of a write: its key and number, repeated."""
-        unit = f"{write.number}@{self.key};".encode()
-        size = max(write.size or 0, len(unit))
-        return (unit * (size // len(unit) + 1))[:size]
+        return _value(self.key, write.number, write.size or 0)
 
     def begin(self, size: int | None, now: float, ttl: float = math.inf) -> Write:
         """Records a write before it is sent."""
@@ -58,7 +69,7 @@ class Register:
     def finish(self, write: Write, now: float, acknowledged: bool) -> None:
         """Records the outcome of a write."""
         with self._lock:
-            write.end = now if acknowledged else now + IN_DOUBT_SECONDS
+            write.end = now if acknowledged else now + self.promises.in_doubt_seconds
             if acknowledged:
                 self._current = write
                 self._in_doubt = [other for other in self._in_doubt if other is not write and write.start < other.end]
@@ -70,9 +81,9 @@ class Register:
             overdue = start - (write.end + write.ttl)
             if value is not None and must_expire and overdue > EXPIRY_LAG_SECONDS + CLOCK_ERROR_SECONDS:
                 raise Violation(f"late expiry: {self.key} was readable {overdue:.3f} s after {write} expired")
-            if self.mode.linearizable and value is None:
+            if self.promises.linearizable and value is None:
                 self._current = Write(write.number, None)
-            elif self.mode.linearizable:
+            elif self.promises.linearizable:
                 self._current = write
                 self._in_doubt = [other for other in self._in_doubt if other is not write]
 
@@ -91,7 +102,7 @@ class Register:
         """Finds the write that accounts for a result. `allowed` begins with the last one known to be applied."""
         for write in allowed:
             if value is None:
-                if write.size is None or self.mode.evicts or write.start + write.ttl - CLOCK_ERROR_SECONDS <= end:
+                if write.size is None or self.promises.evicts or write.start + write.ttl - CLOCK_ERROR_SECONDS <= end:
                     return write
             elif write.size is not None and value == self.value(write):
                 return write
@@ -110,8 +121,8 @@ class Register:
 class Counter:
     """A counter that starts at 1 and grows by 1. Several threads may share it in a linearizable mode."""
 
-    def __init__(self, key: str, mode: Mode) -> None:
-        self.key, self.mode = key, mode
+    def __init__(self, key: str, promises: Promises) -> None:
+        self.key, self.promises = key, promises
         self.attempted = 0
         # The least value that the counter can have now.
         self.floor = 0
@@ -136,7 +147,18 @@ class Counter:
 
     def check_read(self, value: bytes | None, floor: int) -> None:
         """Checks a value whose read began when the counter was at least `floor`."""
-        if value is None and (self.mode.evicts or floor == 0):
+        if value is None and (self.promises.evicts or floor == 0):
             return
         if value is None or not value.isdigit() or not floor <= int(value) <= self.attempted:
             raise Violation(f"wrong count: {self.key} is {value!r}; allowed: {floor} to {self.attempted}")
+
+
+def initial_value(key: str, size: int) -> bytes:
+    """The value with which a tool fills a key for `Register.preloaded`."""
+    return _value(key, 0, size)
+
+
+def _value(key: str, number: int, size: int) -> bytes:
+    unit = f"{number}@{key};".encode()
+    size = max(size, len(unit))
+    return (unit * (size // len(unit) + 1))[:size]
