@@ -90,6 +90,7 @@ impl HybridClock {
     /// Whether a version is one of this process.
     #[inline]
     #[must_use]
+    #[inline]
     pub fn has_issued(&self, version: Version) -> bool {
         version.writer == self.writer
     }
@@ -113,6 +114,7 @@ impl HybridClock {
 
     /// Follows a member clock that showed `theirs` at local time `ours`, if that is plausible. A fallback replica does not
     /// know the versions of a key's absent replicas, yet its writes must be newer.
+    #[inline]
     pub fn follow(&self, theirs: Instant, ours: Instant) {
         let offset = offset_of(theirs, ours);
         if self.offset.load(Ordering::Relaxed) < offset && offset <= self.ceiling.load(Ordering::Relaxed) {

@@ -54,6 +54,7 @@ impl FoundingCount {
 
     /// The count.
     #[must_use]
+    #[inline]
     pub fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed) % Self::VALUES
     }

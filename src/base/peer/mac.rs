@@ -32,6 +32,7 @@ impl Mac {
     }
 
     /// The tag covers the version, so a frame cannot be relabelled.
+    #[inline]
     pub(super) fn tag(&self, receiver: MemberId, version: u8, sealed: &[u8]) -> [u8; TAG_BYTES] {
         let mut hasher = self.siphash;
         hasher.write(&receiver.0.wrapping_add(version.into()).to_le_bytes());

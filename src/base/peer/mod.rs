@@ -143,6 +143,7 @@ pub fn frames(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+#[inline]
 fn length_of(frame: &[u8]) -> Option<usize> {
     let bytes = frame.get(LENGTH_FROM..)?.first_chunk()?;
     Some(usize::from(u16::from_le_bytes(*bytes)))
@@ -207,6 +208,7 @@ impl MemberStatus {
 
     /// Encodes the status word.
     #[must_use]
+    #[inline]
     pub fn pack(self) -> u64 {
         let Self {
             layout: _,
@@ -228,6 +230,7 @@ impl MemberStatus {
 
     /// Decodes the status word.
     #[must_use]
+    #[inline]
     pub fn unpack(number: u64) -> Self {
         let flag = |bit: u32| number >> bit & 1 == 1;
         Self {
@@ -308,6 +311,7 @@ impl FrameKey {
     /// The newest frame version that this process supports.
     #[inline]
     #[must_use]
+    #[inline]
     pub fn newest(&self) -> u8 {
         self.versions.newest
     }
@@ -320,6 +324,7 @@ impl FrameKey {
     }
 
     /// Appends an authenticated frame, whose body `body` writes. `newest` is the receiver's newest version; 0 = unknown.
+    #[inline]
     pub fn seal(
         &self,
         (receiver, newest): (MemberId, u8),

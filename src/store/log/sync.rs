@@ -42,6 +42,7 @@ impl SyncState {
         offset.fetch_max(end, Ordering::Release);
     }
 
+    #[inline]
     pub(super) fn offset_of(&self, key: &Key) -> u64 {
         self.slot(key).load(Ordering::Acquire).max(self.all_keys.load(Ordering::Acquire))
     }

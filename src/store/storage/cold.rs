@@ -42,6 +42,7 @@ impl ColdValue {
 
     /// The length of the value.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         (u64::from_le_bytes(self.fingerprint) % (1 << LENGTH_BITS)) as usize
     }
@@ -54,6 +55,7 @@ impl ColdValue {
 
     /// Whether these are the bytes of the value.
     #[must_use]
+    #[inline]
     pub fn matches(&self, value: &[u8]) -> bool {
         value.len() == self.bytes() && Self::of(self.entry, value) == *self
     }

@@ -81,6 +81,7 @@ impl Digest {
     /// One number for all: equal if the leaves are, and 0 exactly if all of them are 0, which they are
     /// for a partition without records (and for another one with a probability of 2^-64 or less).
     #[must_use]
+    #[inline]
     pub fn root(&self) -> u64 {
         if self.leaves == [0; LEAVES] {
             return 0;

@@ -35,6 +35,7 @@ impl Answered {
 }
 
 /// Appends a list of at most [`ANSWERED_MAX`]; more would be left out.
+#[inline]
 pub fn push_answered(out: &mut Vec<u8>, answered: impl ExactSizeIterator<Item = Answered>) {
     out.push(answered.len().min(ANSWERED_MAX) as u8);
     for Answered { token, version, held } in answered.take(ANSWERED_MAX) {
@@ -46,6 +47,7 @@ pub fn push_answered(out: &mut Vec<u8>, answered: impl ExactSizeIterator<Item = 
 
 /// Takes the list off the head of a body; `None` when that is no list.
 #[must_use]
+#[inline]
 pub fn split_answered(body: &[u8]) -> Option<(impl Iterator<Item = Answered> + Clone, &[u8])> {
     let mut reader = Reader(body);
     let count = usize::from(reader.u8()?);

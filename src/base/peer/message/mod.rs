@@ -419,6 +419,7 @@ pub enum Message<'a> {
 impl Message<'_> {
     /// Whether it shows that the sender receives the receiver's frames.
     #[must_use]
+    #[inline]
     pub fn is_reply(&self) -> bool {
         matches!(
             self,
@@ -438,6 +439,7 @@ impl Message<'_> {
 
     /// Whether the receiver sends something back to the sender.
     #[must_use]
+    #[inline]
     pub fn wants_answer(&self) -> bool {
         match self {
             Self::Forward { .. }
