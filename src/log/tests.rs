@@ -468,3 +468,17 @@ fn excess_epochs_wait_for_compaction() {
     assert!(EPOCHS_MAX < epoch_after(600, 4));
     assert_eq!(without_epochs(&node.restart(&mut disk, now).contents)[0], (0, 1, Some(1)));
 }
+
+#[test]
+fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
+    let (mut disk, now) = (Disk::with_slots(4), Instant::ZERO);
+    let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
+    node.log = node.log.in_sync_mode(true);
+    node.record(1, Some(10));
+    node.log.pin(7).expect("the first pin");
+    while let Some(task) = node.writer.next_task(now, &node.log) {
+        assert!(matches!(node.log.pinned(7), Ok(None)) || node.log.is_data_durable());
+        node.writer.on_done(now, &node.log, disk.obey(&task));
+    }
+    assert!(matches!(node.log.pinned(7), Ok(Some(_))));
+}

@@ -3,13 +3,16 @@
 use super::Node;
 use crate::ids::MemberId;
 use crate::log::ReadSlot;
-use crate::peer::transfer::{REPLICAS, WATCH};
+use crate::peer::transfer::{REPLICAS, TIME, WATCH};
 use crate::replica::log_scan::{LOG_SCAN, source::Source};
 use crate::replica::{listing, prune};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
+use violet_client::members::import::STATUS;
 use violet_client::members::operations::{ACTIVATE, CANCEL_LEAVE, CHANGE_REPLICAS, FORGET};
 use violet_client::members::recovery::{self, Plan, Response};
+use violet_client::members::snapshot;
+use violet_client::members::strict::Link;
 
 impl Node {
     /// Appends the response to a bulk request, or returns `false` if it is invalid or refused. It copies up to a few hundred
@@ -66,6 +69,25 @@ impl Node {
                 response,
             )
             || self.answer_listing(from, request, read, response)
+    }
+
+    /// In sync mode, the log offset that must be fsynced before the response to a request is sent. A client must not see
+    /// an import or a record that a power cut could undo. A member logs what it copies itself.
+    #[must_use]
+    pub fn bulk_commit_offset(&self, from: MemberId, request: &[u8]) -> Option<u64> {
+        let queue = self.replica.commit_queue().filter(|_| from == MemberId::PROGRAM)?;
+        Some(queue.end()).filter(|end| !queue.is_durable(*end) && self.awaits_fsync(request))
+    }
+
+    fn awaits_fsync(&self, request: &[u8]) -> bool {
+        if listing::is_request(request) {
+            // No fsync is coming. A withdrawn node must tell the client to use other copies, and the memory of a
+            // read-only one may hold the last copy.
+            return !self.replica.is_read_only() && !self.is_withdrawn_for_stalled_disk();
+        }
+        let shows_no_records = request == TIME || request == STATUS || Link::requested(request).is_some();
+        // A pin covers only fsynced entries.
+        !shows_no_records && snapshot::Request::decode(request).is_none()
     }
 
     fn answer_recovery(&self, accepts_loss: bool) -> Response {

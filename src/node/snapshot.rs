@@ -44,6 +44,9 @@ impl Node {
         if 0 < self.backups() {
             return Err(Refusal::HasBackups);
         }
+        if action != Action::Release && self.is_withdrawn_for_stalled_disk() {
+            return Err(Refusal::ReadOnly);
+        }
         let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
         let mut last_slot = None;
         let read = &mut |slot, at, bytes: &mut [u8]| {
@@ -57,6 +60,8 @@ impl Node {
                 }
                 // Taken first: a copy that becomes complete after the pin may have records that the pin lacks.
                 let status = self.pin_status(None);
+                // A hung disk must fail the pin, because a read from it would block the bulk thread.
+                self.probe_disk();
                 return log.pin(pin).map(|()| status.encode(out));
             }
             Action::Renew => return log.pinned(pin).map(|held| self.pin_status(held.as_deref()).encode(out)),

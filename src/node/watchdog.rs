@@ -128,6 +128,16 @@ impl Node {
             .or_else(|| self.is_damaged().then_some(Impairment::Damaged))
     }
 
+    /// Whether other members have taken over because this node's disk hangs.
+    pub(super) fn is_withdrawn_for_stalled_disk(&self) -> bool {
+        self.states.condition().is_ejected() && self.impairment() == Some(Impairment::DiskStalled)
+    }
+
+    /// Makes the log fsync, so that a stall shows even on an idle node.
+    pub(super) fn probe_disk(&self) {
+        self.replica.local_log().into_iter().for_each(disks::probe);
+    }
+
     fn is_damaged(&self) -> bool {
         self.replica.log_state().is_some_and(|log| log.is_damaged()) || 0 < self.damaged_copies()
     }
@@ -269,7 +279,7 @@ impl Node {
         }
         watchdog.queried_at = turn.now;
         if watchdog.probation.impairment() == Some(Impairment::DiskStalled) {
-            self.replica.local_log().into_iter().for_each(disks::probe);
+            self.probe_disk();
         }
         let (report, view) = (self.progress_report(watchdog), turn.view);
         let reachable = others(turn, |index| turn.is_usable(index));

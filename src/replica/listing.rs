@@ -17,6 +17,14 @@ const SCANS_PER_PAGE: usize = 256;
 const RECORD_OVERHEAD_BYTES: usize = 64;
 const PAGE_TRAILER_BYTES: usize = 16;
 
+/// Whether [`answer`] knows a request.
+#[must_use]
+pub fn is_request(request: &[u8]) -> bool {
+    Summary::requested(request).is_some()
+        || PageRequest::decode(request).is_some()
+        || Request::decode(request).is_some()
+}
+
 /// Answers a request. Returns `false` if it is invalid or cannot be answered in full.
 pub fn answer(
     replica: &Replica,

@@ -75,7 +75,7 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
-    fn begin_commit(&self, from: MemberId) -> Option<u64>;
+    fn begin_commit(&self, from: MemberId, request: &[u8]) -> Option<u64>;
     /// Whether the log is fsynced up to an offset.
     fn is_durable(&self, offset: u64) -> bool;
 }

@@ -1,6 +1,7 @@
 //! `values=disk`: data larger than memory, compaction from the disk, `disk-mib`, and damaged values.
 
 mod joins;
+mod sick_disks;
 
 use super::client::{Client, ClientProfile, key_of};
 use super::history::{Action, OpId, Seen};

@@ -173,3 +173,29 @@ fn a_snapshot_uses_the_other_copies_of_a_damaged_log() {
     let stored = offline("violet-client", &format!("dump --snapshot {path}"), 0, "");
     assert_eq!(sorted(&stored), sorted(&nodes.dump()));
 }
+
+/// Renames the first node's directory, and waits until it reports that.
+fn detach_first(nodes: &mut Nodes) {
+    let (root, address) = (nodes.data.as_ref().unwrap().path(), nodes.addresses[0]);
+    fs::rename(root.join(address.port().to_string()), root.join("away")).unwrap();
+    wait_until(|| nodes.client.stats(address).is_ok_and(|stats| stats.contains("\"cause\":\"read-only\"")));
+}
+
+#[test]
+fn a_member_that_cannot_fsync_blocks_neither_snapshot_nor_dump() {
+    for settings in ["--durability sync", "--durability sync --consistency strict"] {
+        let (mut nodes, (_parent, path)) = (Nodes::with_data(3, 3, settings), scratch());
+        nodes.check("load", &lines(0..100, "v"), 0, "");
+        detach_first(&mut nodes);
+        nodes.check(&format!("snapshot {path}"), "", 0, "100 keys");
+        assert_eq!(nodes.keys(), (0..100).collect());
+    }
+}
+
+#[test]
+fn a_dump_saves_the_last_copy_from_a_node_that_cannot_fsync() {
+    let mut nodes = Nodes::with_data(1, 1, "--durability sync");
+    nodes.check("load", &lines(0..100, "v"), 0, "");
+    detach_first(&mut nodes);
+    assert_eq!(nodes.keys(), (0..100).collect());
+}

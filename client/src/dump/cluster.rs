@@ -145,7 +145,13 @@ impl<'a> Cluster<'a> {
         node: SocketAddr,
         run: impl FnOnce(&mut Connection) -> io::Result<T>,
     ) -> io::Result<T> {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{node}: {error}"));
+        let named = |error: io::Error| match error.kind() {
+            // This is how a socket reports its read timeout.
+            io::ErrorKind::WouldBlock => {
+                io::Error::new(io::ErrorKind::TimedOut, format!("{node}: timed out"))
+            }
+            kind => io::Error::new(kind, format!("{node}: {error}")),
+        };
         let mut connection = self.take_connection(node).map_err(named)?;
         self.holders().note_process((node, connection.generation()));
         let result = run(&mut connection);

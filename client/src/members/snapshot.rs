@@ -141,7 +141,7 @@ impl fmt::Display for Refusal {
             Self::NoLog => "it runs without --data, so it has no log to copy; use 'dump' instead",
             Self::HasBackups => "it runs with backups, so its log is on other members; use 'dump' instead",
             Self::NotReady => "it has not checked its data directory against its peers yet",
-            Self::ReadOnly => "it is read-only and cannot write its log; repair its disk, or use 'dump'",
+            Self::ReadOnly => "it is read-only or stalled and cannot write its log; repair its disk, or use 'dump'",
             Self::TooManyPins => "too many snapshots are in progress",
             Self::UnknownPin => "it has restarted, or this client was silent for too long",
             Self::DiskFull => {

@@ -9,11 +9,13 @@ use crate::time::Instant;
 use std::sync::Arc;
 
 impl Writer {
-    /// Grants and expires pins. No task may be queued, so that every batch before `at` is in its slot.
+    /// Grants and expires pins. No task may be queued, so that every batch before `at` is in its slot. In sync mode
+    /// those batches must also be fsynced.
     pub(super) fn update_pins(&mut self, now: Instant, log: &Log) {
         log.pins.lock().retain(|_, pin| {
             if let State::Waiting(offset) = pin.state
                 && self.is_ready()
+                && (!log.is_sync() || self.unsynced_since.is_none())
                 && (offset <= self.written || inject!(self, pins_skip_buffered_entries))
             {
                 let slots = self.segments.iter().copied().collect();

@@ -7,7 +7,7 @@
 //! [`WORKING_MAX`] connections are at work at a time; the others wait in line, with their requests in
 //! the kernel.
 //!
-//! In sync mode a client's response is held until the log is fsynced. That connection gives up its place among those at
+//! In sync mode a client's response may be held until the log is fsynced. That connection gives up its place among those at
 //! work, so that clients that wait for a slow disk delay no member.
 
 use super::pipe::Pipe;
@@ -247,7 +247,7 @@ impl<P: BulkPlane> Answering<P> {
             Err(_) => return Err(End::Panicked),
         }
         self.response.shrink_to(FRAME_BYTES_MAX);
-        inbound.step = self.plane.begin_commit(from).map_or(Step::Answering, Step::Held);
+        inbound.step = self.plane.begin_commit(from, &request).map_or(Step::Answering, Step::Held);
         inbound.pipe.deadline = tools.now() + tools.times.transfer;
         if !inbound.is_working() {
             tools.count(Metric::CommitQueued, 1);

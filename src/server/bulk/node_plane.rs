@@ -107,14 +107,12 @@ impl BulkPlane for NodePlane {
         is_answered
     }
 
-    fn begin_commit(&self, from: MemberId) -> Option<u64> {
+    fn begin_commit(&self, from: MemberId, request: &[u8]) -> Option<u64> {
         if let Some(round) = self.round.lock().take() {
             self.data_plane.wake_for(|| self.node.next_deadline());
             return Some(round);
         }
-        // A member logs what it copies itself. A client must not see an import or a record that a power cut could undo.
-        let queue = self.node.replica().commit_queue().filter(|_| from == MemberId::PROGRAM)?;
-        Some(queue.end()).filter(|end| !queue.is_durable(*end)).inspect(|_| self.disk.unpark())
+        self.node.bulk_commit_offset(from, request).inspect(|_| self.disk.unpark())
     }
 
     fn is_durable(&self, offset: u64) -> bool {

@@ -56,7 +56,7 @@ impl BulkPlane for Stand {
         true
     }
 
-    fn begin_commit(&self, from: MemberId) -> Option<u64> {
+    fn begin_commit(&self, from: MemberId, _: &[u8]) -> Option<u64> {
         self.awaiting_fsync.lock().contains(&from).then(|| self.log_end.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
