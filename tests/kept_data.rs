@@ -291,7 +291,9 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
             std::fs::write(data.join(slot), bytes).expect("written");
         }
     };
-    let check = |line: String, expected: &str| assert_eq!(line, format!("violet: data: DIR: {expected}"));
+    let remedy = "Restore a backup, or keep what is readable with `violet log DIR --accept-loss NEW_DIR`";
+    let check =
+        |line: String, expected: &str| assert_eq!(line, format!("violet: data: DIR: {expected}. {remedy}"));
     let flip = |bytes: &mut Vec<u8>| bytes[100_000..104_096].fill(1);
     let line = refusal_after(data, change("0001.slot", flip));
     assert!(line.starts_with("violet: data: DIR: 0001.slot is damaged from byte "), "{line}");
@@ -313,7 +315,10 @@ fn a_directory_that_cannot_be_used_is_named_and_left_alone() {
             .and_then(|()| std::fs::create_dir(data.join("lock")))
             .expect("made");
     };
-    check(refusal_after(data, no_file), "lock cannot be opened: Is a directory (os error 21)");
+    assert_eq!(
+        refusal_after(data, no_file),
+        "violet: data: DIR: lock cannot be opened: Is a directory (os error 21)"
+    );
 
     // A file that somebody has put there is no slot.
     std::fs::copy(data.join("0001.slot"), data.join("0001 (copy).slot")).expect("copied");

@@ -403,7 +403,10 @@ fn what_cannot_be_read_is_named_and_neither_skipped_nor_begun_anew() {
     let log = fs::read(first(directory.path())).expect("a slot");
     let begins_batch = |page: &[u8]| page[8..].starts_with(b"VltB");
     let last = log.chunks(PAGE_BYTES).rposition(begins_batch).expect("a batch") * PAGE_BYTES;
-    let damaged = format!("violet: data: DIR: 0001.slot is damaged from byte {last} on");
+    let damaged = format!(
+        "violet: data: DIR: 0001.slot is damaged from byte {last} on. Restore a backup, or keep what is readable with \
+         `violet log DIR --accept-loss NEW_DIR`"
+    );
     assert_eq!(refusal_after(&|data| write_at(&first(data), last, &vec![0; SLOT_BYTES - last])), damaged);
     let cut = |data: &Path| {
         File::options().write(true).open(first(data)).and_then(|file| file.set_len(last as u64))

@@ -174,10 +174,13 @@ impl Control {
         let current = current.filter(|it| !matches!(it, (Impairment::Damaged | Impairment::ReadOnly, false)));
         let (level, text) = match (std::mem::replace(&mut self.event_log.impairment, current), current) {
             (before, _) if before == current => return,
-            (_, Some((cause, true))) => (Level::Error, format!("out of service: {}", cause.text())),
-            (_, Some((cause, false))) => {
-                (Level::Warn, format!("serving until healthy members can take over, but {}", cause.text()))
+            (_, Some((cause, true))) => {
+                (Level::Error, format!("out of service: {}", self.node.describe(cause)))
             }
+            (_, Some((cause, false))) => (
+                Level::Warn,
+                format!("serving until healthy members can take over, but {}", self.node.describe(cause)),
+            ),
             (Some((_, true)), None) => (Level::Info, "returning to service".into()),
             (_, None) => (Level::Info, "the stall has ended".into()),
         };

@@ -11,6 +11,8 @@ use std::sync::atomic::Ordering;
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {
     pub(super) slots: BTreeSet<u32>,
+    /// The slots in which a read has failed, and that the node has not logged yet.
+    unreported: BTreeSet<u32>,
     pub(super) totals: ScrubTotals,
 }
 
@@ -43,12 +45,24 @@ impl Extent {
 }
 
 impl Log {
-    /// Quarantines a slot that is damaged or gone. Returns whether that is news.
+    /// Quarantines a slot that is damaged or gone. Returns `false` if it was quarantined already.
     pub fn note_damaged_slot(&self, slot: u32) -> bool {
         let mut quarantine = self.quarantine.lock();
         let is_new = slot != Location::LOST.slot && quarantine.slots.insert(slot);
         quarantine.totals.damaged_slots += u64::from(is_new);
         is_new
+    }
+
+    /// [`Log::note_damaged_slot`] for a reader that cannot log the file's name itself.
+    pub fn note_failed_read(&self, slot: u32) {
+        if self.note_damaged_slot(slot) {
+            self.quarantine.lock().unreported.insert(slot);
+        }
+    }
+
+    /// The slots that [`Log::note_failed_read`] has quarantined since the last call.
+    pub fn take_failed_reads(&self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.quarantine.lock().unreported)
     }
 
     /// Counts the slots that were mended before the replay.

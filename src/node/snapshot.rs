@@ -2,10 +2,11 @@
 
 use super::Node;
 use crate::ids::MemberId;
-use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot};
+use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot, is_damage};
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
 use crate::time::Instant;
+use std::io;
 use std::sync::atomic::Ordering;
 use violet_client::members::questions::ANSWER_BYTES;
 use violet_client::members::snapshot::{ACCEPTED, Action, Locator, PinStatus, Refusal, Request};
@@ -50,8 +51,12 @@ impl Node {
         let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
         let mut last_slot = None;
         let read = &mut |slot, at, bytes: &mut [u8]| {
-            last_slot = Some(slot);
-            read(slot, at, bytes)
+            let result = read(slot, at, bytes);
+            // Only the disk thread can tell a deleted slot from a directory that was moved.
+            let has_other_cause =
+                |error: &io::Error| !is_damage(error) || error.kind() == io::ErrorKind::NotFound;
+            last_slot = (!result.as_ref().is_err_and(has_other_cause)).then_some(slot);
+            result
         };
         let served = match action {
             Action::Pin => {
@@ -75,7 +80,7 @@ impl Node {
         };
         let served = served.ok_or_else(|| why_unreadable(log, pin));
         if let (Err(Refusal::Damaged), Some(slot)) = (served, last_slot) {
-            log.note_damaged_slot(slot);
+            log.note_failed_read(slot);
         }
         served
     }

@@ -130,7 +130,7 @@ impl Node {
         });
         stats["strict"] = self.strict_status().as_ref().map(strict_json).into();
         let impairment =
-            self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": it.text() }));
+            self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": self.describe(it) }));
         stats["impairment"] = impairment.into();
         stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();

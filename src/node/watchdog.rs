@@ -128,6 +128,14 @@ impl Node {
             .or_else(|| self.is_damaged().then_some(Impairment::Damaged))
     }
 
+    /// What operators read about this node's own impairment.
+    pub(crate) fn describe(&self, impairment: Impairment) -> &'static str {
+        if impairment == Impairment::ReadOnly && self.replica.log_state().is_some_and(|log| log.is_detached) {
+            return "it is read-only: its data directory was renamed or replaced, or is inaccessible";
+        }
+        impairment.text()
+    }
+
     /// Whether other members have taken over because this node's disk hangs.
     pub(super) fn is_withdrawn_for_stalled_disk(&self) -> bool {
         self.states.condition().is_ejected() && self.impairment() == Some(Impairment::DiskStalled)

@@ -49,6 +49,15 @@ impl DataError {
             || matches!(self, Self::Damaged { source, .. } if source.is_mendable())
     }
 
+    /// The sentence to append if the error keeps a node from starting; empty unless data is lost.
+    pub(super) fn remedy(&self) -> &'static str {
+        if self.is_mendable() || matches!(self, Self::Damaged { source: Damage::Unrepaired, .. }) {
+            ". Restore a backup, or keep what is readable with `violet log DIR --accept-loss NEW_DIR`"
+        } else {
+            ""
+        }
+    }
+
     /// Adds the path to an I/O error.
     pub(super) fn io(path: &Path, source: io::Error) -> Self {
         Self::Io { path: path.to_owned(), source }

@@ -543,6 +543,9 @@ impl Worker {
         for (slot, change) in checked.iter().flatten().filter(|(slot, _)| self.log.note_damaged_slot(*slot)) {
             report_damage(&self.directory.path, *slot, change);
         }
+        for slot in self.log.take_failed_reads() {
+            report_damage(&self.directory.path, slot, &"is damaged or unreadable");
+        }
         let loss = checked.err();
         if loss.is_some() && self.directory.itself.metadata().is_ok_and(|itself| itself.nlink() == 0) {
             fail_with(

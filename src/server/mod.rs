@@ -130,7 +130,7 @@ pub enum StartError {
     Bulk(SocketAddr, #[source] io::Error),
     #[error("memcached: cannot listen on {0}: {1}")]
     Memcached(SocketAddr, #[source] io::Error),
-    #[error("data: {0}")]
+    #[error("data: {}{}", .0, .0.remedy())]
     Data(#[from] data::DataError),
     #[error(transparent)]
     Refused(#[from] Refusal),

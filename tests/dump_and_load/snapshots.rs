@@ -178,7 +178,9 @@ fn a_snapshot_uses_the_other_copies_of_a_damaged_log() {
 fn detach_first(nodes: &mut Nodes) {
     let (root, address) = (nodes.data.as_ref().unwrap().path(), nodes.addresses[0]);
     fs::rename(root.join(address.port().to_string()), root.join("away")).unwrap();
-    wait_until(|| nodes.client.stats(address).is_ok_and(|stats| stats.contains("\"cause\":\"read-only\"")));
+    wait_until(|| {
+        nodes.client.stats(address).is_ok_and(|stats| stats.contains("its data directory was renamed"))
+    });
 }
 
 #[test]

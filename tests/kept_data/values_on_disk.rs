@@ -56,16 +56,16 @@ fn data_larger_than_memory_opens_in_the_modes_that_it_fits() {
     assert!(has(&mut client, 100));
 }
 
-/// The log has no garbage, so compaction does not move the value away, and the damage is too wide for parity.
-#[test]
-fn a_damaged_only_copy_is_an_error_until_it_is_overwritten() {
-    let (root, address) = (tempfile::tempdir().unwrap(), free_address());
+/// Starts a node with 100 keys, and damages the value of key 7. The log has no garbage, so compaction does not move the value
+/// away, and the damage is too wide for parity.
+fn start_with_damaged_value(root: &tempfile::TempDir, address: SocketAddr) -> Process {
     let (data, mut client) = (Some(root.path()), client(address));
     let mut node = start_command(serve_with(data, address, &ON_DISK));
     (0..100).for_each(|number| client.put(number.to_string().as_bytes(), &value(number), 0).unwrap());
     node.stop();
 
-    let _node = start_command(serve_with(data, address, &ON_DISK));
+    let node =
+        start_command(serve_with(data, address, &[&ON_DISK[..], &["--scrub-mib-per-s", "0"]].concat()));
     for (path, bytes) in slots(root.path()) {
         if let Some(at) = bytes.windows(6).position(|window| window == b"<7><7>") {
             std::fs::OpenOptions::new()
@@ -78,6 +78,25 @@ fn a_damaged_only_copy_is_an_error_until_it_is_overwritten() {
     }
     let key = Key::parse(b"7").unwrap();
     assert_eq!(client.ask(address, Operation::Get { key }).unwrap().status, Status::InternalFailure);
+    node
+}
+
+#[test]
+fn a_shutdown_gives_up_a_repair_that_cannot_finish() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = start_with_damaged_value(&root, free_address());
+    node.stop();
+    let errors = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();
+    assert!(
+        errors.contains("0001.slot is damaged") && errors.contains("the log is still damaged"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn a_damaged_only_copy_is_an_error_until_it_is_overwritten() {
+    let (root, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (_node, mut client) = (start_with_damaged_value(&root, address), client(address));
     client.put(b"7", &value(7), 0).unwrap();
     assert!((0..100).all(|number| get(&mut client, &number.to_string()) == Some(value(number))));
 }

@@ -118,7 +118,7 @@ impl Cleaner {
             Stage::Rescuing(rescue) if now < rescue.not_before => return Step::Nothing,
             Stage::Rescuing(rescue) => {
                 let slot = segment.location(segment.range().start).slot;
-                parts.log.note_damaged_slot(slot);
+                parts.log.note_failed_read(slot);
                 let gives_up = RESCUE_PASSES_MIN <= rescue.earlier_passes
                     && writer.is_compaction_urgent()
                     && !inject!(parts.replica, unreadable_values_block_compaction);
