@@ -22,11 +22,27 @@ impl Node {
         self.ramcloud().map_or(0, RamCloud::backups)
     }
 
+    /// The largest share of the data for which this disk holds the copies and leaves room for a recovery; `None` until it is
+    /// measured. Masters refuse new keys earlier, so a disk like those of a full cluster is large enough.
+    pub(super) fn backup_capacity_bytes(&self) -> Option<u64> {
+        let room = self.ramcloud()?.store.lock().room()?;
+        Some(room.stored_bytes.saturating_add(room.spare_bytes) / (2 * self.backups() as u64))
+    }
+
+    /// Whether too few members are up for any master to have its backups.
+    pub(super) fn lacks_backups(&self) -> bool {
+        let view = self.view.load();
+        let others =
+            (0..view.members().len() as u16).filter(|it| *it != view.me() && self.is_there(&view, *it));
+        others.count() < self.backups()
+    }
+
     /// Adds a segment file of this length that an earlier process has left.
     ///
     /// # Errors
     /// [`UnknownFormat`].
     pub fn load_copy(&self, name: Name, bytes: u64, read: ReadCopy<'_>) -> Result<(), UnknownFormat> {
+        self.end_join_check();
         self.ramcloud().map_or(Ok(()), |cloud| cloud.store.lock().load(name, bytes, read))
     }
 

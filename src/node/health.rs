@@ -242,7 +242,10 @@ impl Node {
         let orphaned: PartitionSet =
             reports.iter().flatten().flat_map(|report| report.orphaned.iter()).collect();
         Redundancy {
-            under_replicated: (0..view.partitions()).filter(is_under_replicated).count(),
+            under_replicated: (0..view.partitions())
+                .filter(is_under_replicated)
+                .count()
+                .max(self.under_replicated_by_standby(&view)),
             incomplete: self.replica.completeness.lacking().iter().count(),
             orphaned: orphaned.iter().count(),
         }

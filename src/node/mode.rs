@@ -22,7 +22,10 @@ impl Node {
     /// The state of strict mode; `None` in the default mode.
     #[must_use]
     pub fn strict_status(&self) -> Option<StrictStatus> {
-        Some(self.roles.strict.as_ref()?.status(&self.view.load()))
+        let (strict, view) = (self.roles.strict.as_ref()?, self.view.load());
+        let mut status = strict.status(&view);
+        status.under_replicated = status.under_replicated.max(self.under_replicated_by_standby(&view));
+        Some(status)
     }
 
     /// In strict mode, the chain of a partition from head to tail.

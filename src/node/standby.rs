@@ -36,6 +36,14 @@ impl Node {
         matches!(*self.join_check.lock(), JoinCheck::StandingBy(_))
     }
 
+    /// The partitions that lack a copy because this node stands by: all of them, if too few members are placed. The other
+    /// members cannot tell a standby from a leave, so only this node counts them.
+    pub(super) fn under_replicated_by_standby(&self, view: &ClusterView) -> usize {
+        let replicas = view.changed_replicas().unwrap_or(self.roles.shared.settings.replicas);
+        let lacks_copies = self.replica.is_standing_by() && view.replicas_of(0).len() < replicas;
+        if lacks_copies { view.partitions().into() } else { 0 }
+    }
+
     /// Makes the node keep or leave its place whatever its disk space.
     pub(super) fn end_join_check(&self) {
         *self.join_check.lock() = JoinCheck::Ended;
@@ -45,13 +53,12 @@ impl Node {
     /// Begins or ends the standby.
     pub(crate) fn review_join(&self, outbox: &mut Outbox) {
         let check = &mut *self.join_check.lock();
-        if matches!(check, JoinCheck::Ended)
-            || 0 < self.backups()
-            || inject!(self.replica, joins_ignore_disk_space)
-        {
+        if matches!(check, JoinCheck::Ended) || inject!(self.replica, joins_ignore_disk_space) {
             return;
         }
-        let (view, Some(capacity)) = (self.view.load(), self.disk_capacity_bytes()) else { return };
+        let capacity =
+            if 0 < self.backups() { self.backup_capacity_bytes() } else { self.disk_capacity_bytes() };
+        let (view, Some(capacity)) = (self.view.load(), capacity) else { return };
         if let JoinCheck::StandingBy(partitions) = check {
             let needed = self.share_bytes(&view, partitions);
             // The partitions of a member that is down look empty.
@@ -102,6 +109,11 @@ impl Node {
 
     /// The live bytes of these partitions, as far as this node's memory admits them.
     fn share_bytes(&self, view: &ClusterView, partitions: &PartitionSet) -> u64 {
+        if 0 < self.backups() {
+            // Its disk takes an equal part of all masters' logs.
+            let total: u64 = self.reports(view).iter().flatten().map(|report| report.live_bytes).sum();
+            return total / u64::from(view.partitions()) * partitions.iter().count() as u64;
+        }
         let sizes = self.partition_bytes(view, &self.reports(view));
         let bytes = partitions.iter().map(|partition| sizes[usize::from(partition)]).sum();
         if self.replica.tiered().is_some() {

@@ -132,6 +132,9 @@ impl Node {
         let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);
         let reason = match condition.unready() {
             Some(Unready::Left) => "left the cluster",
+            Some(Unready::Leaving) if self.replica.is_standing_by() => {
+                "standing by: not enough disk space to join"
+            }
             Some(Unready::Leaving) => "leaving: handing off data to the other members",
             _ if self.replica.log_state().is_some_and(|log| log.is_detached) => {
                 return Some("read-only: its data directory or a slot is missing or was replaced".into());
@@ -149,6 +152,7 @@ impl Node {
                     &format!("catching up: {syncing} of {owned} partitions remaining")
                 }
             },
+            None if self.lacks_backups() => "too few members are up to back up its log",
             None => return None,
         };
         Some(impairment.map_or_else(|| reason.to_owned(), |cause| format!("{reason}: {}", cause.text())))

@@ -23,7 +23,13 @@ impl Replica {
 
     /// Whether transfers should bring no new keys, because the disk is full or they would fill it.
     pub(super) fn declines_copies(&self) -> bool {
-        self.is_disk_full() || self.is_standing_by.load(Ordering::Relaxed)
+        self.is_disk_full() || self.is_standing_by()
+    }
+
+    /// See [`Replica::note_standby`].
+    #[must_use]
+    pub fn is_standing_by(&self) -> bool {
+        self.is_standing_by.load(Ordering::Relaxed)
     }
 
     /// Records whether the node gives up its partitions for lack of disk space.

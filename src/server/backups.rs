@@ -7,7 +7,7 @@
 mod reserve;
 
 use super::data::{DataError, open_file};
-use super::disk::{DISK_STATUS, create};
+use super::disk::{DISK_STATUS, create, report};
 use super::job::Runner;
 use super::logging::stderr;
 use super::spawn;
@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use violet_cli_support::text::shown;
 
 /// How long a thread sleeps unless it is woken.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -61,13 +60,10 @@ impl SegmentFiles {
         for entry in fs::read_dir(&self.0).map_err(fail)? {
             let entry = entry.map_err(fail)?;
             let Some(name) = entry.file_name().to_str().and_then(Name::parse) else { continue };
-            let file = match open_file(&entry.path(), false, false) {
-                // This is a mistake of the operator, and must not pass for a damaged copy.
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    return Err(DataError::io(&entry.path(), error));
-                }
-                opened => opened.ok(),
-            };
+            // A file that cannot be opened is quarantined like one that cannot be read.
+            let file = open_file(&entry.path(), false, false)
+                .inspect_err(|error| report(&entry.path(), &error.to_string()))
+                .ok();
             let length = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |it| it.len());
             let read = &mut |_, at, bytes: &mut [u8]| {
                 file.as_ref().ok_or(ErrorKind::NotFound)?.read_exact_at(bytes, at as u64)
@@ -146,7 +142,7 @@ impl SegmentFiles {
     }
 
     fn fail(&self, why: &str) -> ! {
-        stderr::write(format!("violet: data: {}: {why}\n", shown(&self.0.to_string_lossy())));
+        report(&self.0, why);
         stderr::finish();
         std::process::exit(DISK_STATUS);
     }

@@ -603,7 +603,8 @@ impl Worker {
     }
 }
 
-fn report(directory: &Path, text: &str) {
+/// Logs a line about a path.
+pub(super) fn report(directory: &Path, text: &str) {
     stderr::write(format!("violet: data: {}: {text}\n", shown(&directory.to_string_lossy())));
 }
 

@@ -62,6 +62,7 @@ fn a_node_whose_disk_is_too_small_stands_by_until_it_has_room() {
     );
     let mut cluster = join_with_full_disk(Bugs::default());
     assert!(cluster.node(2).is_standing_by());
+    assert_eq!(cluster.node(2).redundancy().under_replicated, 64);
     assert_eq!(cluster.put(KEYS - 20..KEYS + 20), 40);
     cluster.world.hosts[2].fill_disk(false);
     cluster.node(2).note_free_space(1 << 30);

@@ -119,7 +119,10 @@ impl Strict {
 
     /// The quota of this node's log; `None` if there are too few members for any.
     pub(super) fn quota(&self, cloud: &RamCloud, members: &[Candidate]) -> Option<Quota> {
-        let rooms: Vec<Room> = members.iter().map(|it| it.room).collect();
+        // A member that leaves or stands by gets no segments while there are others, and needs no share of their disks.
+        let needs_all = members.iter().filter(|it| !it.is_leaving).count() < cloud.backups;
+        let rooms: Vec<Room> =
+            members.iter().filter(|it| needs_all || !it.is_leaving).map(|it| it.room).collect();
         (cloud.backups <= rooms.len()).then(|| Quota::of(&rooms, cloud.backups))
     }
 
