@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use violet::cluster::placement::key_hash;
-use violet::log::{Entry, Integrity, Loaded, Log, Mending, Slots, load, salvage, slot_name};
+use violet::log::{Entry, Integrity, Loaded, Log, RepairPlan, Slots, load, salvage, slot_name};
 use violet::server::data::{self, NewLog};
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
@@ -97,17 +97,17 @@ impl History {
 fn accept_loss(files: &mut data::Files, new: &Path, has_backups: bool) -> Result<ExitCode, Failure> {
     let target = Target::choose(new)?;
     let id = SysRng.try_next_u64().map_err(Failure::Random)?;
-    // What cannot be mended, such as a directory with another node's files, is read as it is.
+    // What cannot be repaired, such as a directory with another node's files, is read as it is.
     let is_new = matches!(load(files, &Log::new(0, 0), &mut |_| Ok(())), Ok(None));
-    let mending = Mending::plan(files, id).ok().filter(|_| !is_new);
-    let slots: &mut dyn Slots = match &mending {
-        Some(mending) => &mut mending.over(files),
+    let plan = RepairPlan::plan(files, id).ok().filter(|_| !is_new);
+    let slots: &mut dyn Slots = match &plan {
+        Some(plan) => &mut plan.over(files),
         None => files,
     };
     let Ok(mut found) = salvage::<Infallible>(slots, &mut |_| Ok(()));
-    if let Some(mending) = &mending {
-        found.damaged.extend(mending.lossy.iter().copied().map(slot_name));
-        found.missing += mending.missing;
+    if let Some(plan) = &plan {
+        found.damaged.extend(plan.lossy.iter().copied().map(slot_name));
+        found.missing += plan.missing;
     }
     let mut log = NewLog::create(&target.staging, (id, found.latest))?;
     log.note_wiped(found.wiped_at);

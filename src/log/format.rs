@@ -37,7 +37,7 @@ pub(super) const BATCH_HEAD_BYTES: usize = 64;
 
 const HEAD_MAGIC: [u8; 8] = *b"VltLogSg";
 /// Begins a free slot that has replaced a damaged one. Were it blank, the loss of the other slots would leave a new log.
-pub(super) const RENEWED_MAGIC: [u8; 8] = *b"VltLogFr";
+pub(super) const RECREATED_MAGIC: [u8; 8] = *b"VltLogFr";
 const HEAD_BYTES: usize = 48;
 const BATCH_MAGIC: [u8; 4] = *b"VltB";
 /// Another segment follows behind this batch.

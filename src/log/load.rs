@@ -92,9 +92,9 @@ pub enum Damage {
 }
 
 impl Damage {
-    /// Whether a [`Mending`](super::Mending) may help. It does not with a mistake of the operator.
+    /// Whether a [`RepairPlan`](super::RepairPlan) may help. It does not with a mistake of the operator.
     #[must_use]
-    pub fn is_mendable(&self) -> bool {
+    pub fn is_repairable(&self) -> bool {
         match self {
             Self::Unreadable { source, .. } => is_damage(source),
             Self::Missing { .. } | Self::Lost { .. } => true,

@@ -1,12 +1,12 @@
 //! Turns a damaged log into one that replay accepts, and that keeps every readable batch in its place.
 //!
 //! Parity corrects what it can. Empty *gap* batches stand in for the rest, and a last batch marks the log as
-//! [salvaged](Integrity::Salvaged). Planning modifies nothing: [`Mended`] shows the result, and the caller replaces the
+//! [salvaged](Integrity::Salvaged). Planning modifies nothing: [`RepairedSlots`] shows the result, and the caller replaces the
 //! affected slots one at a time.
 //!
 //! Invariant: the slot with the mark is replaced first, so a crash cannot leave a log that has lost entries and looks whole.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position};
+use super::format::{BatchHead, Head, PAGE_BYTES, Page, RECREATED_MAGIC, SEGMENT_BYTES, pages_of, position};
 use super::load::Catalogue;
 use super::{Damage, Entry, Integrity, Slots, is_damage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const REORDERED_NANOS: u64 = 50_000_000;
 
 /// The changes that a damaged log needs.
 #[derive(Debug, Default)]
-pub struct Mending {
+pub struct RepairPlan {
     /// The number of slots afterwards.
     count: u32,
     patches: BTreeMap<u32, Vec<Patch>>,
@@ -62,19 +62,19 @@ struct Remains {
 struct Planner<'a> {
     slots: &'a mut dyn Slots,
     bytes: Vec<u8>,
-    plan: Mending,
+    plan: RepairPlan,
 }
 
-impl Mending {
+impl RepairPlan {
     /// Reads the whole log. It gets `new_id` if no header is left.
     ///
     /// # Errors
-    /// [`Damage`] that cannot be mended.
+    /// [`Damage`] that cannot be repaired.
     pub fn plan(slots: &mut dyn Slots, new_id: u64) -> Result<Self, Damage> {
         let plan = Self { count: slots.count(), ..Self::default() };
         let mut planner = Planner { slots, bytes: Vec::new(), plan };
         let catalogue = planner.identify()?;
-        planner.mend(catalogue, new_id)?;
+        planner.repair(catalogue, new_id)?;
         Ok(planner.plan)
     }
 
@@ -84,22 +84,22 @@ impl Mending {
         self.lossy.is_empty() && self.missing == 0
     }
 
-    /// The slots to replace by their mended contents: in this order, and each atomically.
+    /// The slots to replace by their repaired contents: in this order, and each atomically.
     pub fn changed_slots(&self) -> impl Iterator<Item = u32> + '_ {
         self.marked.into_iter().chain(self.patches.keys().copied().filter(|slot| Some(*slot) != self.marked))
     }
 
     /// The slots as they are going to be.
-    pub fn over<'a>(&'a self, slots: &'a mut dyn Slots) -> Mended<'a> {
-        Mended { plan: self, slots }
+    pub fn over<'a>(&'a self, slots: &'a mut dyn Slots) -> RepairedSlots<'a> {
+        RepairedSlots { plan: self, slots }
     }
 
     fn patch(&mut self, slot: u32, patches: impl IntoIterator<Item = Patch>) {
         self.patches.entry(slot).or_default().extend(patches);
     }
 
-    fn renew(&mut self, slot: u32) {
-        self.patch(slot, [Patch::ZerosFrom(0), Patch::Bytes { at: 0, bytes: RENEWED_MAGIC.to_vec() }]);
+    fn recreate(&mut self, slot: u32) {
+        self.patch(slot, [Patch::ZerosFrom(0), Patch::Bytes { at: 0, bytes: RECREATED_MAGIC.to_vec() }]);
     }
 
     /// Begins a segment in a free or a new slot.
@@ -161,20 +161,20 @@ impl Planner<'_> {
         let mut damaged = Vec::new();
         for slot in headless {
             let is_blank = self.read(slot, SEGMENT_BYTES)?
-                && (Page::decode(&self.bytes) == Page::Blank || self.bytes.starts_with(&RENEWED_MAGIC));
+                && (Page::decode(&self.bytes) == Page::Blank || self.bytes.starts_with(&RECREATED_MAGIC));
             let inferred = processes.values().find_map(|other| other.sibling_of(&self.bytes));
             if let Some(head) = inferred.or_else(|| Head::correct(&self.bytes)) {
                 self.plan.patch(slot, [Patch::Bytes { at: 0, bytes: head.encode() }]);
                 heads.push((slot, head));
             } else if !is_blank {
-                self.plan.renew(slot);
+                self.plan.recreate(slot);
                 damaged.push(slot);
             }
         }
         Catalogue::of(heads, damaged)
     }
 
-    fn mend(&mut self, mut catalogue: Catalogue, new_id: u64) -> Result<(), Damage> {
+    fn repair(&mut self, mut catalogue: Catalogue, new_id: u64) -> Result<(), Damage> {
         let log = catalogue.segments.values().next().map_or(new_id, |(_, head)| head.log);
         let generation = catalogue.generation + 1;
         let new_head = |segment| Head { log, segment, generation };
@@ -193,10 +193,10 @@ impl Planner<'_> {
         let epoch = self.first_written(segments.values(), <[_]>::first)?.map_or(0, |(_, batch)| batch.epoch);
         let mut previous = BatchHead { first, epoch, ..BatchHead::default() };
         for number in first..newest {
-            self.mend_closed(segments.get(&number).copied(), new_head(number), &mut previous)?;
+            self.repair_closed(segments.get(&number).copied(), new_head(number), &mut previous)?;
         }
         let begun = segments.split_off(&(newest + 1));
-        self.mend_end(segments[&newest], &begun, new_head(newest + 1), previous)
+        self.repair_end(segments[&newest], &begun, new_head(newest + 1), previous)
     }
 
     /// Leaves a log without any readable batch with only the mark.
@@ -204,7 +204,7 @@ impl Planner<'_> {
         let lost =
             catalogue.segments.values().map(|(slot, _)| *slot).chain(catalogue.damaged.iter().copied());
         let lost: Vec<u32> = lost.collect();
-        lost.iter().for_each(|slot| self.plan.renew(*slot));
+        lost.iter().for_each(|slot| self.plan.recreate(*slot));
         self.find_free(&BTreeMap::new(), &lost);
         self.plan.missing = 1;
         let segment = self.plan.begin(head);
@@ -222,8 +222,8 @@ impl Planner<'_> {
         self.plan.free.sort_by_key(|slot| preferred.contains(slot));
     }
 
-    /// Mends a segment that has a successor. It gets `new_head` if it was not found.
-    fn mend_closed(
+    /// Repairs a segment that has a successor. It gets `new_head` if it was not found.
+    fn repair_closed(
         &mut self,
         found: Option<(u32, Head)>,
         new_head: Head,
@@ -242,8 +242,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Mends the newest segment with a batch and those that were `begun` after it, and marks the log if necessary.
-    fn mend_end(
+    /// Repairs the newest segment with a batch and those that were `begun` after it, and marks the log if necessary.
+    fn repair_end(
         &mut self,
         newest: (u32, Head),
         begun: &BTreeMap<u64, (u32, Head)>,
@@ -270,7 +270,7 @@ impl Planner<'_> {
             return Ok(());
         }
         for (slot, _) in begun.values().rev() {
-            self.plan.renew(*slot);
+            self.plan.recreate(*slot);
             self.plan.free.push(*slot);
         }
         // The writer needs another page to close the segment.
@@ -329,13 +329,13 @@ impl Planner<'_> {
     }
 }
 
-/// A view of damaged slots through their [`Mending`].
-pub struct Mended<'a> {
-    plan: &'a Mending,
+/// A view of damaged slots through their [`RepairPlan`].
+pub struct RepairedSlots<'a> {
+    plan: &'a RepairPlan,
     slots: &'a mut dyn Slots,
 }
 
-impl Slots for Mended<'_> {
+impl Slots for RepairedSlots<'_> {
     fn count(&self) -> u32 {
         self.plan.count
     }
@@ -367,14 +367,14 @@ fn gap_after(previous: &BatchHead, pages: &[u8]) -> BatchHead {
     let mut entries = BatchHead::unverified_entries(pages).unwrap_or_default();
     let (is_one_batch, mut latest) =
         (!entries.is_empty() && pages_of(entries.len()) == pages.len(), previous.latest);
-    let mut is_legible = true;
-    while is_legible && !entries.is_empty() {
+    let mut is_decodable = true;
+    while is_decodable && !entries.is_empty() {
         match Entry::decode(&mut entries) {
             Ok(Some(Entry::Record { version, .. })) => latest = latest.min(version.time.saturating_sub(1)),
-            decoded => is_legible = decoded.is_ok(),
+            decoded => is_decodable = decoded.is_ok(),
         }
     }
-    let margin = if is_one_batch && is_legible { 0 } else { REORDERED_NANOS };
+    let margin = if is_one_batch && is_decodable { 0 } else { REORDERED_NANOS };
     BatchHead { is_gap: true, latest: latest.saturating_sub(margin), ..*previous }
 }
 

@@ -41,7 +41,7 @@ pub use load::{
     Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, slot_name,
 };
 pub use location::{Location, entries_of};
-pub use mend::{MISSING_MAX, Mended, Mending};
+pub use mend::{MISSING_MAX, RepairPlan, RepairedSlots};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use quarantine::ScrubTotals;
@@ -110,7 +110,7 @@ pub struct Log {
     /// The offset of [`Log::note_repaired`]; until then the maximum.
     repaired_at: AtomicU64,
     is_salvaged: AtomicBool,
-    /// Compaction is under way and will free slots.
+    /// Compaction is running and will free slots.
     is_compacting: AtomicBool,
     /// The offset of a [requested rewrite](Log::request_rewrite) that the writer has not begun; otherwise 0.
     rewrite_until: AtomicU64,
@@ -374,7 +374,7 @@ impl Log {
         self.buffer.data_end() <= self.durable_offset()
     }
 
-    /// Records whether compaction is under way.
+    /// Records whether compaction is running.
     pub fn note_compacting(&self, is_compacting: bool) {
         self.is_compacting.store(is_compacting, Ordering::Relaxed);
     }

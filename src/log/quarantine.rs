@@ -1,7 +1,7 @@
 //! What the writer, the scrub and other readers share about the state of the slots.
 //!
 //! A reader that finds damage quarantines the slot. The writer appends nothing more to it, compaction moves its live records,
-//! and the writer then creates the file anew.
+//! and the writer then recreates the file.
 
 use super::{Location, Log};
 use std::collections::{BTreeSet, VecDeque};
@@ -65,8 +65,8 @@ impl Log {
         std::mem::take(&mut self.quarantine.lock().unreported)
     }
 
-    /// Counts the slots that were mended before the replay.
-    pub fn note_mended(&self, slots: usize) {
+    /// Counts the slots that were repaired before the replay.
+    pub fn note_startup_repairs(&self, slots: usize) {
         self.quarantine.lock().totals.damaged_slots += slots as u64;
     }
 

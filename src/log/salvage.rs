@@ -4,7 +4,7 @@
 //! may want the rest anyway.
 
 use super::format::{
-    BatchHead, Head, PAGE_BYTES, Page, Place, RENEWED_MAGIC, SEGMENT_BYTES, pages_of, position,
+    BatchHead, Head, PAGE_BYTES, Page, Place, RECREATED_MAGIC, SEGMENT_BYTES, pages_of, position,
 };
 use super::load::{Slots, slot_name};
 use super::{Entry, Integrity};
@@ -42,7 +42,7 @@ pub fn salvage<E>(
     for slot in 0..slots.count() {
         match slots.read(slot, PAGE_BYTES, &mut bytes).map(|()| Page::decode(&bytes)) {
             Ok(Page::Blank) => {}
-            Ok(Page::Damaged) if bytes.starts_with(&RENEWED_MAGIC) => {}
+            Ok(Page::Damaged) if bytes.starts_with(&RECREATED_MAGIC) => {}
             Ok(Page::Head(head)) => logs.entry(head.log).or_default().push((slot, head)),
             Ok(Page::Newer(_) | Page::Damaged) | Err(_) => salvaged.damaged.push(slot_name(slot)),
         }

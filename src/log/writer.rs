@@ -93,7 +93,7 @@ enum Then {
     /// The slot can be used.
     Made(u32),
     /// The free slot is no longer damaged.
-    Renewed(u32),
+    Recreated(u32),
     /// Everything that was written is safe.
     Durable,
     /// Everything is safe, and the next segment begins in this slot.
@@ -355,7 +355,7 @@ impl Writer {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
-            (Outcome::Done, Then::Renewed(slot)) => self.on_renewed(log, slot),
+            (Outcome::Done, Then::Recreated(slot)) => self.on_recreated(log, slot),
             (Outcome::Done, Then::Durable) => self.note_durable(log),
             (Outcome::Done, Then::Ready) => {
                 self.is_new = false;
@@ -563,7 +563,7 @@ impl Writer {
         }
     }
 
-    /// The epoch that should go, if the log is too long. Append anew what still stands from it, then call
+    /// The epoch that should go, if the log is too long. Append its live records again, then call
     /// [`Writer::release`].
     #[must_use]
     pub fn epoch_to_go(&self, now: Instant) -> Option<u64> {

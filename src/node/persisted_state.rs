@@ -6,7 +6,7 @@ use super::{Node, ReceivedLayouts};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
-use crate::log::{Damage, Entry, Mending, Slots, read_cluster_entry};
+use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
 use crate::peer::greeting::IdMode;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
@@ -74,14 +74,14 @@ impl PersistedState {
     /// Reads the newest state, without `until`, and the log's ID. It does not replay the log.
     ///
     /// # Errors
-    /// The log has damage that cannot be mended.
+    /// The log has damage that cannot be repaired.
     pub fn peek(slots: &mut dyn Slots) -> Result<Option<(Self, u64)>, Damage> {
         let mut state = Self::default();
         let log_id = match read_cluster_entry(slots, &mut |entry| state.learn(entry)) {
-            Err(damage) if damage.is_mendable() => {
+            Err(damage) if damage.is_repairable() => {
                 const NO_ID: u64 = 0;
-                let mending = Mending::plan(slots, NO_ID)?;
-                read_cluster_entry(&mut mending.over(slots), &mut |entry| state.learn(entry))?
+                let plan = RepairPlan::plan(slots, NO_ID)?;
+                read_cluster_entry(&mut plan.over(slots), &mut |entry| state.learn(entry))?
                     .filter(|id| *id != NO_ID)
             }
             read => read?,

@@ -177,7 +177,7 @@ impl BackupThreads {
         let waker = syncer.unparker().clone();
         let lanes = [(Lane::Write, "v-backup-write", parker), (Lane::Sync, "v-backup-sync", syncer)];
         for ((lane, name, parker), runner) in lanes.into_iter().zip(runners) {
-            let mut worker = Worker { lane, runner, syncer: waker.clone(), chore_due: Instant::ZERO };
+            let mut worker = Worker { lane, runner, syncer: waker.clone(), housekeeping_due: Instant::ZERO };
             all.spawn(name, parker, move |node, files| worker.step(node, files))?;
         }
         Ok(all)
@@ -234,7 +234,7 @@ struct Worker {
     runner: Runner,
     syncer: Unparker,
     /// When the writer next measures the disk, or the other thread saves the heads file.
-    chore_due: Instant,
+    housekeeping_due: Instant,
 }
 
 impl Worker {
@@ -243,16 +243,16 @@ impl Worker {
         let clock = self.runner.clock;
         let now = clock.now();
         match self.lane {
-            _ if now < self.chore_due => {}
+            _ if now < self.housekeeping_due => {}
             Lane::Write => {
                 if files.recreate().is_ok() {
                     Reserve::of(&files.0).adjust(node);
                 }
-                self.chore_due = clock.now() + MEASURE_EVERY;
+                self.housekeeping_due = clock.now() + MEASURE_EVERY;
             }
             Lane::Sync => {
                 files.save_heads(node);
-                self.chore_due = clock.now() + LOOK_EVERY;
+                self.housekeeping_due = clock.now() + LOOK_EVERY;
             }
         }
         let task = node.next_backup_task(now, self.lane);

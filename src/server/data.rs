@@ -42,16 +42,16 @@ pub enum DataError {
 }
 
 impl DataError {
-    /// See [`Damage::is_mendable`].
+    /// See [`Damage::is_repairable`].
     #[must_use]
-    pub fn is_mendable(&self) -> bool {
+    pub fn is_repairable(&self) -> bool {
         matches!(self, Self::MissingSlot { .. })
-            || matches!(self, Self::Damaged { source, .. } if source.is_mendable())
+            || matches!(self, Self::Damaged { source, .. } if source.is_repairable())
     }
 
     /// The sentence to append if the error keeps a node from starting; empty unless data is lost.
     pub(super) fn remedy(&self) -> &'static str {
-        if self.is_mendable() || matches!(self, Self::Damaged { source: Damage::Unrepaired, .. }) {
+        if self.is_repairable() || matches!(self, Self::Damaged { source: Damage::Unrepaired, .. }) {
             ". Restore a backup, or keep what is readable with `violet log DIR --accept-loss NEW_DIR`"
         } else {
             ""

@@ -13,7 +13,7 @@ mod replay_threads;
 mod scrub;
 mod zero_ahead;
 
-pub(super) use mending::mend;
+pub(super) use mending::repair;
 
 use super::backups::SegmentFiles;
 use super::clock::Clock;
@@ -184,7 +184,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Creates the next slot, or a free one anew.
+    /// Creates the next slot, or recreates a free one.
     fn make(&mut self, slot: u32) -> io::Result<()> {
         self.files.close(slot);
         self.open_slots.close(slot);

@@ -1,8 +1,8 @@
-//! Builds the node and replays its log, which it mends if necessary. If the data does not fit, it tries again in ways that need less memory.
+//! Builds the node and replays its log, which it repairs if necessary. If the data does not fit, it tries again in ways that need less memory.
 
 use super::clock::Clock;
 use super::data::{self, DataError};
-use super::disk::{Disk, Opening, mend};
+use super::disk::{Disk, Opening, repair};
 use super::heartbeat::ReportingSlots;
 use super::warn;
 use crate::config::Config;
@@ -85,10 +85,10 @@ fn load(
     let may_heal = &|stored: &PersistedState| has_other_copies(config, &seeds, stored);
     let opening = Opening { config, seed: boot.seed, superseded, may_heal };
     match (replay(opening, boot, clock, on_progress), &config.data) {
-        (Err(cause), Some(path)) if cause.is_mendable() => {
-            let slots = mend(path, cause, boot.seed, may_heal, on_progress)?;
+        (Err(cause), Some(path)) if cause.is_repairable() => {
+            let slots = repair(path, cause, boot.seed, may_heal, on_progress)?;
             let loaded = replay(opening, boot, clock, on_progress);
-            boot.log.iter().for_each(|log| log.note_mended(slots));
+            boot.log.iter().for_each(|log| log.note_startup_repairs(slots));
             loaded
         }
         (loaded, _) => loaded,

@@ -1,4 +1,4 @@
-//! Damaged logs: no loss goes unreported, mending keeps what is readable, and a running node repairs its log from memory.
+//! Damaged logs: no loss goes unreported, repair keeps what is readable, and a running node repairs its log from memory.
 
 use super::*;
 use crate::sim::disk::{Harm, Spot};
@@ -25,17 +25,17 @@ fn read(slots: &mut dyn Slots) -> Result<(Integrity, Contents), Damage> {
     Ok((loaded.expect("it is not a new log").integrity(), contents))
 }
 
-/// Mends and reads a log, with a crash after each replaced slot.
-fn mended(disk: &mut Disk) -> (Integrity, Contents) {
+/// Repairs and reads a log, with a crash after each replaced slot.
+fn repaired(disk: &mut Disk) -> (Integrity, Contents) {
     for _ in 0..20 {
         if let Ok(found) = read(disk) {
             return found;
         }
-        let mending = Mending::plan(disk, 7).expect("it can be mended");
-        read(&mut mending.over(disk)).expect("the plan is complete");
-        disk.replace(&mending, mending.changed_slots().next().expect("something is to do"));
+        let plan = RepairPlan::plan(disk, 7).expect("it can be repaired");
+        read(&mut plan.over(disk)).expect("the plan is complete");
+        disk.replace(&plan, plan.changed_slots().next().expect("something is to do"));
     }
-    panic!("mending makes no progress")
+    panic!("the repair makes no progress")
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn any_damage_is_corrected_or_reported_and_the_log_goes_on() {
             if 32 <= seed {
                 disk.harm(Harm::ALL[seed as usize / 4 % 4], Spot::Seeded(!seed));
             }
-            let (integrity, contents) = mended(&mut disk);
+            let (integrity, contents) = repaired(&mut disk);
             let case = format!("{batches} batches, seed {seed}: {integrity:?}, {} keys", contents.len());
             let is_same = without_epochs(&contents) == without_epochs(&node.contents);
             assert!(is_same || integrity != Integrity::Whole, "{case}");
@@ -70,7 +70,7 @@ fn a_flipped_bit_in_an_entry_or_a_lost_segment_header_costs_nothing() {
     disk.harm(Harm::Flip, Spot::First);
     disk.harm(Harm::Flip, Spot::Last);
     disk.obey(&Task::Write { slot: 0, at: 0, bytes: vec![0; PAGE_BYTES] });
-    let (integrity, contents) = mended(&mut disk);
+    let (integrity, contents) = repaired(&mut disk);
     assert_eq!((integrity, contents.len()), (Integrity::Whole, 100));
 }
 
@@ -97,7 +97,7 @@ fn a_loss_is_reported_until_the_entry_that_records_it_is_there() {
     for (batches, (spot, expected)) in [(3, torn), (30, torn), (43, torn), (3, salvaged), (30, salvaged)] {
         let (mut disk, mut rng) = (written(batches, batches).1, Rng::new(1));
         disk.harm(Harm::Garble, spot);
-        assert_eq!(mended(&mut disk).0, expected);
+        assert_eq!(repaired(&mut disk).0, expected);
         let mut node = Node::start(&mut disk, NOW, 0, Bugs::default()).unwrap();
         node.record(1_000, None);
         node.log.note_repaired();
@@ -123,20 +123,20 @@ fn the_lost_period_covers_a_record_that_was_logged_late() {
         while node.work(NOW, &mut disk, false) {}
     }
     disk.harm(Harm::Garble, Spot::At(b"late"));
-    mended(&mut disk);
+    repaired(&mut disk);
     let loaded = load(&mut disk, &Log::new(0, 0), &mut |_| Ok(())).unwrap().unwrap();
     assert_eq!(loaded.lost_period(), Some(4..21));
 }
 
 #[test]
-fn too_many_missing_segments_are_not_mended() {
-    for (missing, is_mended) in [(MISSING_MAX, true), (MISSING_MAX + 1, false)] {
+fn too_many_missing_segments_are_not_repaired() {
+    for (missing, is_repaired) in [(MISSING_MAX, true), (MISSING_MAX + 1, false)] {
         let (mut disk, head) =
             (Disk::default(), Head { log: 1, segment: u64::from(missing) + 1, generation: 1 });
         let batch = format::BatchHead { first: 1, ..Default::default() }.empty_batch(head.place(PAGE_BYTES));
         disk.obey(&Task::Make { slot: 0 });
         disk.obey(&Task::Write { slot: 0, at: 0, bytes: [head.encode(), batch].concat() });
-        assert_eq!(Mending::plan(&mut disk, 1).is_ok(), is_mended);
+        assert_eq!(RepairPlan::plan(&mut disk, 1).is_ok(), is_repaired);
     }
 }
 
@@ -165,7 +165,7 @@ fn the_scrub_finds_what_replay_would_refuse_and_memory_repairs_it() {
             disk.obey(&Task::Remove { slot: disk.count() - 1 });
         }
         let rest = load(&mut disk, &Log::new(0, 0), &mut |_| Ok(()));
-        assert!(!matches!(rest, Ok(None)), "seed {seed}: a renewed slot passes for a new log");
+        assert!(!matches!(rest, Ok(None)), "seed {seed}: a recreated slot passes for a new log");
     }
 }
 

@@ -1,11 +1,11 @@
-//! The writer's side of repair: leaves damaged slots, has compaction free them, and creates them anew.
+//! The writer's side of repair: leaves damaged slots, has compaction free them, and recreates them.
 //!
 //! Invariant: a damaged file is replaced only after its segment has left the log, so a process that starts before then finds
 //! the damage too.
 
 use super::{ASK_AGAIN, Log, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
-use crate::log::format::{PAGE_BYTES, RENEWED_MAGIC, SEGMENT_BYTES};
+use crate::log::format::{PAGE_BYTES, RECREATED_MAGIC, SEGMENT_BYTES};
 use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -22,8 +22,8 @@ pub(super) struct Repair {
     /// The quarantined slots when they were last looked at, and the newest segment in one of them.
     slots: BTreeSet<u32>,
     segment: u64,
-    /// When a slot may be created anew, after the disk had no room for that.
-    renew_at: Instant,
+    /// When a slot may be recreated, after the disk had no room for that.
+    recreate_at: Instant,
     /// See [`Writer::hurry_repair`].
     is_hurried: bool,
 }
@@ -87,9 +87,9 @@ impl Writer {
             return false;
         }
         let freed = self.free.iter().find(|slot| self.repair.slots.contains(slot));
-        if let Some(&slot) = freed.filter(|_| self.repair.renew_at <= now) {
-            self.repair.renew_at = now + ASK_AGAIN;
-            self.tasks.push_back((Task::Make { slot }, Then::Renewed(slot)));
+        if let Some(&slot) = freed.filter(|_| self.repair.recreate_at <= now) {
+            self.repair.recreate_at = now + ASK_AGAIN;
+            self.tasks.push_back((Task::Make { slot }, Then::Recreated(slot)));
             return true;
         }
         // With values in memory only whole epochs are compacted, and an epoch ends with a segment.
@@ -114,8 +114,8 @@ impl Writer {
         }
     }
 
-    pub(super) fn on_renewed(&mut self, log: &Log, slot: u32) {
-        let mut bytes = RENEWED_MAGIC.to_vec();
+    pub(super) fn on_recreated(&mut self, log: &Log, slot: u32) {
+        let mut bytes = RECREATED_MAGIC.to_vec();
         bytes.resize(PAGE_BYTES, 0);
         self.tasks.extend(
             [Task::Write { slot, at: 0, bytes }, Task::Sync { slot }].map(|task| (task, Then::Nothing)),
@@ -123,11 +123,11 @@ impl Writer {
         self.end_quarantine(log, slot);
     }
 
-    /// A slot was created anew or has begun another segment, so its earlier contents do not matter.
+    /// A slot was recreated or has begun another segment, so its earlier contents do not matter.
     pub(super) fn end_quarantine(&mut self, log: &Log, slot: u32) {
         if self.repair.slots.remove(&slot) {
             log.quarantine.lock().slots.remove(&slot);
-            self.repair.renew_at = Instant::ZERO;
+            self.repair.recreate_at = Instant::ZERO;
         }
     }
 

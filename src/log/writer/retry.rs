@@ -78,7 +78,7 @@ impl Writer {
             // A missing spare slot blocks nothing; a missing slot for the next segment does.
             (Outcome::NoRoom, _) => self.is_new || self.next.is_some(),
             (Outcome::Done, Then::Written(_) | Then::Next(_) | Then::Ready) => false,
-            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Renewed(_) | Then::Durable) => {
+            (Outcome::Done, Then::Nothing | Then::Made(_) | Then::Recreated(_) | Then::Durable) => {
                 self.retry.is_blocked
             }
         };

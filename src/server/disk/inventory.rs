@@ -29,7 +29,7 @@ impl Inventory {
         Ok(Self { path: path.to_owned(), directory: Seen::at(path)?, slots: Vec::new(), next: 0 })
     }
 
-    /// Records the next slot, or one that was created anew.
+    /// Records the next slot, or one that was recreated.
     pub(super) fn record(&mut self, slot: u32) -> io::Result<()> {
         let seen = Seen::at(&self.path.join(slot_name(slot)))?;
         match self.slots.get_mut(slot as usize) {

@@ -1,9 +1,9 @@
-//! Applies a [`Mending`] to a data directory before the node starts from it.
+//! Applies a [`RepairPlan`] to a data directory before the node starts from it.
 //!
-//! Invariant: a slot is replaced by a rename, so a crash leaves it either damaged or mended. That needs the space of one slot.
+//! Invariant: a slot is replaced by a rename, so a crash leaves it either damaged or repaired. That needs the space of one slot.
 
 use super::{is_full, report};
-use crate::log::{Mending, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
+use crate::log::{PAGE_BYTES, RepairPlan, SEGMENT_BYTES, Slots, slot_name};
 use crate::node::persisted_state::PersistedState;
 use crate::server::data::{DataError, Files, damaged_files, open_file};
 use crate::server::heartbeat::ReportingSlots;
@@ -12,13 +12,13 @@ use std::io::{self, Write};
 use std::path::Path;
 
 /// Holds a slot until it is complete.
-const STAGING_NAME: &str = "mending";
+const STAGING_NAME: &str = "repairing";
 
-/// Mends a directory that failed to load with `cause`, and returns how many slots it has replaced.
+/// Repairs a directory that failed to load with `cause`, and returns how many slots it has replaced.
 ///
 /// # Errors
-/// `cause`, with nothing modified, unless the damage can be mended and the node `may_heal`. Or an I/O error.
-pub(in crate::server) fn mend(
+/// `cause`, with nothing modified, unless the damage can be repaired and the node `may_heal`. Or an I/O error.
+pub(in crate::server) fn repair(
     path: &Path,
     cause: DataError,
     new_id: u64,
@@ -27,23 +27,20 @@ pub(in crate::server) fn mend(
 ) -> Result<usize, DataError> {
     let mut files = damaged_files(path)?;
     let slots = &mut ReportingSlots { slots: &mut files, on_read };
-    let Ok(mending) = Mending::plan(slots, new_id) else { return Err(cause) };
-    let stored = PersistedState::peek(&mut mending.over(slots));
+    let Ok(plan) = RepairPlan::plan(slots, new_id) else { return Err(cause) };
+    let stored = PersistedState::peek(&mut plan.over(slots));
     if !stored.is_ok_and(|stored| may_heal(&stored.unwrap_or_default().0)) {
         return Err(cause);
     }
     crate::server::logging::stderr::write(format!("violet: data: {cause}\n"));
-    let mut spares = mending.free.clone();
-    for slot in mending.changed_slots() {
-        replace(path, &mending, &mut files, slot, &mut spares).map_err(|error| DataError::io(path, error))?;
+    let mut spares = plan.free.clone();
+    for slot in plan.changed_slots() {
+        replace(path, &plan, &mut files, slot, &mut spares).map_err(|error| DataError::io(path, error))?;
         on_read();
     }
-    let names: Vec<String> = mending.changed_slots().map(slot_name).collect();
-    let result = if mending.is_lossless() {
-        "no entry was lost"
-    } else {
-        "other replicas must restore the lost entries"
-    };
+    let names: Vec<String> = plan.changed_slots().map(slot_name).collect();
+    let result =
+        if plan.is_lossless() { "no entry was lost" } else { "other replicas must restore the lost entries" };
     report(path, &format!("rewrote {}; {result}. Check the disk", names.join(", ")));
     Ok(names.len())
 }
@@ -51,14 +48,14 @@ pub(in crate::server) fn mend(
 /// Replaces one slot. On a full disk it takes the space of spare slots, which the node allocates again later.
 fn replace(
     path: &Path,
-    mending: &Mending,
+    plan: &RepairPlan,
     files: &mut Files,
     slot: u32,
     spares: &mut Vec<u32>,
 ) -> io::Result<()> {
     let (staging, mut bytes) = (path.join(STAGING_NAME), Vec::new());
-    let length = if mending.free.contains(&slot) { PAGE_BYTES } else { SEGMENT_BYTES };
-    mending.over(files).read(slot, length, &mut bytes)?;
+    let length = if plan.free.contains(&slot) { PAGE_BYTES } else { SEGMENT_BYTES };
+    plan.over(files).read(slot, length, &mut bytes)?;
     while let Err(error) = write(&staging, &bytes) {
         let Some(spare) = spares.pop().filter(|_| is_full(&error)) else {
             // The first error says more.

@@ -1,7 +1,7 @@
 //! Damage to the log files of a simulated disk, and what the server's shell does about it.
 
 use super::{Disk, ZEROS};
-use crate::log::{Mending, PAGE_BYTES, Page, SEGMENT_BYTES, Slots};
+use crate::log::{PAGE_BYTES, Page, RepairPlan, SEGMENT_BYTES, Slots};
 use violet_link::Rng;
 
 /// An offset in a page that is past a batch's header, and within even the shortest entry.
@@ -91,13 +91,13 @@ impl Disk {
         self.lengths.keys().copied()
     }
 
-    /// Replaces one slot by its mended contents.
+    /// Replaces one slot by its repaired contents.
     ///
     /// # Panics
     /// Never: a simulated slot can always be read.
-    pub fn replace(&mut self, mending: &Mending, slot: u32) {
+    pub fn replace(&mut self, plan: &RepairPlan, slot: u32) {
         let mut bytes = Vec::new();
-        mending.over(self).read(slot, SEGMENT_BYTES, &mut bytes).expect("reads do not fail");
+        plan.over(self).read(slot, SEGMENT_BYTES, &mut bytes).expect("reads do not fail");
         self.erase(slot);
         self.slots = self.slots.max(slot + 1);
         let pages =

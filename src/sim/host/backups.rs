@@ -38,7 +38,7 @@ impl BackupThreads {
     }
 
     /// Measures the disk, saves the heads file and scrubs, in no virtual time.
-    fn do_chores(&mut self, node: &Node, disk: &mut SegmentDisk, local: Instant) {
+    fn do_housekeeping(&mut self, node: &Node, disk: &mut SegmentDisk, local: Instant) {
         if MEASURE_EVERY <= local.since(self.measured_at) {
             (self.measured_at, disk.reserve_bytes) = (local, node.on_backup_space(disk.space()));
         }
@@ -108,7 +108,7 @@ impl Host {
             }
             next_at = running.as_ref().map_or(next_at, |(_, ends_at)| next_at.min(*ends_at));
         }
-        process.backups.as_mut()?.do_chores(&process.node, &mut self.disk.segments, local);
+        process.backups.as_mut()?.do_housekeeping(&process.node, &mut self.disk.segments, local);
         Some(Stepped { leaves_at: now, next_at, handled: None })
     }
 

@@ -1,9 +1,9 @@
-//! A simulated machine with a damaged log: its scrub, and the mending before its next start.
+//! A simulated machine with a damaged log: its scrub, and the repair before its next start.
 //!
 //! Neither runs on a disk that was never harmed, where they would only cost time.
 
 use super::{Host, keeper};
-use crate::log::{Damage, Loaded, Log, Mending, Scrubber, load};
+use crate::log::{Damage, Loaded, Log, RepairPlan, Scrubber, load};
 use crate::node::Boot;
 use crate::node::healing::has_other_copies;
 use crate::node::persisted_state::PersistedState;
@@ -39,24 +39,24 @@ impl Host {
     }
 
     /// Prepares a harmed disk for the replay. The error is why the process exits instead.
-    pub(super) fn mend_log(&mut self, boot: &Boot) -> Result<(), Damage> {
+    pub(super) fn repair_log(&mut self, boot: &Boot) -> Result<(), Damage> {
         if !self.disk.is_harmed() {
             return Ok(());
         }
         let (stored, _) = PersistedState::peek(&mut self.disk)?.unwrap_or_default();
         if has_other_copies(&self.plan.config, &boot.members, &stored) {
-            mend(&mut self.disk, boot.seed)
+            repair(&mut self.disk, boot.seed)
         } else {
             verify(&mut self.disk)?.map(Loaded::unless_salvaged).transpose().map(drop)
         }
     }
 }
 
-/// Mends a log if replay would refuse it.
-pub(super) fn mend(disk: &mut Disk, new_id: u64) -> Result<(), Damage> {
+/// Repairs a log if replay would refuse it.
+pub(super) fn repair(disk: &mut Disk, new_id: u64) -> Result<(), Damage> {
     if verify(disk).is_err() {
-        let mending = Mending::plan(disk, new_id)?;
-        mending.changed_slots().for_each(|slot| disk.replace(&mending, slot));
+        let plan = RepairPlan::plan(disk, new_id)?;
+        plan.changed_slots().for_each(|slot| disk.replace(&plan, slot));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The thread of a simulated process that keeps its data on the machine's disk.
 
-use super::damage::{Scrub, mend};
+use super::damage::{Scrub, repair};
 use super::thread::Thread;
 use super::{Host, Stepped};
 use crate::cluster::placement::key_hash;
@@ -145,9 +145,9 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };
-    let mut mended = disk.is_harmed().then(|| disk.clone());
-    mended.iter_mut().try_for_each(|copy| mend(copy, 1))?;
-    load(mended.as_mut().unwrap_or(disk), &Log::new(LOG_BYTES, 0), &mut |entries| {
+    let mut repaired = disk.is_harmed().then(|| disk.clone());
+    repaired.iter_mut().try_for_each(|copy| repair(copy, 1))?;
+    load(repaired.as_mut().unwrap_or(disk), &Log::new(LOG_BYTES, 0), &mut |entries| {
         entries.iter().for_each(&mut apply);
         Ok(())
     })?;

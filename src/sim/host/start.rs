@@ -78,7 +78,7 @@ impl Host {
 
     /// Builds the node from its disk and starts its threads.
     pub(super) fn finish_start(&mut self, now: Instant, boot: Boot) {
-        if let Err(damage) = self.mend_log(&boot) {
+        if let Err(damage) = self.repair_log(&boot) {
             return self.news.push(damage.to_string());
         }
         let metrics = Arc::new(Metrics::default());

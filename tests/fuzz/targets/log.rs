@@ -35,10 +35,10 @@ pub fn check(input: &[u8]) -> Option<()> {
     let loaded = loaded?;
     // With several slots, the two may disagree on which segments are obsolete.
     if directory.count() == 1 && !salvaged.starts_with(&loaded) {
-        // Replay corrects the last batch by its parity. `violet log --accept-loss` does so by mending first.
-        let mending = log::Mending::plan(&mut directory, 1).expect("a valid log can be mended");
-        let mended = salvage(&mut mending.over(&mut directory));
-        assert!(mended.starts_with(&loaded), "salvage lost entries of a valid log");
+        // Replay corrects the last batch by its parity. `violet log --accept-loss` does so by repairing the log first.
+        let plan = log::RepairPlan::plan(&mut directory, 1).expect("a valid log can be repaired");
+        let repaired = salvage(&mut plan.over(&mut directory));
+        assert!(repaired.starts_with(&loaded), "salvage lost entries of a valid log");
     }
     Some(())
 }
