@@ -265,6 +265,8 @@ pub struct Bugs {
     pub values_are_evicted_unwritten: bool,
     /// Compaction from the disk appends overwritten and deleted values again.
     pub compaction_copies_dead_entries: bool,
+    /// A strict node with a full disk frees recent entries without logging their completion records again.
+    pub early_compaction_drops_completions: bool,
     /// Compaction frees a segment that it cannot read.
     pub damaged_segments_are_freed: bool,
     /// An unreadable value keeps its segment even when writes need the space.

@@ -131,8 +131,10 @@ pub struct Writer {
     generation: Generation,
     begun_by: Generation,
     times: Times,
-    /// Entries stay for [`Times::keep_for`] even on a full disk, and writes wait instead.
+    /// Entries stay for [`Times::keep_for`] even on a full disk, unless their completion records were logged again.
     pub never_compacts_early: bool,
+    /// That was done for the segments before this one.
+    completions_from: u64,
     /// The log has only cluster state, as with `backups`. It then alternates between two slots, and needs no further disk space.
     pub has_no_records: bool,
     /// The slots of the segments that are needed, the oldest first.
@@ -251,6 +253,7 @@ impl Writer {
             begun_by: generation,
             times,
             never_compacts_early: false,
+            completions_from: 0,
             has_no_records: false,
             segments: VecDeque::new(),
             filled: VecDeque::new(),
@@ -567,6 +570,10 @@ impl Writer {
     /// [`Writer::release`].
     #[must_use]
     pub fn epoch_to_go(&self, now: Instant) -> Option<u64> {
+        self.due_epoch(now, self.may_compact_early(self.epochs.get(1)?.segment))
+    }
+
+    fn due_epoch(&self, now: Instant, may_be_early: bool) -> Option<u64> {
         let (log_bytes, limit) =
             (self.segments.len() * SEGMENT_BYTES, LOG_BYTES_MIN.max(LOG_SHARE * self.standing_bytes));
         // On a full disk less is worth the work, but not nothing.
@@ -583,7 +590,7 @@ impl Writer {
         }
         let is_old = self.times.keep_for <= now.since(next.begun_at)
             || self.is_hurried()
-            || (self.refused_at.is_some() && !self.never_compacts_early);
+            || (self.refused_at.is_some() && may_be_early);
         ((is_long || oldest.segment <= self.rewritten || self.must_pass_damage())
             && is_old
             && self.release.is_none())

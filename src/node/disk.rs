@@ -41,6 +41,10 @@ const RECORDS_PER_PAGE: usize = 1_024;
 /// In sync mode, compaction puts about this much ahead of a commit, or as much as is waiting anyway.
 const COMPACTED_BYTES_PER_GROUP: usize = 256 << 10;
 
+/// On a full disk a strict node logs its completion records again if they take at most this much, and checks that this often.
+const RELOGGED_BYTES_MAX: usize = SEGMENT_BYTES / 4;
+const RELOG_EVERY: Duration = Duration::from_millis(100);
+
 /// Keeps the node's data on a disk.
 #[derive(Debug)]
 pub struct DiskPlane {
@@ -55,6 +59,8 @@ pub struct DiskPlane {
     seen_at: Instant,
     /// The log's end at that time.
     seen_offset: u64,
+    /// When the completion records may next be logged again.
+    relog_at: Instant,
 }
 
 /// What a start of a node needs beside its log.
@@ -268,6 +274,7 @@ impl DiskPlane {
             cleaner: Cleaner::default(),
             seen_at: now,
             seen_offset: 0,
+            relog_at: now,
         })
     }
 
@@ -325,6 +332,7 @@ impl DiskPlane {
             });
             self.compact(now);
         }
+        self.relog_completions(now);
         self.log.note_held(self.writer.held_bytes());
         let is_compacting = self.compacting.is_some() || self.cleaner.is_running();
         self.log.note_compacting(is_compacting || self.writer.is_releasing());
@@ -360,6 +368,23 @@ impl DiskPlane {
             writer.release_segment(log);
         }
         step != Step::Nothing
+    }
+
+    /// Lets an urgent compaction of a strict node's log begin within the reply window, for which writes would wait otherwise.
+    fn relog_completions(&mut self, now: Instant) {
+        let Some(strict) = &self.node.roles.strict else { return };
+        if now < self.relog_at
+            || !self.is_ready()
+            || !self.log.admits_compaction()
+            || !self.writer.waits_for_completions(now)
+        {
+            return;
+        }
+        self.relog_at = now + RELOG_EVERY;
+        let bytes_max = RELOGGED_BYTES_MAX.min(self.log.limit_bytes() / 4);
+        if strict.log_all_records_again(now, bytes_max / ENTRY_BYTES) {
+            self.writer.note_completions_logged();
+        }
     }
 
     /// Lets the values of a batch leave memory.

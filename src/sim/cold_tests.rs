@@ -50,6 +50,10 @@ impl Cluster {
             reply_window_ms: 1_000,
             ..config
         };
+        Self::launch(nodes, &config, bugs)
+    }
+
+    fn launch(nodes: usize, config: &Config, bugs: Bugs) -> Self {
         let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
         // One more machine may join.
         let mut world = World::new(1, (0..=nodes).map(|_| plan()).collect(), nodes, quiet());

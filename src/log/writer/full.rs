@@ -4,6 +4,7 @@
 //! live data may not grow into the room for that copy.
 
 use super::{EPOCH_SHARE, Pressure, SEGMENT_BYTES, SPARE_SHARE, SPARE_SLOTS, Writer};
+use crate::time::Instant;
 
 /// The room that writes leave beyond the copy of the oldest epoch, for those that are still in the buffer.
 const MARGIN_BYTES: usize = SEGMENT_BYTES / 4;
@@ -89,6 +90,34 @@ impl Writer {
         self.refused_at.is_some()
             && !self.never_compacts_early
             && self.held_bytes() < (live + reserve.min(2 * live)) as u64
+    }
+
+    /// Whether only the completion records in recent entries delay an urgent compaction, and there is room to log them again.
+    #[must_use]
+    pub fn waits_for_completions(&self, now: Instant) -> bool {
+        if !self.never_compacts_early || self.is_releasing() {
+            return false;
+        }
+        if self.space.is_some() {
+            self.is_compaction_urgent()
+                && 1 < self.free.len()
+                && self.first < self.newest()
+                && self.segment_to_compact(now).is_none()
+        } else {
+            self.refused_at.is_some()
+                && self.has_room_for_a_copy()
+                && self.due_epoch(now, true) != self.epoch_to_go(now)
+        }
+    }
+
+    /// All completion records were just appended again, so the closed segments are not needed for them.
+    pub fn note_completions_logged(&mut self) {
+        self.completions_from = self.newest();
+    }
+
+    /// Whether the segments before this one may be freed within the reply window.
+    pub(super) fn may_compact_early(&self, segment: u64) -> bool {
+        !self.never_compacts_early || segment <= self.completions_from
     }
 
     fn has_room_for_a_copy(&self) -> bool {

@@ -26,7 +26,7 @@ impl Writer {
         // Entries also record requests, which a restarted node must recognise within the reply window.
         let is_old = self.times.keep_for <= now.since(*self.closed_at.front()?) || self.is_hurried();
         let is_long = self.bytes_max(&space) < self.segments.len() * SEGMENT_BYTES;
-        let is_due = (is_urgent && (is_old || !self.never_compacts_early))
+        let is_due = (is_urgent && (is_old || self.may_compact_early(self.first + 1)))
             || (is_old
                 && (is_long
                     || self.first <= self.rewritten

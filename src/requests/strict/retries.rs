@@ -115,6 +115,25 @@ impl Strict {
         self.log_watermark(now, partition, slot, summary);
     }
 
+    /// Does [`Self::log_records_again`] for all partitions if that takes at most so many entries, and returns whether it has.
+    pub(crate) fn log_all_records_again(&self, now: Instant, entries_max: usize) -> bool {
+        let mut partitions = 0..self.slots.count();
+        let fits =
+            partitions.try_fold(entries_max, |left, it| left.checked_sub(self.entries_to_log(it))).is_some();
+        if fits && !inject!(self, early_compaction_drops_completions) {
+            (0..self.slots.count()).for_each(|partition| self.log_records_again(now, partition));
+        }
+        fits
+    }
+
+    /// An upper bound: each record may have a result.
+    fn entries_to_log(&self, partition: u16) -> usize {
+        let completions = &self.slots.lock(partition).completions;
+        let watermarks =
+            if completions.is_complete() { 0 } else { self.sessions.page(&[partition], 0, usize::MAX).len() };
+        2 * completions.records().count() + watermarks
+    }
+
     /// Logs a partition's records, results and watermarks again, because their entries are about to be freed.
     pub(super) fn log_records_again(&self, now: Instant, partition: u16) {
         let slot = self.slots.lock(partition);
