@@ -482,3 +482,18 @@ fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
     }
     assert!(matches!(node.log.pinned(7), Ok(Some(_))));
 }
+
+#[test]
+fn an_idle_log_notices_that_its_full_disk_has_space_again() {
+    for records in 1..30 {
+        let (mut disk, now) = (Disk::with_slots(2), Instant::ZERO);
+        let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
+        for _ in 0..records {
+            node.record(0, Some(50_000));
+            while node.work(now, &mut disk, false) {}
+        }
+        disk.limit(0);
+        while node.work(now + Duration::from_secs(2), &mut disk, false) {}
+        assert!(!node.log.is_full(), "after {records} records");
+    }
+}

@@ -440,7 +440,8 @@ impl Writer {
         }
         // The next process needs one, also if the disk is full by then.
         let is_soon = self.free.is_empty() || SEGMENT_BYTES / 2 <= self.at || 1 < self.epochs.len();
-        if is_soon && self.free.len() < self.spares() {
+        // Only another attempt shows whether a full disk has space again.
+        if (is_soon || self.refused_at.is_some()) && self.free.len() < self.spares() {
             self.make_slot(now);
         }
     }
