@@ -230,7 +230,7 @@ impl Node {
         }
         let mut budget = self.replica.limits().discards_per_tick;
         while let Some(&(partition, until)) = to_discard.last() {
-            if budget == 0 || self.replica.is_behind() {
+            if budget == 0 || !self.replica.admits_discards() {
                 return None;
             }
             let mut old = Vec::new();

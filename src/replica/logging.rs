@@ -15,6 +15,14 @@ impl Replica {
         self.log.as_ref().is_none_or(|log| log.admits_gc())
     }
 
+    /// Whether outdated records may be dropped now. Other members wait for that, so a read-only node drops as many as its log
+    /// buffer takes. If it restarts before they are written, it finds the same outdated directory.
+    pub(crate) fn admits_discards(&self) -> bool {
+        self.log
+            .as_ref()
+            .is_none_or(|log| if log.is_read_only() { !log.is_crowded() } else { !log.is_behind() })
+    }
+
     /// Whether the log cannot grow.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {

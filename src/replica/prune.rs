@@ -163,7 +163,7 @@ impl Prune {
     fn drop_unconfirmed(&mut self, replica: &Replica) -> bool {
         let mut budget = replica.limits().discards_per_tick;
         while let Some((&partition, voucher)) = self.listed.last().zip(self.vouchers.last()) {
-            if budget == 0 || replica.is_behind() {
+            if budget == 0 || !replica.admits_discards() {
                 return false;
             }
             let (confirmed, mut gone) = (&self.confirmed[&partition], Vec::new());

@@ -36,9 +36,12 @@ impl Rules {
         let (view, condition) = (turn.view, self.states.condition());
         let since = since.max(self.states.missed_write_at(partition));
         let reachable = || view.other_replicas(partition).filter(|replica| turn.is_usable(*replica));
-        // A member that TCP does not reach counts as down: it is awaited unless another replica is in sync.
+        // A member that TCP does not reach, or whose disk keeps it from joining, counts as down: it is awaited unless another
+        // replica is in sync.
         let is_skipped = |replica: u16| {
-            view.member(replica).peer.withdrawn_for() == Some(Impairment::ReplicationStalled)
+            let peer = &view.member(replica).peer;
+            peer.withdrawn_for()
+                .is_some_and(|cause| cause == Impairment::ReplicationStalled || !peer.member_status().joined)
                 && (self.await_for <= turn.now.since(since)
                     || reachable().any(|other| other != replica && source(other).is_in_sync))
         };
