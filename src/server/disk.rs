@@ -13,7 +13,7 @@ mod replay_threads;
 mod scrub;
 mod zero_ahead;
 
-pub(super) use mending::mend;
+pub(super) use mending::repair;
 
 use super::backups::SegmentFiles;
 use super::clock::Clock;
@@ -184,7 +184,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Creates the next slot, or a free one anew.
+    /// Creates the next slot, or recreates a free one.
     fn make(&mut self, slot: u32) -> io::Result<()> {
         self.files.close(slot);
         self.open_slots.close(slot);
@@ -543,6 +543,9 @@ impl Worker {
         for (slot, change) in checked.iter().flatten().filter(|(slot, _)| self.log.note_damaged_slot(*slot)) {
             report_damage(&self.directory.path, *slot, change);
         }
+        for slot in self.log.take_failed_reads() {
+            report_damage(&self.directory.path, slot, &"is damaged or unreadable");
+        }
         let loss = checked.err();
         if loss.is_some() && self.directory.itself.metadata().is_ok_and(|itself| itself.nlink() == 0) {
             fail_with(
@@ -600,7 +603,8 @@ impl Worker {
     }
 }
 
-fn report(directory: &Path, text: &str) {
+/// Logs a line about a path.
+pub(super) fn report(directory: &Path, text: &str) {
     stderr::write(format!("violet: data: {}: {text}\n", shown(&directory.to_string_lossy())));
 }
 

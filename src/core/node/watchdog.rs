@@ -128,6 +128,24 @@ impl Node {
             .or_else(|| self.is_damaged().then_some(Impairment::Damaged))
     }
 
+    /// What operators read about this node's own impairment.
+    pub(crate) fn describe(&self, impairment: Impairment) -> &'static str {
+        if impairment == Impairment::ReadOnly && self.replica.log_state().is_some_and(|log| log.is_detached) {
+            return "it is read-only: its data directory was renamed or replaced, or is inaccessible";
+        }
+        impairment.text()
+    }
+
+    /// Whether other members have taken over because this node's disk hangs.
+    pub(super) fn is_withdrawn_for_stalled_disk(&self) -> bool {
+        self.states.condition().is_ejected() && self.impairment() == Some(Impairment::DiskStalled)
+    }
+
+    /// Makes the log fsync, so that a stall shows even on an idle node.
+    pub(super) fn probe_disk(&self) {
+        self.replica.local_log().into_iter().for_each(disks::probe);
+    }
+
     fn is_damaged(&self) -> bool {
         self.replica.log_state().is_some_and(|log| log.is_damaged()) || 0 < self.damaged_copies()
     }
@@ -269,7 +287,7 @@ impl Node {
         }
         watchdog.queried_at = turn.now;
         if watchdog.probation.impairment() == Some(Impairment::DiskStalled) {
-            self.replica.local_log().into_iter().for_each(disks::probe);
+            self.probe_disk();
         }
         let (report, view) = (self.progress_report(watchdog), turn.view);
         let reachable = others(turn, |index| turn.is_usable(index));

@@ -15,6 +15,14 @@ impl Replica {
         self.log.as_ref().is_none_or(|log| log.admits_gc())
     }
 
+    /// Whether outdated records may be dropped now. Other members wait for that, so a read-only node drops as many as its log
+    /// buffer takes. If it restarts before they are written, it finds the same outdated directory.
+    pub(crate) fn admits_discards(&self) -> bool {
+        self.log
+            .as_ref()
+            .is_none_or(|log| if log.is_read_only() { !log.is_crowded() } else { !log.is_behind() })
+    }
+
     /// Whether the log cannot grow.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
@@ -23,7 +31,13 @@ impl Replica {
 
     /// Whether transfers should bring no new keys, because the disk is full or they would fill it.
     pub(super) fn declines_copies(&self) -> bool {
-        self.is_disk_full() || self.is_standing_by.load(Ordering::Relaxed)
+        self.is_disk_full() || self.is_standing_by()
+    }
+
+    /// See [`Replica::note_standby`].
+    #[must_use]
+    pub fn is_standing_by(&self) -> bool {
+        self.is_standing_by.load(Ordering::Relaxed)
     }
 
     /// Records whether the node gives up its partitions for lack of disk space.

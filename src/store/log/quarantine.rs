@@ -1,7 +1,7 @@
 //! What the writer, the scrub and other readers share about the state of the slots.
 //!
 //! A reader that finds damage quarantines the slot. The writer appends nothing more to it, compaction moves its live records,
-//! and the writer then creates the file anew.
+//! and the writer then recreates the file.
 
 use super::{Location, Log};
 use std::collections::{BTreeSet, VecDeque};
@@ -11,6 +11,8 @@ use std::sync::atomic::Ordering;
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {
     pub(super) slots: BTreeSet<u32>,
+    /// The slots in which a read has failed, and that the node has not logged yet.
+    unreported: BTreeSet<u32>,
     pub(super) totals: ScrubTotals,
 }
 
@@ -43,7 +45,7 @@ impl Extent {
 }
 
 impl Log {
-    /// Quarantines a slot that is damaged or gone. Returns whether that is news.
+    /// Quarantines a slot that is damaged or gone. Returns `false` if it was quarantined already.
     pub fn note_damaged_slot(&self, slot: u32) -> bool {
         let mut quarantine = self.quarantine.lock();
         let is_new = slot != Location::LOST.slot && quarantine.slots.insert(slot);
@@ -51,8 +53,20 @@ impl Log {
         is_new
     }
 
-    /// Counts the slots that were mended before the replay.
-    pub fn note_mended(&self, slots: usize) {
+    /// [`Log::note_damaged_slot`] for a reader that cannot log the file's name itself.
+    pub fn note_failed_read(&self, slot: u32) {
+        if self.note_damaged_slot(slot) {
+            self.quarantine.lock().unreported.insert(slot);
+        }
+    }
+
+    /// The slots that [`Log::note_failed_read`] has quarantined since the last call.
+    pub fn take_failed_reads(&self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.quarantine.lock().unreported)
+    }
+
+    /// Counts the slots that were repaired before the replay.
+    pub fn note_startup_repairs(&self, slots: usize) {
         self.quarantine.lock().totals.damaged_slots += slots as u64;
     }
 

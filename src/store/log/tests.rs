@@ -471,3 +471,32 @@ fn excess_epochs_wait_for_compaction() {
     assert!(EPOCHS_MAX < epoch_after(600, 4));
     assert_eq!(without_epochs(&node.restart(&mut disk, now).contents)[0], (0, 1, Some(1)));
 }
+
+#[test]
+fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
+    let (mut disk, now) = (Disk::with_slots(4), Instant::ZERO);
+    let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
+    node.log = node.log.in_sync_mode(true);
+    node.record(1, Some(10));
+    node.log.pin(7).expect("the first pin");
+    while let Some(task) = node.writer.next_task(now, &node.log) {
+        assert!(matches!(node.log.pinned(7), Ok(None)) || node.log.is_data_durable());
+        node.writer.on_done(now, &node.log, disk.obey(&task));
+    }
+    assert!(matches!(node.log.pinned(7), Ok(Some(_))));
+}
+
+#[test]
+fn an_idle_log_notices_that_its_full_disk_has_space_again() {
+    for records in 1..30 {
+        let (mut disk, now) = (Disk::with_slots(2), Instant::ZERO);
+        let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
+        for _ in 0..records {
+            node.record(0, Some(50_000));
+            while node.work(now, &mut disk, false) {}
+        }
+        disk.limit(0);
+        while node.work(now + Duration::from_secs(2), &mut disk, false) {}
+        assert!(!node.log.is_full(), "after {records} records");
+    }
+}

@@ -89,7 +89,7 @@ enum Then {
     /// The slot can be used.
     Made(u32),
     /// The free slot is no longer damaged.
-    Renewed(u32),
+    Recreated(u32),
     /// Everything that was written is safe.
     Durable,
     /// Everything is safe, and the next segment begins in this slot.
@@ -128,8 +128,10 @@ pub struct Writer {
     generation: Generation,
     begun_by: Generation,
     times: Times,
-    /// Entries stay for [`Times::keep_for`] even on a full disk, and writes wait instead.
+    /// Entries stay for [`Times::keep_for`] even on a full disk, unless their completion records were logged again.
     pub never_compacts_early: bool,
+    /// That was done for the segments before this one.
+    completions_from: u64,
     /// The log has only cluster state, as with `backups`. It then alternates between two slots, and needs no further disk space.
     pub has_no_records: bool,
     /// The slots of the segments that are needed, the oldest first.
@@ -248,6 +250,7 @@ impl Writer {
             begun_by: generation,
             times,
             never_compacts_early: false,
+            completions_from: 0,
             has_no_records: false,
             segments: VecDeque::new(),
             filled: VecDeque::new(),
@@ -352,7 +355,7 @@ impl Writer {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
-            (Outcome::Done, Then::Renewed(slot)) => self.on_renewed(log, slot),
+            (Outcome::Done, Then::Recreated(slot)) => self.on_recreated(log, slot),
             (Outcome::Done, Then::Durable) => self.note_durable(log),
             (Outcome::Done, Then::Ready) => {
                 self.is_new = false;
@@ -434,7 +437,8 @@ impl Writer {
         }
         // The next process needs one, also if the disk is full by then.
         let is_soon = self.free.is_empty() || self.segment_bytes() / 2 <= self.at || 1 < self.epochs.len();
-        if is_soon && self.free.len() < self.spares() {
+        // Only another attempt shows whether a full disk has space again.
+        if (is_soon || self.refused_at.is_some()) && self.free.len() < self.spares() {
             self.make_slot(now);
         }
     }
@@ -560,10 +564,14 @@ impl Writer {
         }
     }
 
-    /// The epoch that should go, if the log is too long. Append anew what still stands from it, then call
+    /// The epoch that should go, if the log is too long. Append its live records again, then call
     /// [`Writer::release`].
     #[must_use]
     pub fn epoch_to_go(&self, now: Instant) -> Option<u64> {
+        self.due_epoch(now, self.may_compact_early(self.epochs.get(1)?.segment))
+    }
+
+    fn due_epoch(&self, now: Instant, may_be_early: bool) -> Option<u64> {
         let (log_bytes, limit) = (
             self.segments.len() * self.segment_bytes(),
             self.geometry.log_bytes_min().max(LOG_SHARE * self.standing_bytes),
@@ -583,7 +591,7 @@ impl Writer {
         }
         let is_old = self.times.keep_for <= now.since(next.begun_at)
             || self.is_hurried()
-            || (self.refused_at.is_some() && !self.never_compacts_early);
+            || (self.refused_at.is_some() && may_be_early);
         ((is_long || oldest.segment <= self.rewritten || self.must_pass_damage())
             && is_old
             && self.release.is_none())
