@@ -422,6 +422,8 @@ pub struct Bugs {
     pub fallbacks_evaluate_conditions: bool,
     /// Items: a failed condition is reported before the record that it saw is replicated.
     pub failed_conditions_do_not_wait: bool,
+    /// Items: a new key is rolled back although it has made another command fail.
+    pub conflicting_values_are_rolled_back: bool,
     /// Items: record format 2 is activated although a member runs an older release.
     pub old_members_are_activated: bool,
     /// Eviction: a write at or below the floor stays in memory.

@@ -17,7 +17,7 @@ use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::Versioning;
 use crate::storage::Meta;
 use crate::time::{Duration, Instant};
-use violet_client::Status;
+use violet_client::{Key, Status};
 
 /// A record of this age has reached every serving replica, even under load.
 pub(super) const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
@@ -37,6 +37,8 @@ pub(super) enum Plan {
     Nothing,
     /// There is no space.
     Refuse,
+    /// The existing record may be rolled back, so the client must retry.
+    Drop,
 }
 
 impl Coordinator {
@@ -116,7 +118,17 @@ impl Coordinator {
         if inject!(self.shared.replica, failed_conditions_do_not_wait) {
             return Plan::Nothing;
         }
-        self.plan_unchanged(now, seen)
+        match self.plan_unchanged(now, seen) {
+            Plan::RepeatRecord if op.kind == Kind::Conflict && !self.keeps_value(&op.key, seen) => Plan::Drop,
+            plan => plan,
+        }
+    }
+
+    /// Makes sure that a value is not rolled back after a conflict has revealed it. Returns `false` if that is impossible.
+    fn keeps_value(&self, key: &Key, version: Version) -> bool {
+        self.in_progress() == 0
+            || inject!(self.shared.replica, conflicting_values_are_rolled_back)
+            || self.forgo_rollback(key, version)
     }
 
     /// The plan for a mutation whose reply depends on the existing record with this version.

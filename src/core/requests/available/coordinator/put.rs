@@ -112,8 +112,7 @@ impl Coordinator {
             return self.resume_write(turn, token, op, arrival, mutation.holders);
         }
         if self.cannot_evaluate(turn, mutation) {
-            self.reply_cache.forget(op.request);
-            return turn.outbox.count(Metric::DroppedUnavailable);
+            return self.drop_unexecuted(turn, op.request);
         }
         let Mutation { ref change, holders, .. } = *mutation;
         let (update, mut scratch) = (self.update_of(mutation, op.request), Vec::new());
@@ -145,6 +144,7 @@ impl Coordinator {
         }
         match plan {
             Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
+            Plan::Drop => return self.drop_unexecuted(turn, op.request),
             Plan::RepeatRecord => {
                 return self
                     .replicate(turn, token, op, holders)
@@ -164,6 +164,13 @@ impl Coordinator {
             self.promise(turn, op.client.route.front_end, fast_path);
         }
         self.wait_or_finish(turn, token, op);
+    }
+
+    /// Drops a mutation that has changed nothing, so that its retry is evaluated again.
+    #[cold]
+    fn drop_unexecuted(&self, turn: &Turn<'_>, request: RequestKey) {
+        self.reply_cache.forget(request);
+        turn.outbox.count(Metric::DroppedUnavailable);
     }
 
     #[inline]
