@@ -474,7 +474,7 @@ fn excess_epochs_wait_for_compaction() {
 
 #[test]
 fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
-    let (mut disk, now) = (Disk::with_slots(4), Instant::ZERO);
+    let (mut disk, now) = (Disk::small().with_slots(4), Instant::ZERO);
     let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
     node.log = node.log.in_sync_mode(true);
     node.record(1, Some(10));
@@ -489,7 +489,7 @@ fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
 #[test]
 fn an_idle_log_notices_that_its_full_disk_has_space_again() {
     for records in 1..30 {
-        let (mut disk, now) = (Disk::with_slots(2), Instant::ZERO);
+        let (mut disk, now) = (Disk::small().with_slots(2), Instant::ZERO);
         let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
         for _ in 0..records {
             node.record(0, Some(50_000));
