@@ -241,6 +241,36 @@ fn imports_point_downward() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The modules of the request path from the bottom up. Those in one layer may not import each other.
+const REQUEST_LAYERS: [&str; 6] = ["op", "access", "shared", "available strict", "protocol", "entry"];
+
+#[test]
+fn imports_in_the_request_path_point_downward() {
+    let layer_of =
+        |module: &str| REQUEST_LAYERS.iter().position(|layer| layer.split(' ').any(|one| one == module));
+    let (mut wrong, mut checked) = (Vec::new(), 0);
+    for (path, module, code) in
+        sources_in("src/core/requests").into_iter().filter(|(_, module, _)| module != "mod")
+    {
+        let own = layer_of(&module).unwrap_or_else(|| panic!("{module} has no layer"));
+        let below = path.components().rev().take_while(|part| part.as_os_str() != "requests").count();
+        let to_root = "super::".repeat(below - usize::from(path.ends_with("mod.rs")));
+        // Makes `requests` the root of all paths into it, and hides the others.
+        let code = code
+            .replace("crate::", "other::")
+            .replace("other::requests::", "crate::")
+            .replace(&to_root, "crate::");
+        for import in imports(&code).into_iter().filter(|import| *import != module) {
+            checked += 1;
+            // A re-export of `requests` has no layer, and could hide an upward import.
+            if layer_of(&import).is_none_or(|layer| own <= layer) {
+                wrong.push(format!("{} imports {import}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty() && 0 < checked, "{}", wrong.join("\n"));
+}
+
 /// Comments lead to decisions by the headings under which they stand.
 #[test]
 fn headings_that_code_names_exist() {

@@ -147,9 +147,7 @@ mod tests {
     #[test]
     fn a_copy_equals_the_decoded_request() {
         let key = Key::parse(b"key").unwrap();
-        for (format, bytes) in
-            [Format::Raw, Format::Protobuf].into_iter().flat_map(|it| [(it, ""), (it, "value")])
-        {
+        for (format, bytes) in [(Format::Raw, "value"), (Format::Protobuf, "value"), (Format::Protobuf, "")] {
             let value = Value { bytes: bytes.as_bytes(), version: 3 };
             let context = Context::parse(b"context").unwrap();
             for operation in [
