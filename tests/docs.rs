@@ -24,7 +24,6 @@ mod shell;
 
 use markdown::{Block, Mode};
 use std::path::Path;
-use std::process::Command;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

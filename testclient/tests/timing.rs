@@ -7,7 +7,7 @@ mod program;
 #[path = "blackbox/reference.rs"]
 mod reference;
 
-use program::Loaded;
+use program::{Loaded, is_near};
 use reference::{Defect, Reference};
 use serde_json::Value;
 use std::thread;
@@ -29,10 +29,6 @@ fn on_schedule(servers: usize, defect: Defect, name: &str, arguments: &str) -> L
         loaded = run();
     }
     loaded
-}
-
-fn is_near(seen: f64, expected: f64) -> bool {
-    (seen / expected - 1.0).abs() <= 0.1
 }
 
 #[test]

@@ -10,7 +10,7 @@ use violet_cli_support::signals::uninterrupted;
 
 use serde_json::Value;
 
-use crate::program::{Loaded, read_result, result_path};
+use crate::program::{Loaded, is_near, read_result, result_path};
 use crate::reference::{Defect, Reference};
 use crate::{ports, said, testclient};
 

@@ -15,6 +15,7 @@ mod ports;
 mod process;
 #[allow(dead_code, reason = "the timing tests use the rest")]
 mod program;
+#[allow(dead_code, reason = "the timing tests use the rest")]
 mod reference;
 mod reports;
 mod terminal;

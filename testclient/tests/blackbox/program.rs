@@ -86,3 +86,7 @@ pub fn read_result(path: &PathBuf, said: &str) -> Value {
     }
     result
 }
+
+pub fn is_near(seen: f64, expected: f64) -> bool {
+    (seen / expected - 1.0).abs() <= 0.1
+}
