@@ -41,6 +41,11 @@ fn with_controller(check: impl FnOnce(&mut Control, Instant, &mut Outbox)) {
     let metrics = Arc::new(Metrics::default());
     let mut outbox = Outbox::new(metrics.sheet());
     let mut control = Control::start(&config(), &boot(vec![address(0), address(1)]), metrics).control;
+    let (name, mut sends) = (Name::at(address(1), 1), Vec::new());
+    Membership::new(name, &[], config().gossip, 2, BEGIN).announce_to(BEGIN, address(0), &mut sends);
+    assert!(control.membership.handle(BEGIN, &sends[0].1, &mut Vec::new()));
+    control.membership.tick(BEGIN, &mut Vec::new());
+    assert_eq!(control.membership.known()[&name.id].standing, Standing::Member);
     check(&mut control, BEGIN, &mut outbox);
 }
 
