@@ -60,6 +60,8 @@ INSTRUCTIONS_DEBUG = $(TEST_CARGO) bench $(TEST_BUILD) --bench instructions
 # `NEXTEST=` selects `cargo test` although nextest is installed.
 NEXTEST ?= $(shell command -v cargo-nextest)
 RUNNER = $(if $(NEXTEST),$(TEST_CARGO) nextest run $(subst --profile,--cargo-profile,$(TEST_BUILD)),$(TESTS) --no-fail-fast)
+# The packages whose tests never wait. With nextest they run in the computing lane.
+COMPUTING = package(/^violet-(sim|core|store|link|results)$$/)
 # The TOOL of each ignored test named `..._needs_TOOL` that cannot run here. In a container even root may be refused namespaces.
 MISSING_TOOLS = $(shell has() { command -v $$1 >/dev/null; }; \
   is_root() { [ $$(id -u) = 0 ] && has ip && unshare --net --mount sh -c ': </dev/net/tun' 2>/dev/null; }; \
@@ -95,16 +97,16 @@ run: ## Build, start NODES nodes, run the conformance check and the S/R load gri
 # get the processors when nobody else wants them. docs/internals/testing.md lists the stages.
 test: test-build ## Everything that CI runs: format, lints, unit tests, simulation, real processes
 	@mkdir -p $(DIR)/test
-	@$(IDLE) $(MAKE) --no-print-directory -k test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
+	@$(IDLE) $(MAKE) --no-print-directory -k -j2 --output-sync test-computing >$(DIR)/test/computing.log 2>&1 & computing=$$!; \
 	  trap 'kill $$computing 2>/dev/null' INT TERM; \
 	  $(MAKE) --no-print-directory test-waiting; waiting=$$?; \
 	  wait $$computing; computing=$$?; cat $(DIR)/test/computing.log; exit $$((waiting | computing))
 
-.PHONY: test-build test-clippy test-instructions test-scripts test-conformance test-rust test-simulator test-reports test-manual
+.PHONY: test-virtual-time test-build test-clippy test-instructions test-scripts test-conformance test-rust test-simulator test-reports test-manual
 test-build:
 	$(call stage,build,$(TESTS) --no-run --tests --bench instructions)
 
-test-computing: test-clippy test-instructions test-scripts
+test-computing: test-clippy test-scripts $(if $(NEXTEST),test-virtual-time) test-instructions
 
 test-waiting: test-conformance
 	$(call stage,mass restart,$(TEST_BIN)/violet-testclient endure mass-restart --violet $(TEST_BIN)/violet \
@@ -119,6 +121,9 @@ test-clippy:
 	$(call stage,format,$(CARGO) fmt --all --check)
 	$(call stage,clippy,$(TEST_CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings)
 
+test-virtual-time:
+	$(call stage,tests in virtual time,$(call run_tests,--tests --test-threads num-cpus -E '$(COMPUTING)'))
+
 test-instructions:
 	$(call stage,instructions,$(call with_valgrind,$(INSTRUCTIONS_DEBUG)))
 
@@ -131,10 +136,10 @@ test-conformance:
 
 test-rust:
 	@for tool in $(MISSING_TOOLS); do echo "skipped: the tests that need $$tool"; done
-	$(call stage,tests,$(call run_tests,--tests))
+	$(call stage,tests,$(call run_tests,--tests $(if $(NEXTEST),-E 'not $(COMPUTING)')))
 	$(call stage,examples in the documentation,$(TESTS) --doc)
 
-# Parts of test-rust.
+# Single parts of the above.
 test-simulator:
 	$(call stage,simulator,$(call run_tests,--test sim))
 
