@@ -176,9 +176,16 @@ impl Rules {
     }
 
     /// Whether what this node has under a key, or its absence, is an answer to a read.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn may_read(&self, turn: &Turn<'_>, partition: u16, key: &Key, reader: Reader) -> bool {
+        let is_usual = matches!(self.state(turn.view, partition), ReplicaState::InSync)
+            && self.replica.witnesses.is_empty();
+        is_usual || self.may_read_key(turn, partition, key, reader)
+    }
+
+    #[inline(never)]
+    fn may_read_key(&self, turn: &Turn<'_>, partition: u16, key: &Key, reader: Reader) -> bool {
         let state = self.state(turn.view, partition);
         // The client of a witnessed write may have its reply before the write arrives here.
         let is_promised =

@@ -7,7 +7,7 @@ use crate::cluster::{HolderInfo, Holders, REPLICAS_MAX, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::{ClientAddress, Message, SESSIONS_SINCE};
-use crate::requests::op::{Client, ReplyRoute};
+use crate::requests::op::Client;
 use crate::requests::shared::Shared;
 use crate::time::Instant;
 use violet_client::wire::session::SessionId;
@@ -26,7 +26,7 @@ impl Shared {
             let to = turn.view.member(to).address;
             self.watch.on_step(turn.now, &arrival.op.key, || format!("forwarded to its coordinator {to}"));
         }
-        let ReplyRoute { to: client, asked, needs_proxy, front_end, .. } = arrival.op.client.route;
+        let Client { reply_to: client, asked, needs_proxy, front_end, .. } = arrival.op.client;
         let message = Message::Forward {
             client: ClientAddress { address: client.to_wire(), needs_proxy, asked },
             front_end: front_end.unwrap_or(turn.view.member(turn.view.me()).id),

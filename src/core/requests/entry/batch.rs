@@ -7,7 +7,7 @@ use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
-use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyShape, ReplyTo, decode};
+use crate::requests::op::{Client, Decoded, ReplyRoute, ReplyShape, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
 use violet_client::{Status, wire};
@@ -34,12 +34,26 @@ impl Requests {
             let to = ReplyTo::BatchSlot { batch: token, place: count };
             let route = ReplyRoute { asked: datagram.to, ..ReplyRoute::proxied(to) };
             count += 1;
-            match decode(turn.view, request, shared.settings.accept, route) {
-                Decoded::Op(op) if op.action.is_batchable() => ops.push(op),
+            let decoded = decode_into(
+                turn.view,
+                request,
+                shared.settings.accept,
+                route,
+                #[inline(always)]
+                |op| {
+                    if !op.action.is_batchable() {
+                        return Err(op.client);
+                    }
+                    ops.push(op);
+                    Ok(())
+                },
+            );
+            match decoded {
+                Decoded::Op(Ok(())) => {}
                 Decoded::Invalid(client, status) if client.shape == ReplyShape::Plain => {
                     refused.push((client, status))
                 }
-                Decoded::Op(Op { client, .. })
+                Decoded::Op(Err(client))
                 | Decoded::Invalid(client, _)
                 | Decoded::Batch(client)
                 | Decoded::Command(client, _) => {
@@ -51,7 +65,7 @@ impl Requests {
         }
         turn.outbox.count_many(Metric::BatchedRequests, count.into());
         for op in &ops {
-            shared.note_received(turn, op, &sender.route.to, received_at);
+            shared.note_received(turn, op, &sender.reply_to, received_at);
         }
         self.protocol.submit(turn, &ops, received_at, Some(Batch::new(token, *sender, count.into())));
         for (client, status) in refused {

@@ -23,7 +23,7 @@ impl Requests {
     pub(crate) fn submit(&self, turn: &mut Turn<'_>, ops: &[Op<'_>]) {
         turn.outbox.count_many(Metric::InternalRequests, ops.len() as u64);
         for op in ops {
-            self.shared.note_received(turn, op, &op.client.route.to, turn.now);
+            self.shared.note_received(turn, op, &op.client.reply_to, turn.now);
         }
         self.protocol.submit(turn, ops, turn.now, None);
     }

@@ -46,7 +46,7 @@ impl Requests {
         let route = ReplyRoute { to, asked: datagram.to, front_end: None, needs_proxy, fast_path: 0 };
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
             Decoded::Op(op) => {
-                shared.note_received(turn, op, &op.client.route.to, datagram.received_at);
+                shared.note_received(turn, op, &op.client.reply_to, datagram.received_at);
                 if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);

@@ -15,7 +15,15 @@ const CONNECTION_PORT: u16 = REQUESTS_MAX as u16 + 1;
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    pub(crate) route: ReplyRoute,
+    pub(crate) reply_to: ReplyTo,
+    /// The address of the front end that it sent to.
+    pub(crate) asked: OwnAddress,
+    /// The front end that forwarded the request; `None` for this node.
+    pub(crate) front_end: Option<MemberId>,
+    /// It receives replies only from its front end.
+    pub(crate) needs_proxy: bool,
+    /// The front end's token for a witnessed write, or 0.
+    pub(crate) fast_path: Token,
     pub(crate) format: Format,
     pub(crate) id: MessageId,
     pub(crate) shape: ReplyShape,
@@ -23,17 +31,13 @@ pub struct Client {
     pub(crate) mutates: bool,
 }
 
-/// How a reply reaches its client.
+/// What is known of a [`Client`] before its request is decoded. Nesting it there would pad every pending operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyRoute {
     pub(crate) to: ReplyTo,
-    /// The address of the front end that the client sent to.
     pub(crate) asked: OwnAddress,
-    /// The front end that forwarded the request; `None` for this node.
     pub(crate) front_end: Option<MemberId>,
-    /// The client receives replies only from its front end.
     pub(crate) needs_proxy: bool,
-    /// The front end's token for a witnessed write, or 0.
     pub(crate) fast_path: Token,
 }
 
@@ -67,7 +71,18 @@ impl Client {
     /// The sender of a request that changes nothing.
     #[inline]
     pub(crate) fn new(route: ReplyRoute, format: Format, id: MessageId) -> Self {
-        Self { route, format, id, shape: ReplyShape::Plain, mutates: false }
+        let ReplyRoute { to, asked, front_end, needs_proxy, fast_path } = route;
+        Self {
+            reply_to: to,
+            asked,
+            front_end,
+            needs_proxy,
+            fast_path,
+            format,
+            id,
+            shape: ReplyShape::Plain,
+            mutates: false,
+        }
     }
 
     /// The sender of a mutation.

@@ -3,14 +3,14 @@
 use super::{Action, Client, Op, ReplyRoute, ReplyShape};
 use crate::cluster::ClusterView;
 use crate::metrics::Metric;
-use violet_client::wire::item::{self, Command, Verb};
+use violet_client::wire::item::{self, Command};
 use violet_client::wire::{self, Accept, DropReason, Rejected};
 use violet_client::{Format, Key, Operation, Status};
 
 /// What a datagram asks for.
 #[derive(Debug)]
-pub(crate) enum Decoded<'a> {
-    Op(Op<'a>),
+pub(crate) enum Decoded<'a, T = Op<'a>> {
+    Op(T),
     /// Several requests, which are still encoded.
     Batch(Client),
     /// A command without a key, which concerns the node.
@@ -21,7 +21,6 @@ pub(crate) enum Decoded<'a> {
     Dropped(Metric),
 }
 
-/// Inlined, so that the operation is built in place: moving it costs as much as decoding it.
 #[inline(always)]
 pub(crate) fn decode<'a>(
     view: &ClusterView,
@@ -29,6 +28,19 @@ pub(crate) fn decode<'a>(
     accept: Accept,
     route: ReplyRoute,
 ) -> Decoded<'a> {
+    decode_into(view, datagram, accept, route, std::convert::identity)
+}
+
+/// Passes an operation to `take`. That is inlined for each action, so that the operation is built where it is kept: moving
+/// it costs as much as decoding it.
+#[inline(always)]
+pub(crate) fn decode_into<'a, T>(
+    view: &ClusterView,
+    datagram: &'a [u8],
+    accept: Accept,
+    route: ReplyRoute,
+    take: impl FnOnce(Op<'a>) -> T,
+) -> Decoded<'a, T> {
     let request = wire::decode_request(datagram, accept);
     let request = match &request {
         Ok(request) => request,
@@ -39,32 +51,29 @@ pub(crate) fn decode<'a>(
         Err(Rejected::Drop(DropReason::Checksum)) => return Decoded::Dropped(Metric::DroppedChecksum),
         Err(Rejected::Drop(DropReason::NotProtobuf)) => return Decoded::Dropped(Metric::DroppedNotProtobuf),
     };
-    let mut client = Client::new(route, request.format, request.id);
-    let (key, action) = match &request.operation {
-        Operation::Get { key } => (key, Action::Get),
-        Operation::GetSiblings { key } => (key, Action::GetSiblings),
-        Operation::Locate { key } => (key, Action::Locate),
-        Operation::Put { key, value } => (key, Action::Put(*value)),
-        Operation::Remove { key } => (key, Action::Remove),
+    let client = Client::new(route, request.format, request.id);
+    Decoded::Op(match &request.operation {
+        Operation::Get { key } => take(Op::new(view, client, key, Action::Get, datagram)),
+        Operation::GetSiblings { key } => take(Op::new(view, client, key, Action::GetSiblings, datagram)),
+        Operation::Locate { key } => take(Op::new(view, client, key, Action::Locate, datagram)),
+        Operation::Put { key, value } => take(Op::new(view, client, key, Action::Put(*value), datagram)),
+        Operation::Remove { key } => take(Op::new(view, client, key, Action::Remove, datagram)),
         Operation::PutWithContext { key, context, value } => {
-            (key, Action::PutWithContext { context: context.as_bytes(), value: *value })
+            let action = Action::PutWithContext { context: context.as_bytes(), value: *value };
+            take(Op::new(view, client, key, action, datagram))
         }
-        Operation::Unknown(item::COMMAND) => {
-            client.shape = ReplyShape::Item;
-            return match decode_item(request.format, datagram) {
-                Ok((key, command)) => Decoded::Op(Op::of_item(view, client, key, command, datagram)),
-                Err(status) => Decoded::Invalid(client, status),
-            };
-        }
+        Operation::Unknown(item::COMMAND) => match &decode_item(request.format, datagram) {
+            Ok((key, command)) => take(Op::new(view, client, key, Action::Item(*command), datagram)),
+            Err(status) => return Decoded::Invalid(Client { shape: ReplyShape::Item, ..client }, *status),
+        },
         Operation::Unknown(wire::batch::COMMAND) => return Decoded::Batch(client),
         command => {
-            client.mutates = matches!(command, Operation::Wipeout);
-            return Decoded::Command(client, *command);
+            return Decoded::Command(
+                Client { mutates: matches!(command, Operation::Wipeout), ..client },
+                *command,
+            );
         }
-    };
-    client.mutates = action.change().is_some();
-    let partition = view.partition_of(key.as_bytes());
-    Decoded::Op(Op { client, key: *key, partition, action, datagram })
+    })
 }
 
 /// Decodes a datagram that is known to be an item command.
@@ -73,21 +82,17 @@ pub(crate) fn decode_item(format: Format, datagram: &[u8]) -> Result<(Key, Comma
 }
 
 impl<'a> Op<'a> {
-    #[inline]
-    pub(super) fn of_item(
+    #[inline(always)]
+    pub(super) fn new(
         view: &ClusterView,
         client: Client,
-        key: Key,
-        command: Command<'a>,
+        key: &Key,
+        action: Action<'a>,
         datagram: &'a [u8],
     ) -> Self {
-        let client = Client { shape: ReplyShape::Item, mutates: command.verb != Verb::Get, ..client };
-        Self {
-            client,
-            key,
-            partition: view.partition_of(key.as_bytes()),
-            action: Action::Item(command),
-            datagram,
-        }
+        let partition = view.partition_of(key.as_bytes());
+        let shape = if matches!(action, Action::Item(_)) { ReplyShape::Item } else { ReplyShape::Plain };
+        let client = Client { shape, mutates: action.change().is_some(), ..client };
+        Self { client, key: *key, partition, action, datagram }
     }
 }

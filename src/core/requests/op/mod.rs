@@ -10,7 +10,7 @@ mod owned;
 
 pub use client::{Client, ReplyTo};
 pub(crate) use client::{ReplyRoute, ReplyShape};
-pub(crate) use decode::{Decoded, decode, decode_item};
+pub(crate) use decode::{Decoded, decode, decode_into, decode_item};
 pub(crate) use owned::OwnedOp;
 
 use crate::metrics::Metric;
@@ -30,6 +30,8 @@ pub(crate) struct Op<'a> {
 
 /// What an operation asks for. Unlike the client's `Operation`, this is no public API and may gain variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// A separate tag is cheaper to test than one in the spare values of a field.
+#[repr(u8)]
 pub(crate) enum Action<'a> {
     Get,
     GetSiblings,
@@ -66,7 +68,7 @@ pub(crate) struct LocalCommand<'a> {
 
 impl Action<'_> {
     /// Its change, unless it only reads.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn change(&self) -> Option<Change<'_>> {
         match *self {
             Self::Get | Self::GetSiblings | Self::Locate => None,

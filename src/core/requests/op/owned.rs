@@ -51,7 +51,7 @@ impl OwnedOp {
         let value = datagram.len() - command.value.bytes.len()..datagram.len();
         let qualifier = value.start - command.name.len()..value.start;
         let client = Client::new(ReplyRoute::proxied(to), Format::Raw, id);
-        let fields = with_bytes(&Op::of_item(view, client, key, *command, &[]), &[], &[], &[]);
+        let fields = with_bytes(&Op::new(view, client, &key, Action::Item(*command), &[]), &[], &[], &[]);
         Self { fields, datagram, qualifier, value }
     }
 

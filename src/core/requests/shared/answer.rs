@@ -57,7 +57,7 @@ impl Shared {
     /// their batch. Other raw requests get no reply, because an error code aborts a raw client's run.
     pub(crate) fn shed(&self, turn: &mut Turn<'_>, client: &Client, reason: Metric) {
         turn.outbox.count(reason);
-        if client.format == Format::Protobuf || client.route.to.is_internal() {
+        if client.format == Format::Protobuf || client.reply_to.is_internal() {
             let response = Response::of_status(client.id, Status::Overload);
             let response = Response { overload_wait_ms: Some(OVERLOAD_WAIT_MS), ..response };
             self.reply(turn, client, &response);
@@ -67,8 +67,8 @@ impl Shared {
     /// Drops the delayed duplicate of a request that its client has acknowledged. A batch does not wait for it.
     pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Client) {
         turn.outbox.count(Metric::DroppedDuplicate);
-        if client.route.front_end.is_none() && client.route.to.is_internal() {
-            self.deliver(turn, &client.route.to, client.route.asked, |_| {});
+        if client.front_end.is_none() && client.reply_to.is_internal() {
+            self.deliver(turn, &client.reply_to, client.asked, |_| {});
         }
     }
 

@@ -70,16 +70,22 @@ impl Batch {
             self.replies.extend([place as u8, 0, 0]);
             let start = self.replies.len();
             write(&mut self.replies);
-            let others = self.waiting.count_ones() as usize * REPLY_HEAD_BYTES;
-            let length = u16::try_from(self.replies.len() - start);
-            match length {
-                Ok(length) if self.replies.len() + others <= BYTES_MAX => {
+            let fits = |others: usize| self.replies.len() + others * REPLY_HEAD_BYTES <= BYTES_MAX;
+            match u16::try_from(self.replies.len() - start) {
+                // Only a nearly full reply pays for counting the bits.
+                Ok(length) if fits(REQUESTS_MAX) || fits(self.missing()) => {
                     self.replies[start - 2..start].copy_from_slice(&length.to_le_bytes());
                 }
                 _ => self.replies.truncate(start),
             }
         }
         self.waiting == 0
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn missing(&self) -> usize {
+        self.waiting.count_ones() as usize
     }
 
     /// Marks all missing replies as omitted. Returns whether any reply has arrived.

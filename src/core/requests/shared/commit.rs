@@ -14,7 +14,7 @@ use crate::config::WriteRule;
 use crate::ids::{MemberId, OwnAddress};
 use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
-use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::op::{Client, ReplyTo};
 use violet_client::wire::item::CONFLICT;
 use violet_client::{Format, Key, MessageId, Response, Status, Value, wire};
 
@@ -131,9 +131,9 @@ impl Shared {
 
     /// Sends a reply directly, or through the front end if the client needs that.
     fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
-        let ReplyRoute { to, asked, front_end, needs_proxy, fast_path } = client.route;
+        let Client { reply_to: to, asked, front_end, needs_proxy, fast_path, .. } = *client;
         let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
-        let Some(front_end) = front_end else { return self.deliver(turn, &client.route.to, asked, write) };
+        let Some(front_end) = front_end else { return self.deliver(turn, &client.reply_to, asked, write) };
         if (needs_proxy || fast_path != 0)
             && let Some(front_end) = turn.view.index_of(front_end)
         {

@@ -78,7 +78,7 @@ impl Shared {
 
     /// The longest value that this client can send or receive in an item command.
     pub(crate) fn item_bytes_max(&self, client: &Client) -> usize {
-        match client.route.to {
+        match client.reply_to {
             ReplyTo::Connection(_) => self.settings.item_bytes_max,
             ReplyTo::Datagram(_) | ReplyTo::BatchSlot { .. } | ReplyTo::Discard => item::VALUE_BYTES_MAX,
         }

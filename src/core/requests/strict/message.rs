@@ -294,15 +294,13 @@ impl<'a> Write<'a> {
 }
 
 fn push_client(out: &mut Vec<u8>, client: &Client) {
-    push_address(out, client.route.to.to_wire());
+    push_address(out, client.reply_to.to_wire());
     out.push(
-        client.route.asked.0 << 2
-            | u8::from(client.format == Format::Protobuf) << 1
-            | u8::from(client.route.needs_proxy),
+        client.asked.0 << 2 | u8::from(client.format == Format::Protobuf) << 1 | u8::from(client.needs_proxy),
     );
     out.push((client.shape == ReplyShape::Item).into());
     out.extend_from_slice(&client.id.0);
-    push_u64(out, client.route.front_end.unwrap_or_default().0);
+    push_u64(out, client.front_end.unwrap_or_default().0);
 }
 
 #[inline]
@@ -318,5 +316,5 @@ fn read_client(reader: &mut Reader<'_>) -> Option<Client> {
         fast_path: 0,
     };
     let format = if flags & 2 == 0 { Format::Raw } else { Format::Protobuf };
-    Some(Client { route, format, id, shape, mutates: true })
+    Some(Client { shape, ..Client::of_mutation(route, format, id) })
 }

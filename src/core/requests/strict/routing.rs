@@ -71,15 +71,15 @@ impl Strict {
             }
             Action::Locate => return shared.answer_text(turn, &op.client, &locate(turn, &op.key)),
         };
-        let (mut client, from) = (op.client, &op.client.route.to);
-        client.route.front_end = Some(MemberId(self.me));
+        let (mut client, from) = (op.client, &op.client.reply_to);
+        client.front_end = Some(MemberId(self.me));
         if shared.clients.is_forwarded(turn.now, request_key, from)
             && shared.settings.reply_mode == ReplyMode::Auto
         {
             // The client may be unable to receive direct replies from other members.
-            client.route.needs_proxy = true;
+            client.needs_proxy = true;
         }
-        shared.clients.note_forwarded(turn.now, request_key, from, client.route.needs_proxy);
+        shared.clients.note_forwarded(turn.now, request_key, from, client.needs_proxy);
         let request = Request { register: 0, client, hops: 0, waited_ms: 0, key: op.key, command };
         self.route(turn, request, Some(op), waited);
     }
@@ -144,7 +144,7 @@ impl Strict {
 
     /// The client as this node must address it.
     pub(super) fn local(&self, mut client: Client) -> Client {
-        client.route.front_end.take_if(|front_end| front_end.0 == self.me);
+        client.front_end.take_if(|front_end| front_end.0 == self.me);
         client
     }
 

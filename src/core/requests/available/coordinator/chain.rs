@@ -71,17 +71,17 @@ impl Coordinator {
         let Some(first) = turn.view.index_of(op.targets[0].member) else { return false };
         op.route = Route::Chain;
         self.chains.slot(op.request).store(token, Ordering::Relaxed);
-        if op.client.route.front_end.is_none() {
+        if op.client.front_end.is_none() {
             // Another member replies, so a retry may reveal a client that needs a proxy.
-            self.shared.clients.note_forwarded(turn.now, op.request, &op.client.route.to, false);
+            self.shared.clients.note_forwarded(turn.now, op.request, &op.client.reply_to, false);
         }
-        let Client { route, format, id, .. } = op.client;
+        let Client { reply_to, format, id, .. } = op.client;
         let message = Message::Chained {
             token,
             coordinator: turn.view.member(turn.view.me()).id,
             next: op.targets.get(1).map(|target| target.member),
             replaces: op.replaces(),
-            client: route.to.to_wire(),
+            client: reply_to.to_wire(),
             format,
             id,
             write: *write,
@@ -101,8 +101,7 @@ impl Coordinator {
         };
         let others = holders.len().saturating_sub(1);
         // The tail cannot reply to proxied, witnessed or batched requests.
-        let takes_any_reply =
-            !client.route.needs_proxy && client.route.fast_path == 0 && !client.route.to.is_internal();
+        let takes_any_reply = !client.needs_proxy && client.fast_path == 0 && !client.reply_to.is_internal();
         (1..=LENGTH_MAX).contains(&others)
             && op.rule == WriteRule::AllLive
             && (!self.shared.is_sync() || inject!(self.shared.replica, chains_skip_fsync))

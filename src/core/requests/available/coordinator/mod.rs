@@ -153,13 +153,8 @@ impl Coordinator {
         let Some(to) = mutation.other_at(next, turn.view.me()) else {
             return self.start_alone(turn, arrival, &mutation);
         };
-        let from = &arrival.op.client.route.to;
-        self.shared.clients.note_forwarded(
-            turn.now,
-            arrival.request,
-            from,
-            arrival.op.client.route.needs_proxy,
-        );
+        let from = &arrival.op.client.reply_to;
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from, arrival.op.client.needs_proxy);
         // If this node is no holder, the layouts differ and the front end may have chosen the wrong witnesses.
         let fast_path = arrival.fast_path.filter(|_| my_place.is_some());
         self.shared.forward(turn, to, &Arrival { fast_path, ..*arrival });

@@ -161,7 +161,7 @@ impl Coordinator {
         }
         if let (Plan::Store(Versioning::Given(_)), Some(fast_path)) = (plan, &arrival.fast_path) {
             op.ack = Ack::Delegated;
-            self.promise(turn, op.client.route.front_end, fast_path);
+            self.promise(turn, op.client.front_end, fast_path);
         }
         self.wait_or_finish(turn, token, op);
     }
@@ -273,7 +273,7 @@ impl Coordinator {
         client: &Client,
         request: RequestKey,
     ) {
-        if client.route.fast_path == 0 && self.reply_cache.is_borrowing() {
+        if client.fast_path == 0 && self.reply_cache.is_borrowing() {
             self.reply_cache.forget(request);
             return self.shared.shed(turn, client, Metric::ShedPending);
         }
@@ -289,7 +289,7 @@ impl Coordinator {
         client: &Client,
         request: RequestKey,
     ) {
-        if client.route.fast_path != 0 {
+        if client.fast_path != 0 {
             // Release the witnesses. They would block reads of the key until their timeout, and replay the write if
             // this node failed first.
             let message = Message::Completion {

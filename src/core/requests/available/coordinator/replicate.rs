@@ -333,7 +333,7 @@ impl Coordinator {
     /// Whether the wipeout of a target may have been requested after this write, and so must erase it.
     fn may_precede_wipe(&self, op: &WriteOp, target: &Target) -> bool {
         // A witness knows the order itself, and would have answered `Applied`.
-        let is_witness = op.client.route.fast_path != 0 && target.hint_for.is_none();
+        let is_witness = op.client.fast_path != 0 && target.hint_for.is_none();
         // A restart would give the newer write's value a version above the wipeout, even if it was acknowledged before.
         let is_superseded =
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);

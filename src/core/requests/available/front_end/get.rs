@@ -140,8 +140,8 @@ impl FrontEnd {
             WriteRule::AllLive | WriteRule::Quorum => self.shared.majority(turn, owners),
         };
         let oldest_replicas = turn.view.oldest_replicas(partition).len();
-        let from = &op.client.route.to;
-        let mut needs_proxy = op.client.route.needs_proxy;
+        let from = &op.client.reply_to;
+        let mut needs_proxy = op.client.needs_proxy;
         if self.shared.settings.reply_mode == ReplyMode::Auto
             && self.shared.clients.is_repeated_read(turn.now, request, from)
         {
@@ -236,7 +236,7 @@ impl FrontEnd {
         let message = Message::Read {
             token,
             role,
-            client: op.client.route.to.to_wire(),
+            client: op.client.reply_to.to_wire(),
             format: op.client.format,
             id: op.client.id,
             key: op.key,
@@ -386,7 +386,7 @@ impl FrontEnd {
             }
             turn.outbox.count(Metric::Delegated);
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
-            self.shared.clients.note_direct_read(turn.now, op.request, &op.client.route.to);
+            self.shared.clients.note_direct_read(turn.now, op.request, &op.client.reply_to);
             self.note_hit(turn, &op.key, version);
         }
     }

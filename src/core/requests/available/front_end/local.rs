@@ -13,7 +13,7 @@ use crate::metrics::Metric;
 use crate::replica::state::{Reader, ReplicaState};
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::execute::Executed;
-use crate::requests::op::{Change, LocalCommand, Op, ReplyTo, metric_of};
+use crate::requests::op::{Change, Client, LocalCommand, Op, ReplyTo, metric_of};
 use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::items::Outcome;
@@ -76,7 +76,7 @@ impl FrontEnd {
         while let stage @ 1.. = self.prefetch_stage(turn, &mut unstaged) {
             for index in places_in(stage) {
                 let op = &ops[index];
-                let ReplyTo::BatchSlot { place, .. } = op.client.route.to else { continue };
+                let ReplyTo::BatchSlot { place, .. } = op.client.reply_to else { continue };
                 let is_next = declined.is_empty() || !declined.contains(&(op.partition, &op.key));
                 let is_executed = (is_next || inject!(shared.replica, batches_reorder_a_key))
                     && match &op.action.change() {
@@ -126,18 +126,19 @@ impl FrontEnd {
         if !self.trusts_local_hit(turn, op) {
             return false;
         }
-        let mut reply = |response: &Response<'_>| {
-            batch.take(place.into(), |out| wire::encode_response(op.client.format, response, out));
-        };
+        let Client { format, id, .. } = op.client;
         match self.shared.read(turn, op.partition, &op.key, Want::Value, bytes) {
-            Lookup::Hit(hit) => {
-                self.shared.respond_with(turn.now, &op.client, &hit, reply);
+            Lookup::Hit(hit) if hit.value.bytes.len() <= wire::VALUE_BYTES_MAX => {
+                let response =
+                    Response { value: Some(hit.value), ..Response::of_status(id, Status::Success) };
+                batch.take(place.into(), |out| wire::encode_response(format, &response, out));
                 self.note_hit(turn, &op.key, hit.version);
             }
             Lookup::Miss { .. } if self.is_only_holder(turn, op.partition) => {
-                reply(&Response::of_status(op.client.id, Status::NoSuchKey));
+                let response = Response::of_status(id, Status::NoSuchKey);
+                batch.take(place.into(), |out| wire::encode_response(format, &response, out));
             }
-            Lookup::Miss { .. } | Lookup::Cold(_) => return false,
+            Lookup::Hit(_) | Lookup::Miss { .. } | Lookup::Cold(_) => return false,
         }
         turn.outbox.count(Metric::Answered);
         true

@@ -150,7 +150,7 @@ impl FrontEnd {
         let Op { key, partition, ref action, .. } = *arrival.op;
         // A retry suggests a failed coordinator, so it bypasses silent holders. They still get the write as long as
         // they may serve reads.
-        let from = &arrival.op.client.route.to;
+        let from = &arrival.op.client.reply_to;
         let is_repeat = self.shared.clients.is_forwarded(turn.now, arrival.request, from);
         let holders = self.shared.holders(turn, partition);
         let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
@@ -171,15 +171,10 @@ impl FrontEnd {
         if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {
             // The client may be unable to receive direct replies from other members.
             proxied = *arrival.op;
-            proxied.client.route.needs_proxy = true;
+            proxied.client.needs_proxy = true;
             arrival.op = &proxied;
         }
-        self.shared.clients.note_forwarded(
-            turn.now,
-            arrival.request,
-            from,
-            arrival.op.client.route.needs_proxy,
-        );
+        self.shared.clients.note_forwarded(turn.now, arrival.request, from, arrival.op.client.needs_proxy);
         if !is_repeat && next == leader {
             arrival.fast_path = self.begin_fast_path(turn, &arrival, &mutation, to);
         }

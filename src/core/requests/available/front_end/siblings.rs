@@ -149,7 +149,7 @@ impl FrontEnd {
     }
 
     fn ask_for_records(&self, turn: &mut Turn<'_>, token: Token, siblings_read: &mut SiblingsRead) {
-        let Client { route, format, id, .. } = siblings_read.read.client;
+        let Client { reply_to, format, id, .. } = siblings_read.read.client;
         let (key, me) = (siblings_read.read.key, turn.view.me());
         let silent: Vec<MemberId> = siblings_read.silent().collect();
         for member in silent {
@@ -160,7 +160,7 @@ impl FrontEnd {
             let message = Message::Read {
                 token,
                 role,
-                client: route.to.to_wire(),
+                client: reply_to.to_wire(),
                 format,
                 id,
                 key,
