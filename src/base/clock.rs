@@ -90,7 +90,6 @@ impl HybridClock {
     /// Whether a version is one of this process.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn has_issued(&self, version: Version) -> bool {
         version.writer == self.writer
     }

@@ -311,7 +311,6 @@ impl FrameKey {
     /// The newest frame version that this process supports.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn newest(&self) -> u8 {
         self.versions.newest
     }

@@ -241,7 +241,6 @@ impl Log {
     /// In sync mode, an offset that covers the last change of a key.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn offset_of(&self, key: &Key) -> u64 {
         self.sync.as_ref().map_or(0, |sync| sync.offset_of(key))
     }
@@ -313,7 +312,6 @@ impl Log {
     /// Bytes that are appended but not written.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn waiting_bytes(&self) -> usize {
         // Read first, so that it cannot exceed the end.
         let written = self.written();
@@ -351,7 +349,6 @@ impl Log {
     /// Whether half of the memory for it waits for the disk.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn is_crowded(&self) -> bool {
         self.buffer_bytes_max / 2 <= self.waiting_bytes()
     }
@@ -370,7 +367,6 @@ impl Log {
     /// Whether clients must be told to come back later.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn is_behind(&self) -> bool {
         self.is_crowded()
             || self.pressure.load(Ordering::Relaxed) != Pressure::None as u8
@@ -382,7 +378,6 @@ impl Log {
     /// beyond what compaction needs.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn is_saturated(&self) -> bool {
         self.buffer_bytes_max <= self.waiting_bytes() || self.is_stuck() || self.is_read_only()
     }
@@ -390,7 +385,6 @@ impl Log {
     /// Whether nothing can be written until an operator frees disk space or puts the data directory back.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn is_read_only(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed) || self.is_detached.load(Ordering::Relaxed)
     }

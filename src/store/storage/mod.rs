@@ -39,7 +39,6 @@ impl<'a> Record<'a> {
     /// The record that a read has returned.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn of(meta: &Meta, bytes: &'a [u8]) -> Self {
         let value = (!meta.removed).then_some(Value { bytes, version: meta.client_version });
         Self { version: meta.version, value, form: meta.form, ..Self::default() }
@@ -74,7 +73,6 @@ impl Meta {
     /// Whether it is a set of siblings.
     #[inline]
     #[must_use]
-    #[inline]
     pub fn is_set(&self) -> bool {
         self.form.is_set()
     }
