@@ -99,6 +99,7 @@ const BEGINNINGS: &[(&str, Group)] = &[
     ("server::SingleUse::", Group::SocketSetUp),
     ("socket2::SockAddr", Group::Send),
     ("socket2::sockaddr", Group::Send),
+    ("socket2::sys::to_in", Group::Send),
     ("socket2::", Group::SocketSetUp),
     ("std::os::fd::owned::OwnedFd", Group::SocketSetUp),
     ("server::BatchSender::", Group::Send),
