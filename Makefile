@@ -104,6 +104,7 @@ test: test-build ## Everything that CI runs: format, lints, unit tests, simulati
 
 .PHONY: test-virtual-time test-build test-clippy test-instructions test-scripts test-conformance test-rust test-simulator test-reports test-manual
 test-build:
+	$(call stage,format,$(CARGO) fmt --all --check)
 	$(call stage,build,$(TESTS) --no-run --tests --bench instructions)
 
 test-computing: test-clippy test-scripts $(if $(NEXTEST),test-virtual-time) test-instructions
@@ -118,7 +119,6 @@ test-waiting: test-conformance
 	$(call stage,packages of the client,$(CARGO) package --offline --locked --no-verify --allow-dirty -p violet-cli-support -p violet-client)
 
 test-clippy:
-	$(call stage,format,$(CARGO) fmt --all --check)
 	$(call stage,clippy,$(TEST_CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings)
 
 test-virtual-time:
@@ -141,7 +141,7 @@ test-rust:
 
 # Single parts of the above.
 test-simulator:
-	$(call stage,simulator,$(call run_tests,--test sim))
+	$(call stage,simulator,$(call run_tests,--test sim) && $(call run_tests,--lib $(if $(NEXTEST),-E '$(COMPUTING)')))
 
 test-reports:
 	$(call stage,results and reports,$(CARGO) test --locked --package violet-results)
