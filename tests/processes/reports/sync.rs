@@ -10,8 +10,8 @@ use violet_client::members::questions::{self, Copied, WATCH};
 use violet_client::members::snapshot::{self, Action};
 use violet_client::members::{Version, import, key};
 
-/// A request each of `dump`, `load`, `snapshot` and `follow`.
-fn bulk_requests(layout: u64, partition: u16) -> [Vec<u8>; 4] {
+/// A request each of `dump`, `load` and `follow`.
+fn bulk_requests(layout: u64, partition: u16) -> [Vec<u8>; 3] {
     let (key, version) = (Key::parse(b"loaded").expect("a key"), Version { time: 1, writer: 1 });
     let mut load = Vec::new();
     import::begin_request(layout, &mut load);
@@ -19,7 +19,6 @@ fn bulk_requests(layout: u64, partition: u16) -> [Vec<u8>; 4] {
     [
         PageRequest { with_values: true, cursor: 0, ranges: vec![(partition, u32::MAX)] }.encode(),
         load,
-        snapshot::Request { pin: 1, action: Action::Pin }.encode(),
         [&[WATCH][..], br#"{"key":"6b"}"#].concat(),
     ]
 }
@@ -62,6 +61,13 @@ fn answers_after_fsync(fails: bool) -> (usize, usize) {
         wait_until("the response is held", || held < counter(&node, "commit_queued"));
         thread
     });
+    // A snapshot is answered at once, so that it can use other members, but its pin shows nothing before the fsync.
+    let mut line = Line::open(node.address, &key::development()).expect("the bulk thread is not blocked");
+    let refusals = [Action::Pin, Action::List(0)].map(|action| {
+        let response = line.ask(&snapshot::Request { pin: 1, action }.encode()).expect("it is not held");
+        snapshot::Refusal::of_code(response[0])
+    });
+    assert_eq!(refusals, [None, Some(snapshot::Refusal::UnknownPin)]);
     // redis#990: a stalled disk must not stall reads of other keys.
     assert_eq!(count(&mut client, 0..10, Some(b"value")), 10);
 
@@ -82,7 +88,7 @@ fn answers_after_fsync(fails: bool) -> (usize, usize) {
 
 #[test]
 fn queued_replies_leave_after_the_fsync() {
-    assert_eq!(answers_after_fsync(false), (2, 4));
+    assert_eq!(answers_after_fsync(false), (2, 3));
 }
 
 /// redis/redis#8111: an fsync error was ignored.
