@@ -220,12 +220,23 @@ impl Connection {
     /// The bytes to send to the client.
     #[must_use]
     pub fn output(&self) -> &[u8] {
-        self.pipeline.output()
+        self.pipeline.output.unsent()
+    }
+
+    /// Collects the output in this empty buffer until [`Connection::return_buffer`], and allows more of it. The caller must
+    /// have [`Room::Ample`], because the connection keeps what its socket does not take.
+    pub fn borrow_buffer(&mut self, spare: &mut Vec<u8>) {
+        self.pipeline.output.borrow_buffer(spare);
+    }
+
+    /// Returns the borrowed buffer, if there is one.
+    pub fn return_buffer(&mut self, spare: &mut Vec<u8>) {
+        self.pipeline.output.return_buffer(spare);
     }
 
     /// So many of those were sent.
     pub fn on_sent(&mut self, now: Instant, bytes: usize) {
-        self.pipeline.on_sent(bytes);
+        self.pipeline.output.on_sent(bytes);
         if bytes != 0 {
             let has_more = !self.output().is_empty();
             self.is_blocked &= has_more;

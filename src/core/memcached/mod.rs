@@ -10,6 +10,7 @@ mod connection;
 mod dry_run;
 mod meta;
 mod order;
+mod output;
 mod pipeline;
 mod progress;
 pub mod room;

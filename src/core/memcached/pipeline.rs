@@ -10,6 +10,7 @@
 //! expected to be large is sent only when its reply has room, so that replicas do not send values that are then dropped.
 
 use super::order::Access;
+use super::output::{OUTPUT_BYTES_MAX, Output};
 use super::slot::{Budget, Request, Slot, State, Waiting};
 use super::{Outcome, Room, Step, Style, text};
 use crate::cluster::{ClusterView, Turn};
@@ -28,8 +29,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The most commands in progress.
 pub(super) const WINDOW_MAX: usize = 32;
-/// No command starts while this much output is unsent. A longer reply is large.
-pub(super) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 /// The interval of the first retries, which doubles every four. A failover takes about 400 ms.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A round trip of up to this long, plus the transfer of its value, uses none of the timeout of the command's later requests.
@@ -54,8 +53,7 @@ pub(super) struct Pipeline {
     failure: Option<Status>,
     /// The length of the last reply, if that was large. The next read is expected to be as long.
     large_bytes: usize,
-    output: Vec<u8>,
-    sent: usize,
+    pub(super) output: Output,
 }
 
 impl Pipeline {
@@ -70,8 +68,7 @@ impl Pipeline {
     /// Whether there is room for another command.
     pub(super) fn has_room(&self, room: Room) -> bool {
         let is_serial = room == Room::Tight || self.large_bytes != 0;
-        let (window, output_bytes) = if is_serial { (1, 1) } else { (WINDOW_MAX, OUTPUT_BYTES_MAX) };
-        self.slots.len() < window && self.output().len() < output_bytes
+        if is_serial { self.is_empty() } else { self.slots.len() < WINDOW_MAX && self.output.has_room() }
     }
 
     /// Whether a request must wait for an earlier one.
@@ -106,9 +103,7 @@ impl Pipeline {
     /// Whether the reply with a value of this length may be kept in the slot with this index, or in a new one.
     pub(super) fn may_hold(&self, index: Option<usize>, bytes: usize, room: Room) -> bool {
         bytes <= OUTPUT_BYTES_MAX
-            || (index.unwrap_or(self.slots.len()) == 0
-                && room.allows(bytes)
-                && self.output().len() < OUTPUT_BYTES_MAX)
+            || (index.unwrap_or(self.slots.len()) == 0 && room.allows(bytes) && self.output.has_room())
     }
 
     /// A number that is unique to the next request.
@@ -203,7 +198,7 @@ impl Pipeline {
     }
 
     fn submit_due(&mut self, requests: &Requests, turn: &mut Turn<'_>, timeout: Duration, room: Room) {
-        let is_drained = self.output().len() < OUTPUT_BYTES_MAX;
+        let is_drained = self.output.has_room();
         let mut ops = SmallVec::<[Op<'_>; WINDOW_MAX]>::new();
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(waiting) = slot.waiting_mut().filter(|it| it.retry_at <= turn.now) else {
@@ -319,33 +314,18 @@ impl Pipeline {
         let failed = failure.map(|status| Outcome { status, reply: Reply::default() });
         let outcome = failed.as_ref().unwrap_or(outcome);
         if !is_part || failure.is_none() {
-            style.format(echo, outcome, &mut self.output);
-        }
-    }
-
-    /// The bytes to send.
-    pub(super) fn output(&self) -> &[u8] {
-        &self.output[self.sent..]
-    }
-
-    pub(super) fn on_sent(&mut self, bytes: usize) {
-        self.sent += bytes;
-        if self.sent == self.output.len() {
-            (self.output, self.sent) = (Vec::new(), 0);
-        } else if self.output().len() < OUTPUT_BYTES_MAX {
-            // More may be appended now, and the buffer must not grow by what was sent.
-            (self.output, self.sent) = (self.output().to_vec(), 0);
+            style.format(echo, outcome, self.output.tail());
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.output().is_empty()
+        self.slots.is_empty() && self.output.is_empty()
     }
 
     /// Whether only the cluster can let it proceed.
     pub(super) fn waits_for_cluster(&self) -> bool {
         let is_sent = |slot: &Slot| slot.waiting().is_some_and(|waiting| waiting.started.is_some());
-        self.output().is_empty() && self.slots.front().is_some_and(is_sent)
+        self.output.is_empty() && self.slots.front().is_some_and(is_sent)
     }
 
     /// When [`Pipeline::send_due`] has work.
@@ -355,6 +335,6 @@ impl Pipeline {
 
     /// The memory of its buffers.
     pub(super) fn held_bytes(&self) -> usize {
-        self.output.capacity() + self.slots.iter().map(Slot::held_bytes).sum::<usize>()
+        self.output.held_bytes() + self.slots.iter().map(Slot::held_bytes).sum::<usize>()
     }
 }

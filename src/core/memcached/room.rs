@@ -2,7 +2,7 @@
 //!
 //! The largest buffers stop first, so clients that stall with large values do not delay those with ordinary ones.
 
-use super::pipeline::OUTPUT_BYTES_MAX;
+use super::output::OUTPUT_BYTES_MAX;
 
 /// A longer buffer is large.
 const MEDIUM_BYTES_MAX: usize = 128 * 1024;
