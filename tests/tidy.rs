@@ -138,7 +138,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "judge",
             "servers",
             "stages",
-            "cluster_bench cores_bench",
+            "client_loads cluster_bench cores_bench",
             "goals_bench",
             "endure",
             "flame",

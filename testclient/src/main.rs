@@ -12,6 +12,8 @@ extern crate violet_results;
 mod agents;
 mod alive;
 mod check_command;
+#[cfg(target_os = "linux")]
+mod client_loads;
 mod cluster;
 #[cfg(target_os = "linux")]
 mod cluster_bench;

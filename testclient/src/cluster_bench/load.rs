@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use violet_measure::bench::pipelined::Workload;
+use violet_measure::bench::pipelined::{Shape, Workload};
 
 pub const KEYS: u32 = 10_000;
 pub const VALUE_BYTES: usize = 100;
@@ -12,5 +12,13 @@ pub const FILL_CLIENTS: usize = 32;
 pub const WARM_UP: Duration = Duration::from_millis(250);
 
 pub fn workload(seed: u64, clients: usize) -> Workload {
-    Workload { seed, keys: KEYS, value_bytes: VALUE_BYTES, get_percent: GET_PERCENT, clients, depth: 1 }
+    Workload {
+        seed,
+        shape: Shape::Plain,
+        keys: KEYS,
+        value_bytes: VALUE_BYTES,
+        get_percent: GET_PERCENT,
+        clients,
+        depth: 1,
+    }
 }

@@ -47,6 +47,12 @@ impl Running {
     }
 }
 
+impl From<OwnCluster> for Running {
+    fn from(cluster: OwnCluster) -> Self {
+        Self { servers: cluster.servers.clone(), pids: cluster.pids(), processes: Processes::Own(cluster) }
+    }
+}
+
 /// What keeps it running.
 enum Processes {
     Own(OwnCluster),
@@ -114,9 +120,7 @@ pub fn violet(
 /// # Errors
 /// If the nodes do not start.
 pub fn violet_at(home: &Home, nodes: usize) -> Result<Running> {
-    let cluster = OwnCluster::start(home, nodes, &Stop::default())?;
-    let (servers, pids) = (cluster.servers.clone(), cluster.pids());
-    Ok(Running { servers, pids, processes: Processes::Own(cluster) })
+    OwnCluster::start(home, nodes, &Stop::default()).map(Running::from)
 }
 
 /// Runs `command` and waits until it accepts TCP connections on `port`.

@@ -2,8 +2,10 @@
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
 //! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk,
-//! [`strict`] those of strict mode, and [`steady`] those that look for stalls. See "Speed goals" in `docs/benchmarks.md`.
+//! [`strict`] those of strict mode, [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
+//! See "Speed goals" in `docs/benchmarks.md`.
 
+mod clients;
 mod outcome;
 mod report;
 mod rows;

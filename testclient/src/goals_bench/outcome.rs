@@ -10,7 +10,8 @@ use violet_results::statistics::Estimate;
 
 use super::rows::{Comparison, Goal, Method, Row, Storage};
 use super::sample::{
-    BARE_IO, DEFAULT_MODE, ETCD, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
+    BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
+    WRITE_CALLS,
 };
 use crate::load::IdKind;
 
@@ -87,7 +88,7 @@ impl Outcome {
         match measured {
             Ok((samples, note)) => {
                 let mut outcome = Self::of(row, samples);
-                outcome.notes.push(note);
+                outcome.notes.extend(Some(note).filter(|note| !note.is_empty()));
                 outcome
             }
             Err(error) if error.is::<Skip>() => Self::unmeasured(row, Verdict::Skipped, &error),
@@ -114,6 +115,7 @@ impl Outcome {
             | Method::Overload(_)
             | Method::Memory
             | Method::Storage(Storage::GetRate)
+            | Method::Clients(..)
             | Method::Strict(_) => baseline.map(|name| ratios[name]),
             Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
             Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),
@@ -158,7 +160,7 @@ pub fn skip(reason: impl Into<String>) -> anyhow::Error {
 
 /// The names of all series, in report order.
 pub fn series_names() -> impl Iterator<Item = &'static str> {
-    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED, DEFAULT_MODE, ETCD]
+    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED, DEFAULT_MODE, BEST_CASE, ETCD]
         .into_iter()
         .chain(Peer::ALL.map(Peer::name))
 }
@@ -186,12 +188,12 @@ fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
     series_names().filter(|&name| name != VIOLET).filter_map(ratio).collect()
 }
 
-/// The least favourable comparison, except that the 15-node goals are set against Valkey.
+/// The least favourable comparison, except that the 15-node goals on plain loopback are set against Valkey.
 fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
     let mut names: Vec<_> = ratios.keys().copied().collect();
     names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
     match method {
-        Method::Compare(Comparison { nodes: 15, .. }) => {
+        Method::Compare(Comparison { nodes: 15, mtu: None, .. }) => {
             names.into_iter().find(|&name| name == Peer::Valkey.name())
         }
         Method::Memory => names.pop(),
@@ -228,7 +230,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
     // An overloaded node is expected to shed load.
     let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
-    for name in [own, MEMCACHED, DEFAULT_MODE, ETCD] {
+    for name in [own, MEMCACHED, DEFAULT_MODE, BEST_CASE, ETCD] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
         if 0 < refused + lost || (name == own && matches!(method, Method::Steady(_))) {
@@ -237,7 +239,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     }
     if matches!(method, Method::Compare(_) | Method::Memory) {
         let missing = Peer::ALL.into_iter().filter(|peer| series(samples, peer.name()).next().is_none());
-        notes.extend(missing.map(|peer| format!("{} is not installed", peer.name())));
+        notes.extend(missing.map(|peer| format!("{} was not measured", peer.name())));
     }
     notes
 }
@@ -291,6 +293,23 @@ mod tests {
         check("n1-d64-mtu", &samples, Some(2.0), Verdict::Failed);
         samples[5].wrong = 1;
         check("n1-d16", &samples, Some(2.0), Verdict::Failed);
+    }
+
+    #[test]
+    fn client_rows_have_goals_and_use_the_faster_baseline() {
+        let rows = select(&["clients".to_owned()]).unwrap();
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (14, 14));
+        let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
+        check("n15-d64-mtu", &samples, Some(1.0), Verdict::Missed);
+        // Its values exceed the MTU.
+        samples[0].fragments = 1;
+        check("application", &samples, Some(1.0), Verdict::Missed);
+        check(
+            "items",
+            &[rates(VIOLET, &[6.0]), rates(BEST_CASE, &[8.0])].concat(),
+            Some(0.75),
+            Verdict::Reached,
+        );
     }
 
     #[test]

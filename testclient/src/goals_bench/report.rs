@@ -77,7 +77,7 @@ fn with_range(summary: Option<Summary>, digits: usize) -> String {
 fn section(outcome: &Outcome) -> String {
     let body = match outcome.row.method {
         Method::Memory => table(outcome, &["RSS growth, B/key", "total RSS, B/key"], memory_cells),
-        Method::Compare(_) | Method::Overload(_) | Method::Strict(_) => {
+        Method::Compare(_) | Method::Overload(_) | Method::Strict(_) | Method::Clients(..) => {
             table(outcome, &RATE_HEADINGS, rate_cells)
         }
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {

@@ -4,11 +4,10 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 use violet_client::Format;
 
+pub use crate::client_loads::CLIENTS;
+use crate::client_loads::{ClientLoad, Interface};
 use crate::load::IdKind;
 use crate::workload::KeyOrder;
-
-/// Sockets, or connections per master, in the batched rows.
-pub const CLIENTS: usize = 16;
 
 /// The skew of the storage rows.
 pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
@@ -16,6 +15,9 @@ pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
 const STORAGE: &str = "storage";
 /// Selects every row with a [`Steady`] method.
 const STEADY: &str = "steady";
+/// Selects every row with a [`ClientLoad`], and [`OTHER_CLIENT_ROWS`].
+const CLIENT_ROWS: &str = "clients";
+const OTHER_CLIENT_ROWS: [&str; 3] = ["n1-d64", "n15-d64-mtu", "strict-batched"];
 
 /// The target for a row's median.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -52,6 +54,17 @@ pub enum Method {
     Storage(Storage),
     Strict(Strict),
     Steady(Steady),
+    Clients(ClientLoad, Baseline),
+}
+
+/// What a [`ClientLoad`] is compared with.
+#[derive(Clone, Copy, Debug)]
+pub enum Baseline {
+    /// The faster of Redis and Valkey, with routed clients.
+    Redis,
+    Memcached,
+    /// Another cluster under this load.
+    Violet(&'static ClientLoad),
 }
 
 /// A sustained load that must be served in every second.
@@ -104,6 +117,19 @@ pub struct Row {
     pub goal: Option<Goal>,
 }
 
+impl Row {
+    fn group(&self) -> Option<&'static str> {
+        match self.method {
+            Method::Storage(_) => Some(STORAGE),
+            Method::Steady(_) => Some(STEADY),
+            Method::Clients(..) => Some(CLIENT_ROWS),
+            _ => OTHER_CLIENT_ROWS.contains(&self.name).then_some(CLIENT_ROWS),
+        }
+    }
+}
+
+const ONE_NODE_GETS: ClientLoad =
+    ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
 const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false };
 const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
 const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
@@ -216,7 +242,91 @@ pub const ROWS: &[Row] = &[
         name: "n15-d64-mtu",
         what: "15 nodes, depth 64, WAIT 2, MTU 1500",
         method: Method::Compare(Comparison { nodes: 15, ..ETHERNET }),
-        goal: None,
+        goal: Some(Goal::AtLeast(1.1)),
+    },
+    Row {
+        name: "application",
+        what: "3 nodes, MTU 1500, items of 100 B to 4 KB, zipf 0.99, 90% reads, 10% misses, depth 16",
+        method: Method::Clients(ClientLoad::APPLICATION, Baseline::Redis),
+        goal: Some(Goal::AtLeast(1.5)),
+    },
+    Row {
+        name: "application-memcached",
+        what: "the application load on the memcached port",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Memcached, ..ClientLoad::APPLICATION },
+            Baseline::Redis,
+        ),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "memcached-sets-n3",
+        what: "3 nodes, memcached sets at depth 64",
+        method: Method::Clients(ClientLoad::MEMCACHED_SETS, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "memcached-sets-n6",
+        what: "6 nodes, memcached sets at depth 64",
+        method: Method::Clients(ClientLoad { nodes: 6, ..ClientLoad::MEMCACHED_SETS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "multi-get-n6",
+        what: "6 nodes, memcached gets of 100 keys",
+        method: Method::Clients(
+            ClientLoad { nodes: 6, interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS },
+            Baseline::Redis,
+        ),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "items",
+        what: "3 nodes, depth 64: items with long names and TTLs / plain keys",
+        method: Method::Clients(ClientLoad::ITEMS, Baseline::Violet(&ClientLoad::PLAIN)),
+        goal: Some(Goal::AtLeast(0.7)),
+    },
+    Row {
+        name: "unrouted",
+        what: "3 nodes, depth 64: batches to random nodes / to their coordinators",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Unrouted, ..ClientLoad::PLAIN },
+            Baseline::Violet(&ClientLoad::PLAIN),
+        ),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "misses",
+        what: "3 nodes, depth 64: GETs with 10% misses / all hits",
+        method: Method::Clients(
+            ClientLoad { miss_percent: 10, ..ClientLoad::GETS },
+            Baseline::Violet(&ClientLoad::GETS),
+        ),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "full-cache",
+        what: "one node, memcached sets into a full cache at depth 64",
+        method: Method::Clients(ClientLoad::FULL_CACHE, Baseline::Memcached),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "get-4k",
+        what: "one node, memcached gets of 4 KB at depth 16",
+        method: Method::Clients(
+            ClientLoad { keys: 10_000, value_bytes: 4_096, depth: 16, ..ONE_NODE_GETS },
+            Baseline::Memcached,
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "get-100k",
+        what: "one node, memcached gets of 100 KB at depth 1",
+        method: Method::Clients(
+            ClientLoad { keys: 400, value_bytes: 100_000, depth: 1, ..ONE_NODE_GETS },
+            Baseline::Memcached,
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
     },
     Row {
         name: "sync-p50",
@@ -282,7 +392,7 @@ pub const ROWS: &[Row] = &[
         name: "strict-batched",
         what: "consistency=strict / default mode: 3 nodes, depth 64",
         method: Method::Strict(Strict::Default { nodes: 3, clients: CLIENTS, depth: 64 }),
-        goal: None,
+        goal: Some(Goal::AtLeast(0.6)),
     },
     Row {
         name: "strict-etcd",
@@ -314,16 +424,13 @@ pub const ROWS: &[Row] = &[
 pub fn select(names: &[String]) -> Result<Vec<Row>> {
     let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
     for name in names {
-        let is_named = |row: &&Row| {
-            row.name == name
-                || matches!(
-                    (name.as_str(), row.method),
-                    (STORAGE, Method::Storage(_)) | (STEADY, Method::Steady(_))
-                )
-        };
+        let is_named = |row: &&Row| row.name == name || row.group() == Some(name);
         if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            bail!("unknown row \"{name}\"; choose from {}, {STEADY}, or {STORAGE}", known.join(", "));
+            bail!(
+                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {STEADY}, or {STORAGE}",
+                known.join(", ")
+            );
         }
         rows.extend(ROWS.iter().filter(is_named));
     }

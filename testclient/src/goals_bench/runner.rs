@@ -9,7 +9,7 @@ use violet_cli_support::child;
 use violet_cli_support::process;
 use violet_client::Format;
 use violet_measure::bench::harness::{Times, interleave};
-use violet_measure::bench::pipelined::{Pipelined, Protocol, Workload};
+use violet_measure::bench::pipelined::{Pipelined, Protocol, Shape, Workload};
 use violet_measure::bench::{
     BenchArguments, OVERLOAD_FACTOR, Pace, Peer, Pinning, Processors, Stream, pin_this_thread, window,
     with_bursts, with_loopback_mtu,
@@ -19,14 +19,13 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
-use super::{steady, storage, strict};
+use super::{clients, steady, storage, strict};
+use crate::client_loads::HEADER_BYTES;
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// IPv4 and UDP headers.
-const HEADER_BYTES: u16 = 28;
 const MEMORY_KEYS: u32 = 500_000;
 /// RSS hardly varies, and each round needs new servers.
 const MEMORY_ROUNDS_MAX: u32 = 3;
@@ -38,7 +37,7 @@ pub struct Runner<'a> {
     pub violet: PathBuf,
     pub directory: PathBuf,
     processors: Processors,
-    peers: Vec<Peer>,
+    pub peers: Vec<Peer>,
     sustained_seconds: u32,
     pub seed: u64,
     pub rounds: u32,
@@ -60,7 +59,10 @@ impl<'a> Runner<'a> {
             violet: arguments.program()?,
             directory: arguments.directory()?,
             processors: Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?,
-            peers: Peer::ALL.into_iter().filter(|peer| peer.find().is_ok()).collect(),
+            peers: Peer::ALL
+                .into_iter()
+                .filter(|peer| !arguments.no_baseline && peer.find().is_ok())
+                .collect(),
             sustained_seconds: arguments.sustained_seconds.unwrap_or(if arguments.quick { 3 } else { 30 }),
             seed: arguments.choose_seed(),
             rounds,
@@ -85,6 +87,9 @@ impl<'a> Runner<'a> {
             Method::Memory => self.memory(),
             Method::Storage(method) => return storage::measure(self, row, method),
             Method::Steady(method) => return Outcome::of_measured(row, steady::measure(self, method)),
+            Method::Clients(load, baseline) => {
+                return Outcome::of_measured(row, clients::measure(self, load, baseline));
+            }
             Method::Strict(method) => return strict::measure(self, row, method),
         };
         match samples {
@@ -96,6 +101,7 @@ impl<'a> Runner<'a> {
     pub fn workload(&self, get_percent: u32) -> Workload {
         Workload {
             seed: self.seed,
+            shape: Shape::Plain,
             keys: 100_000,
             value_bytes: 100,
             get_percent,
@@ -172,7 +178,7 @@ impl<'a> Runner<'a> {
         Ok(node)
     }
 
-    fn take_round(
+    pub fn take_round(
         &self,
         series: &'static str,
         load: &mut dyn Stream,

@@ -13,7 +13,7 @@ use crate::cluster_bench::counters::Counters;
 pub const VIOLET: &str = "violet";
 /// The closed-loop series of an overload row.
 pub const PEAK: &str = "violet peak";
-/// The peer of the `disk-get` row.
+/// The peer of the rows that one memcached can serve.
 pub const MEMCACHED: &str = "memcached";
 /// In a latency row, the same request where it does not wait for the disk.
 pub const WITHOUT_IO: &str = "violet without I/O";
@@ -25,6 +25,8 @@ pub const WRITE_CALLS: &str = "write calls";
 pub const RESTARTED: &str = "violet restarted";
 /// In a row of strict mode, the same cluster with `consistency=available`.
 pub const DEFAULT_MODE: &str = "default mode";
+/// Routed batches of plain keys that all exist.
+pub const BEST_CASE: &str = "violet best case";
 /// The peer of the `strict-etcd` row.
 pub const ETCD: &str = "etcd";
 

@@ -49,7 +49,7 @@ pub fn measure(runner: &Runner<'_>, method: Steady) -> Measured {
 }
 
 fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[SocketAddr]) -> Measured {
-    let open = |verb, workload| Pipelined::new(Protocol::MemcachedWrites(verb), ports, workload, 0);
+    let open = |verb, workload| Pipelined::new(Protocol::MemcachedCommands(verb), ports, workload, 0);
     let hot = Workload { keys: HOT_KEYS, clients: CONNECTIONS, depth: DEPTH, ..runner.workload(0) };
     let mut note = format!("{CONNECTIONS} connections at depth {DEPTH}");
     // A preload also waits for the activation of items.
@@ -92,7 +92,7 @@ fn fill(node: SocketAddr, ports: &[SocketAddr], hot: Workload) -> Result<f64> {
             depth: 4,
             ..hot
         };
-        Pipelined::new(Protocol::MemcachedWrites(Verb::Set), ports, more, 0)?.preload()?;
+        Pipelined::new(Protocol::MemcachedCommands(Verb::Set), ports, more, 0)?.preload()?;
     }
     bail!("memory did not fill in {FILL_ROUNDS_MAX} rounds")
 }

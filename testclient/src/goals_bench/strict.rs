@@ -64,6 +64,9 @@ pub fn measure(runner: &Runner<'_>, row: Row, method: Strict) -> Outcome {
 
 fn against_default(runner: &Runner<'_>, nodes: usize, load: Load) -> Measured {
     let strict = Subject::violet(runner, VIOLET, 0, nodes, &[STRICT])?;
+    if runner.arguments.no_baseline {
+        return Ok((alternate(runner, [(strict, load)])?, "with a data directory".to_owned()));
+    }
     let default = Subject::violet(runner, DEFAULT_MODE, 1, nodes, &["consistency=available"])?;
     Ok((alternate(runner, [(strict, load), (default, load)])?, "both with a data directory".to_owned()))
 }
@@ -84,7 +87,7 @@ fn against_etcd(runner: &Runner<'_>) -> Measured {
     Ok((alternate(runner, [(violet, violet_load), (etcd, etcd_load)])?, note))
 }
 
-fn alternate(runner: &Runner<'_>, mut subjects: [(Subject, Load); 2]) -> Result<Vec<Sample>> {
+fn alternate<const N: usize>(runner: &Runner<'_>, mut subjects: [(Subject, Load); N]) -> Result<Vec<Sample>> {
     runner.interleave(&mut subjects, |(subject, load), round| subject.sample(runner, *load, round))
 }
 

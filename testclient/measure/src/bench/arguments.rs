@@ -31,6 +31,9 @@ pub struct BenchArguments {
     /// Duration of each sustained row of --goals. Default: 30, or 3 with --quick.
     #[arg(long, requires = "goals", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub sustained_seconds: Option<u32>,
+    /// Loads only the side of the `clients` rows that is judged, for profiling. They then have no figure.
+    #[arg(long, requires = "goals")]
+    pub no_baseline: bool,
     /// Runs only these groups (rows with --goals), comma separated; see --list.
     #[arg(long, value_delimiter = ',', value_name = "GROUPS")]
     pub only: Vec<String>,

@@ -230,6 +230,7 @@ impl Codec {
                 Answer::Right
             }
             (Status::Success, Kind::Put, None) => Answer::Right,
+            (Status::NoSuchKey, Kind::Get, _) if Contents::is_absent(asked.key) => Answer::Right,
             (Status::Overload, _, _) => Answer::Refused,
             _ => Answer::Wrong,
         }

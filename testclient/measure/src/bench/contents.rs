@@ -13,24 +13,102 @@ pub const KEY_BYTES: usize = 32;
 /// Bytes at the start of a value that differ between keys and PUTs; no value is shorter.
 pub const HEAD_BYTES: usize = 8;
 
+/// Set in the index of a key that is never written.
+pub const ABSENT: u32 = 1 << 31;
+/// An item's name is its key and 8 to 28 bytes of this.
+const NAME_SUFFIX: &[u8; 28] = b":profile:settings:appearance";
+const NAME_SUFFIX_BYTES_MIN: usize = 8;
+/// Longer than a benchmark, so that no item expires.
+const TTL_SECONDS: u32 = 3_600;
+/// The shortest value of [`Shape::MixedItems`].
+const MIXED_BYTES_MIN: f64 = 100.0;
+/// How many value lengths it has.
+const LENGTHS: usize = 64;
+
+/// What is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// Keys of 32 bytes, and values of one length.
+    Plain,
+    /// Names of 40 to 60 bytes, with a TTL.
+    Items,
+    /// Such items, with lengths that are log-uniform from 100 bytes to the given one. A key keeps its length.
+    MixedItems,
+}
+
 /// A key, as text.
 pub type KeyText = [u8; KEY_BYTES];
 
-/// The keys and values of one size.
+/// The keys and values of one workload.
 #[derive(Clone, Debug)]
 pub struct Contents {
     seed: u64,
+    shape: Shape,
     body: Vec<u8>,
+    lengths: [usize; LENGTHS],
 }
 
 impl Contents {
     /// Values of `value_bytes`, at least [`HEAD_BYTES`], and the keys that belong to `seed`.
     pub fn new(seed: u64, value_bytes: usize) -> Self {
         assert!(HEAD_BYTES <= value_bytes, "the caller chooses from sizes that hold a head");
-        Self { seed, body: Random::new(seed).bytes(value_bytes) }
+        Self {
+            seed,
+            shape: Shape::Plain,
+            body: Random::new(seed).bytes(value_bytes),
+            lengths: [value_bytes; LENGTHS],
+        }
     }
 
-    /// Bytes of every value.
+    /// The same keys in another shape.
+    #[must_use]
+    pub fn with_shape(mut self, shape: Shape) -> Self {
+        if shape == Shape::MixedItems {
+            let factor = self.body.len() as f64 / MIXED_BYTES_MIN;
+            assert!(1.0 <= factor, "the caller names the longest value");
+            let length = |step| MIXED_BYTES_MIN * factor.powf(step as f64 / (LENGTHS - 1) as f64);
+            self.lengths = std::array::from_fn(|step| length(step).round() as usize);
+        }
+        Self { shape, ..self }
+    }
+
+    /// The TTL of every write; `None` for plain keys.
+    pub fn ttl_seconds(&self) -> Option<u32> {
+        (self.shape != Shape::Plain).then_some(TTL_SECONDS)
+    }
+
+    /// Whether a read of this key must miss.
+    pub fn is_absent(index: u32) -> bool {
+        index & ABSENT != 0
+    }
+
+    /// What follows the key in its name.
+    pub fn name_suffix(&self, index: u32) -> &'static [u8] {
+        if self.shape == Shape::Plain {
+            return &[];
+        }
+        let choices = NAME_SUFFIX.len() - NAME_SUFFIX_BYTES_MIN + 1;
+        &NAME_SUFFIX[..NAME_SUFFIX_BYTES_MIN + index as usize % choices]
+    }
+
+    /// Appends the name of a key.
+    pub fn write_name(&self, index: u32, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.key(index));
+        out.extend_from_slice(self.name_suffix(index));
+    }
+
+    /// The length of a key's values. It does not depend on the seed, so every run has the same hot values.
+    pub fn value_bytes_of(&self, index: u32) -> usize {
+        self.lengths[Random::new(index.into()).below(LENGTHS)]
+    }
+
+    /// Appends a value.
+    pub fn write_value(&self, index: u32, put: u32, out: &mut Vec<u8>) {
+        out.extend_from_slice(&Self::head(index, put));
+        out.extend_from_slice(&self.body[HEAD_BYTES..self.value_bytes_of(index)]);
+    }
+
+    /// Bytes of the longest value.
     pub fn value_bytes(&self) -> usize {
         self.body.len()
     }
@@ -58,14 +136,14 @@ impl Contents {
 
     /// A whole value.
     pub fn value(&self, index: u32, put: u32) -> Vec<u8> {
-        let mut value = self.body.clone();
-        value[..HEAD_BYTES].copy_from_slice(&Self::head(index, put));
+        let mut value = Vec::with_capacity(self.body.len());
+        self.write_value(index, put, &mut value);
         value
     }
 
     /// Whether these bytes are a value of this key, of whatever PUT.
     pub fn is_value(&self, index: u32, bytes: &[u8]) -> bool {
-        bytes.len() == self.body.len() && self.fits(index, 0, bytes)
+        bytes.len() == self.value_bytes_of(index) && self.fits(index, 0, bytes)
     }
 
     /// Whether these bytes can stand at this place of a value of this key.
@@ -81,6 +159,16 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mixed_items_span_their_ranges() {
+        let contents = Contents::new(7, 4_096).with_shape(Shape::MixedItems);
+        let names = (0..1_000).map(|index| KEY_BYTES + contents.name_suffix(index).len());
+        assert_eq!((names.clone().min(), names.max()), (Some(40), Some(60)));
+        let values = (0..1_000).map(|index| contents.value(index, 0).len());
+        assert_eq!((values.clone().min(), values.max()), (Some(100), Some(4_096)));
+        assert!(contents.is_value(5, &contents.value(5, 1)));
+    }
 
     #[test]
     fn keys_are_text_and_differ() {

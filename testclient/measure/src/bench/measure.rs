@@ -19,7 +19,7 @@ use super::generator::{Generator, Load, Pace};
 use super::harness::{Measured, Times};
 use super::load::{Mix, Stream, Tally};
 use super::ping::Ping;
-use super::pipelined::{Pipelined, Protocol, Workload};
+use super::pipelined::{self, Pipelined, Protocol, Workload};
 use super::plan::{self, Cell, SOCKETS, Shape};
 use super::probe::{Between, Snapshot};
 use super::processors::{self, Pinning, Processors};
@@ -229,6 +229,7 @@ impl Bench {
             Some(_) => Protocol::Violet(Format::Raw, IdKind::Session),
         };
         let workload = Workload {
+            shape: pipelined::Shape::Plain,
             seed: self.seed,
             keys: plan::keys(cell.value_bytes),
             value_bytes: cell.value_bytes,

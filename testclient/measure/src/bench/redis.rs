@@ -41,7 +41,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
     }
 }
 
-/// Appends `GET key` or `SET key value`.
+/// Appends `GET key` or `SET key value`. The reference for the faster encoder of pipelines.
+#[cfg(test)]
 pub fn write_request(key: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
     let parts = [Some(&b"GET"[..]), Some(key)];
     let parts = match value {

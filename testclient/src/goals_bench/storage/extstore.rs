@@ -4,8 +4,7 @@
 //! cache, because version 1 cgroups do not throttle writers and would kill one whose dirty pages fill the limit.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use super::super::runner::Runner;
 use super::super::sample::{self, MEMCACHED, VIOLET};
 use super::cgroup::Parent;
 use super::{Measured, Node, SESSIONS, evict, skip, writes};
+use crate::client_loads::memcached_stat;
 use crate::cluster_bench::subjects;
 use crate::servers::scratch::Scratch;
 
@@ -104,14 +104,9 @@ fn memcached_command(program: &Path, port: u16, data: &Path) -> Command {
 
 /// Fails unless memcached holds every key. Returns its version.
 fn check_complete(server: SocketAddr, keys: u32) -> Result<String> {
-    let (mut stream, mut stats) = (TcpStream::connect(server)?, String::new());
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    stream.write_all(b"stats\r\nquit\r\n")?;
-    stream.read_to_string(&mut stats)?;
-    let stat = |name| stats.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("unknown");
-    let (items, misses) = (stat("STAT curr_items "), stat("STAT get_misses "));
+    let (items, misses) = (memcached_stat(server, "curr_items")?, memcached_stat(server, "get_misses")?);
     if items != keys.to_string() {
         bail!("memcached kept {items} of {keys} keys, with {misses} misses");
     }
-    Ok(stat("STAT version ").to_owned())
+    memcached_stat(server, "version")
 }

@@ -89,14 +89,7 @@ impl Node {
 /// PUTs of keys and values that total `data_mib`.
 fn writes(runner: &Runner<'_>, data_mib: u64) -> Workload {
     let keys = (data_mib << 20).div_ceil(RECORD_BYTES) as u32;
-    Workload {
-        seed: runner.seed,
-        keys,
-        value_bytes: VALUE_BYTES,
-        get_percent: 0,
-        clients: CLIENTS,
-        depth: DEPTH,
-    }
+    Workload { keys, value_bytes: VALUE_BYTES, clients: CLIENTS, depth: DEPTH, ..runner.workload(0) }
 }
 
 /// A field of `/proc/PID/io`.

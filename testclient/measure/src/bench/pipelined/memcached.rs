@@ -1,4 +1,4 @@
-//! Pipelines for memcached over TCP. Reads are one multi-key `get`, which lets extstore submit their I/O together.
+//! Pipelines for memcached over TCP. Reads can be one multi-key `get`, which lets extstore submit their I/O together.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,12 +8,14 @@ use std::time::Duration;
 use super::super::codec::{Answer, Kind};
 use super::super::contents::{Contents, KEY_BYTES};
 use super::resp::{TIMEOUT, connect};
-use super::{Operation, Transport};
+use super::{Operation, Transport, write_decimal};
+
+const REFUSAL: &[u8] = b"SERVER_ERROR ";
 
 /// The command that a PUT becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// `set` without a TTL.
+    /// `set` with the workload's TTL, if it has one.
     Set,
     /// `set` with a TTL of 1 s.
     SetForSecond,
@@ -26,11 +28,16 @@ pub enum Verb {
 impl Verb {
     fn encode(self, contents: &Contents, key: u32, out: &mut Vec<u8>) -> io::Result<()> {
         out.extend_from_slice(if self == Self::Increment { b"incr " } else { b"set " });
-        out.extend_from_slice(&contents.key(key));
+        contents.write_name(key, out);
         match self {
             Self::Set | Self::SetForSecond => {
-                write!(out, " 0 {} {}\r\n", u8::from(self == Self::SetForSecond), contents.value_bytes())?;
-                out.extend(contents.value(key, 0));
+                let ttl = if self == Self::SetForSecond { 1 } else { contents.ttl_seconds().unwrap_or(0) };
+                out.extend_from_slice(b" 0 ");
+                write_decimal(ttl as usize, out);
+                out.push(b' ');
+                write_decimal(contents.value_bytes_of(key), out);
+                out.extend_from_slice(b"\r\n");
+                contents.write_value(key, 0, out);
             }
             Self::SetZero => out.extend_from_slice(b" 0 0 1\r\n0"),
             Self::Increment => out.extend_from_slice(b" 1"),
@@ -46,16 +53,13 @@ impl Verb {
                 matches!(line, [b'1'..=b'9', rest @ .., b'\r', b'\n'] if rest.iter().all(u8::is_ascii_digit))
             }
         };
-        if is_right {
-            Some(Answer::Right)
-        } else {
-            line.starts_with(b"SERVER_ERROR ").then_some(Answer::Refused)
-        }
+        if is_right { Some(Answer::Right) } else { line.starts_with(REFUSAL).then_some(Answer::Refused) }
     }
 }
 
 pub struct Memcached {
     stream: TcpStream,
+    has_multi_key_gets: bool,
     replies: Replies,
 }
 
@@ -63,6 +67,8 @@ pub struct Memcached {
 struct Replies {
     contents: Contents,
     verb: Verb,
+    /// One `get` carries the whole pipeline, and its reply has not ended.
+    is_multi_key: bool,
     /// The first operation that the next reply can belong to.
     next: usize,
     /// The start of an incomplete reply.
@@ -71,8 +77,15 @@ struct Replies {
 
 impl Memcached {
     pub fn connect(server: SocketAddr, contents: &Contents, verb: Verb) -> io::Result<Self> {
-        let replies = Replies { contents: contents.clone(), verb, next: 0, unparsed: Vec::new() };
-        Ok(Self { stream: connect(&server)?, replies })
+        Ok(Self {
+            stream: connect(&server)?,
+            has_multi_key_gets: false,
+            replies: Replies::new(contents, verb),
+        })
+    }
+
+    pub fn with_multi_key_gets(self) -> Self {
+        Self { has_multi_key_gets: true, ..self }
     }
 }
 
@@ -83,17 +96,16 @@ impl Transport for Memcached {
 
     fn send(&mut self, _: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()> {
         let contents = &self.replies.contents;
-        if operations.iter().all(|operation| operation.kind == Kind::Get) {
-            buffer.extend_from_slice(b"get");
-            for operation in operations {
-                buffer.push(b' ');
-                buffer.extend_from_slice(&contents.key(operation.key));
-            }
-            buffer.extend_from_slice(b"\r\n");
+        self.replies.is_multi_key =
+            self.has_multi_key_gets && operations.iter().all(|operation| operation.kind == Kind::Get);
+        if self.replies.is_multi_key {
+            encode_get(contents, operations, buffer);
         } else {
-            for &Operation { kind, key, .. } in operations {
-                assert_eq!(kind, Kind::Put, "a pipeline does not mix reads and writes");
-                self.replies.verb.encode(contents, key, buffer)?;
+            for operation in operations {
+                match operation.kind {
+                    Kind::Get => encode_get(contents, &[*operation], buffer),
+                    Kind::Put => self.replies.verb.encode(contents, operation.key, buffer)?,
+                }
             }
         }
         self.replies.next = 0;
@@ -117,46 +129,117 @@ impl Transport for Memcached {
 }
 
 impl Replies {
-    /// Returns whether the pipeline is complete. A miss keeps no answer, so it counts as lost.
+    fn new(contents: &Contents, verb: Verb) -> Self {
+        Self { contents: contents.clone(), verb, is_multi_key: false, next: 0, unparsed: Vec::new() }
+    }
+
+    /// Returns whether the pipeline is complete. Whole replies are checked in place, because they can be large.
     fn on_bytes(&mut self, bytes: &[u8], operations: &mut [Operation]) -> io::Result<bool> {
-        self.unparsed.extend_from_slice(bytes);
-        let (mut rest, mut is_complete) = (self.unparsed.as_slice(), false);
+        let mut unparsed = std::mem::take(&mut self.unparsed);
+        if unparsed.is_empty() {
+            unparsed.extend_from_slice(self.parse(bytes, operations)?);
+        } else {
+            unparsed.extend_from_slice(bytes);
+            let parsed = unparsed.len() - self.parse(&unparsed, operations)?.len();
+            unparsed.drain(..parsed);
+        }
+        self.unparsed = unparsed;
+        Ok(self.next == operations.len() && !self.is_multi_key)
+    }
+
+    /// Returns the start of an incomplete reply.
+    fn parse<'a>(&mut self, mut rest: &'a [u8], operations: &mut [Operation]) -> io::Result<&'a [u8]> {
         while let Some(end) = rest.iter().position(|&byte| byte == b'\n') {
             let (line, after) = rest.split_at(end + 1);
             let unexpected = || io::Error::other(format!("unexpected reply: {}", line.escape_ascii()));
-            let open = &mut operations[self.next..];
-            if let Some(key) = line.strip_prefix(b"VALUE ").and_then(|head| head.get(..KEY_BYTES)) {
-                let Some((value, after)) = after.split_at_checked(self.contents.value_bytes() + 2) else {
-                    break;
-                };
-                let hit =
-                    open.iter().position(|read| self.contents.key(read.key) == key).ok_or_else(unexpected)?;
-                let value = value.strip_suffix(b"\r\n");
-                let is_right = value.is_some_and(|value| self.contents.is_value(open[hit].key, value));
-                open[hit].answer = Some(if is_right { Answer::Right } else { Answer::Wrong });
-                self.next += hit + 1;
+            let Some(head) = line.strip_prefix(b"VALUE ") else {
+                self.on_last_line(line, operations).ok_or_else(unexpected)?;
                 rest = after;
                 continue;
-            }
-            if line == b"END\r\n" {
-                is_complete = true;
-            } else {
-                let write =
-                    open.first_mut().filter(|first| first.kind == Kind::Put).ok_or_else(unexpected)?;
-                write.answer = Some(self.verb.answer(line).ok_or_else(unexpected)?);
-                self.next += 1;
-                is_complete = self.next == operations.len();
+            };
+            let open = self.open(operations).ok_or_else(unexpected)?;
+            let is_named = |read: &Operation| {
+                head.starts_with(&self.contents.key(read.key))
+                    && head[KEY_BYTES..].starts_with(self.contents.name_suffix(read.key))
+            };
+            let hit = open.iter().position(is_named).ok_or_else(unexpected)?;
+            let key = open[hit].key;
+            let Some((value, after)) = after.split_at_checked(self.contents.value_bytes_of(key) + 2) else {
+                break;
+            };
+            let is_right =
+                value.strip_suffix(b"\r\n").is_some_and(|value| self.contents.is_value(key, value));
+            open[hit].answer = Some(if is_right { Answer::Right } else { Answer::Wrong });
+            if self.is_multi_key {
+                self.next += hit + 1;
             }
             rest = after;
         }
-        self.unparsed.drain(..self.unparsed.len() - rest.len());
-        Ok(is_complete)
+        Ok(rest)
     }
+
+    /// The remaining operations of the command that is being answered.
+    fn open<'a>(&self, operations: &'a mut [Operation]) -> Option<&'a mut [Operation]> {
+        let end = if self.is_multi_key { operations.len() } else { self.next + 1 };
+        operations.get_mut(self.next..end)
+    }
+
+    /// Ends a command, or returns `None` if the line cannot. A miss in a multi-key `get` keeps no answer, so it counts as
+    /// lost: extstore may drop a read.
+    fn on_last_line(&mut self, line: &[u8], operations: &mut [Operation]) -> Option<()> {
+        let open = self.open(operations)?;
+        self.next += open.len();
+        let was_multi_key = std::mem::take(&mut self.is_multi_key);
+        match open {
+            [write] if write.kind == Kind::Put => write.answer = Some(self.verb.answer(line)?),
+            reads if line.starts_with(REFUSAL) => {
+                reads.iter_mut().for_each(|read| read.answer = Some(Answer::Refused))
+            }
+            _ if line != b"END\r\n" => return None,
+            [miss] if !was_multi_key && miss.answer.is_none() => {
+                miss.answer = Some(if Contents::is_absent(miss.key) { Answer::Right } else { Answer::Wrong });
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+fn encode_get(contents: &Contents, reads: &[Operation], out: &mut Vec<u8>) {
+    out.extend_from_slice(b"get");
+    for read in reads {
+        out.push(b' ');
+        contents.write_name(read.key, out);
+    }
+    out.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::super::contents::{ABSENT, Shape};
     use super::*;
+
+    #[test]
+    fn only_an_absent_key_may_miss_among_mixed_commands() {
+        let contents = Contents::new(1, 4_096).with_shape(Shape::MixedItems);
+        let mut text = b"STORED\r\nEND\r\nEND\r\nSERVER_ERROR busy\r\nVALUE ".to_vec();
+        contents.write_name(4, &mut text);
+        write!(text, " 0 {}\r\n", contents.value_bytes_of(4)).unwrap();
+        contents.write_value(4, 0, &mut text);
+        text.extend_from_slice(b"\r\nEND\r\n");
+        for size in [1, 7, text.len()] {
+            let mut operations =
+                [0, ABSENT, 2, 3, 4].map(|key| Operation { kind: Kind::Get, key, answer: None });
+            operations[0].kind = Kind::Put;
+            let mut replies = Replies::new(&contents, Verb::Set);
+            let complete =
+                text.chunks(size).position(|bytes| replies.on_bytes(bytes, &mut operations).unwrap());
+            assert_eq!(complete, Some(text.chunks(size).count() - 1));
+            let expected = [Answer::Right, Answer::Right, Answer::Wrong, Answer::Refused, Answer::Right];
+            assert_eq!(operations.map(|operation| operation.answer), expected.map(Some));
+            assert!(replies.on_bytes(b"END\r\n", &mut operations).is_err());
+        }
+    }
 
     #[test]
     fn only_a_number_answers_an_increment() {
@@ -173,7 +256,7 @@ mod tests {
         };
         let text = [hit(0, 0), hit(2, 9), hit(0, 0), b"END\r\n".to_vec()].concat();
         let mut operations = [0, 1, 2, 0].map(|key| Operation { kind: Kind::Get, key, answer: None });
-        let mut replies = Replies { contents, verb: Verb::Set, next: 0, unparsed: Vec::new() };
+        let mut replies = Replies { is_multi_key: true, ..Replies::new(&contents, Verb::Set) };
         let complete = text.chunks(7).position(|bytes| replies.on_bytes(bytes, &mut operations).unwrap());
         assert_eq!(complete, Some(text.chunks(7).count() - 1));
         let expected = [Some(Answer::Right), None, Some(Answer::Wrong), Some(Answer::Right)];

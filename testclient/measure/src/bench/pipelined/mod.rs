@@ -5,8 +5,10 @@
 //! [`etcd`]), and the generator costs about the same for each. Nothing is retried except during a preload.
 
 mod etcd;
+mod items;
 mod memcached;
 mod resp;
+mod source;
 mod udp;
 
 use std::io;
@@ -17,22 +19,22 @@ use std::time::{Duration, Instant};
 use rustix::event::{Timespec, epoll};
 use violet_client::{Format, Key};
 
+pub use self::items::batches_items;
 pub use self::memcached::Verb;
+use self::source::{Owners, Source};
 use super::codec::{Answer, Kind};
 use super::contents::Contents;
+pub use super::contents::Shape;
 use super::load::{Stream, Tally};
-use super::redis::master_of;
 use crate::load::IdKind;
 use crate::routes::Routes;
 use crate::values::Random;
-use crate::workload::{Draw, KeyOrder};
+use crate::workload::KeyOrder;
 
 /// The interval between timeout checks.
 const TICK: Duration = Duration::from_millis(5);
 /// A preload fails after this long without progress. It spans several reply windows of a node that refuses writes.
 const PRELOAD_TIME_MAX: Duration = Duration::from_secs(60);
-/// A prime that scatters key ranks, so that popular keys are not neighbours in a server's files.
-const RANK_STRIDE: u64 = 2_654_435_761;
 /// Events per `epoll_wait`.
 const EVENTS_MAX: usize = 64;
 
@@ -43,12 +45,14 @@ pub enum Protocol {
     Violet(Format, IdKind),
     /// Raw batches with session IDs and split replies, in datagrams of at most this many bytes, with GSO and GRO.
     VioletSplit(u16),
+    /// One raw datagram per operation, with session IDs.
+    VioletUnbatched,
     /// RESP. A pipeline with writes ends in `WAIT` for this many replicas, unless that is 0.
     Resp(usize),
-    /// memcached's text protocol over TCP, for one server. The workload must be all GETs or all PUTs.
+    /// memcached's text protocol, with the clients spread over the servers. A pipeline of GETs is one multi-key `get`.
     Memcached,
-    /// The same with this command for each PUT, and with the clients spread over the servers.
-    MemcachedWrites(Verb),
+    /// The same with one command per operation, and this one for each PUT.
+    MemcachedCommands(Verb),
     /// Raw requests at depth 1 for the bare relay, whose replies are checked only by length.
     Relay,
     /// etcd's JSON gateway, at depth 1.
@@ -73,16 +77,24 @@ pub enum Entry {
 pub struct Workload {
     /// Determines keys and values.
     pub seed: u64,
+    /// Plain keys or items.
+    pub shape: Shape,
     /// The number of keys.
     pub keys: u32,
-    /// The length of each value.
+    /// The length of each value, or of the longest.
     pub value_bytes: usize,
     /// The share of GETs; the rest are PUTs.
     pub get_percent: u32,
     /// Concurrent pipelines.
     pub clients: usize,
-    /// Operations per pipeline; at most 64 for Violet.
+    /// Operations per pipeline; at most 64 in a Violet batch.
     pub depth: usize,
+}
+
+impl Workload {
+    fn contents(self) -> Contents {
+        Contents::new(self.seed, self.value_bytes).with_shape(self.shape)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +120,7 @@ struct Client {
     transport: Box<dyn Transport>,
     /// Empty while the client is idle.
     operations: Vec<Operation>,
-    server: usize,
+    due: Instant,
     sent_at: Instant,
 }
 
@@ -119,20 +131,26 @@ enum Mode {
     Drain,
 }
 
+/// Starts pipelines at a fixed rate, on each client in turn.
+#[derive(Clone, Copy)]
+struct Schedule {
+    interval: Duration,
+    due: Instant,
+    client: usize,
+}
+
 /// A running load.
 pub struct Pipelined {
     workload: Workload,
-    /// The keys that each server owns. A preload removes them as it goes.
-    keys: Vec<Vec<u32>>,
+    source: Source,
+    /// The keys of each server that a preload has yet to write.
+    unwritten: Vec<Vec<u32>>,
     clients: Vec<Client>,
     epoll: OwnedFd,
     random: Random,
-    /// Draws key ranks, unless keys are uniform.
-    ranks: Option<Draw>,
+    schedule: Option<Schedule>,
     entry: Entry,
     servers: usize,
-    /// The placement of a Violet cluster.
-    routes: Option<Routes>,
     contents: Contents,
     next_tick: Instant,
     send_buffer: Vec<u8>,
@@ -146,30 +164,29 @@ impl Pipelined {
     /// # Errors
     /// If a socket cannot be opened or the placement cannot be fetched.
     pub fn new(protocol: Protocol, servers: &[SocketAddr], workload: Workload, run: u32) -> io::Result<Self> {
-        let contents = Contents::new(workload.seed, workload.value_bytes);
-        let routes = match protocol {
-            Protocol::Violet(..) | Protocol::VioletSplit(_) if 1 < servers.len() => {
-                Some(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
+        let contents = workload.contents();
+        let owners = match protocol {
+            Protocol::Violet(..) | Protocol::VioletSplit(_) | Protocol::VioletUnbatched
+                if 1 < servers.len() =>
+            {
+                Owners::Coordinators(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
             }
-            _ => None,
+            Protocol::Resp(_) => Owners::Masters(servers.len()),
+            _ => Owners::Any,
         };
-        let owners =
-            if routes.is_some() || matches!(protocol, Protocol::Resp(_)) { servers.len() } else { 1 };
-        let keys = keys_by_server(routes.as_ref(), owners, &contents, workload.keys);
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut clients = Vec::new();
         for client in 0..workload.clients {
             let udp = |format, ids, limit| udp::Udp::open(servers, &contents, format, ids, limit);
+            let memcached =
+                |verb| memcached::Memcached::connect(servers[client % servers.len()], &contents, verb);
             let transport: Box<dyn Transport> = match protocol {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
+                Protocol::VioletUnbatched => Box::new(udp(Format::Raw, IdKind::Session, None)?.unbatched()),
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
-                Protocol::Memcached => {
-                    Box::new(memcached::Memcached::connect(servers[0], &contents, Verb::Set)?)
-                }
-                Protocol::MemcachedWrites(verb) => {
-                    Box::new(memcached::Memcached::connect(servers[client % servers.len()], &contents, verb)?)
-                }
+                Protocol::Memcached => Box::new(memcached(Verb::Set)?.with_multi_key_gets()),
+                Protocol::MemcachedCommands(verb) => Box::new(memcached(verb)?),
                 Protocol::Relay => Box::new(udp(Format::Raw, IdKind::Course, None)?.for_relay()),
                 Protocol::EtcdJson => {
                     Box::new(etcd::Etcd::connect(servers[client % servers.len()], &contents)?)
@@ -179,18 +196,23 @@ impl Pipelined {
                 let token = epoll::EventData::new_u64((client as u64) << 32 | index as u64);
                 epoll::add(&epoll, socket, token, epoll::EventFlags::IN)?;
             }
-            clients.push(Client { transport, operations: Vec::new(), server: 0, sent_at: Instant::now() });
+            clients.push(Client {
+                transport,
+                operations: Vec::new(),
+                due: Instant::now(),
+                sent_at: Instant::now(),
+            });
         }
         Ok(Self {
             workload,
-            keys,
+            source: Source::new(workload, owners, servers.len()),
+            unwritten: vec![Vec::new(); servers.len()],
             clients,
             epoll,
             random: Random::new(workload.seed.wrapping_add(run.into())),
-            ranks: None,
+            schedule: None,
             entry: Entry::Owner,
             servers: servers.len(),
-            routes,
             contents,
             next_tick: Instant::now(),
             send_buffer: Vec::new(),
@@ -199,16 +221,34 @@ impl Pipelined {
         })
     }
 
-    /// Draws keys in this order instead of uniformly. Only for a single server.
+    /// Draws keys in this order instead of uniformly.
     #[must_use]
-    pub fn with_order(self, order: KeyOrder) -> Self {
-        Self { ranks: Some(Draw::new(order, self.workload.keys as usize)), ..self }
+    pub fn with_order(mut self, order: KeyOrder) -> Self {
+        self.source.set_order(order);
+        self
+    }
+
+    /// Sends this share of the GETs for keys that are never written.
+    #[must_use]
+    pub fn with_misses(mut self, percent: usize) -> Self {
+        self.source.set_misses(percent);
+        self
     }
 
     /// Sends pipelines to other nodes than the owners of their keys.
     #[must_use]
-    pub fn with_entry(self, entry: Entry) -> Self {
+    pub fn with_entry(mut self, entry: Entry) -> Self {
+        if matches!(entry, Entry::Random | Entry::First) {
+            self.source.ignore_owners();
+        }
         Self { entry, ..self }
+    }
+
+    /// Offers this many operations per second from now on. Latency then counts from when a pipeline was due.
+    #[must_use]
+    pub fn with_rate(self, rate: u32) -> Self {
+        let interval = Duration::from_secs(self.workload.depth as u64) / rate;
+        Self { schedule: Some(Schedule { interval, due: Instant::now(), client: 0 }), ..self }
     }
 
     /// Writes every key, retrying refused and lost writes.
@@ -224,7 +264,9 @@ impl Pipelined {
     /// # Errors
     /// If the preload times out.
     pub fn preload_until_failure(&mut self) -> io::Result<u32> {
-        self.keys.iter_mut().for_each(|keys| keys.reverse());
+        for key in (0..self.workload.keys).rev() {
+            self.unwritten[self.source.owner(key)].push(key);
+        }
         let mut progressed_at = Instant::now();
         while self.tally.answered < self.workload.keys.into() && self.tally.wrong == 0 {
             let before = self.tally.answered;
@@ -236,7 +278,7 @@ impl Pipelined {
             }
         }
         let in_flight = self.clients.iter().flat_map(|client| &client.operations).map(|write| write.key);
-        Ok(self.keys.iter().flatten().copied().chain(in_flight).min().unwrap_or(self.workload.keys))
+        Ok(self.unwritten.iter().flatten().copied().chain(in_flight).min().unwrap_or(self.workload.keys))
     }
 
     fn preload_error(&self) -> io::Error {
@@ -254,14 +296,13 @@ impl Pipelined {
             for index in 0..self.clients.len() {
                 let client = &self.clients[index];
                 if client.operations.is_empty() || client.transport.has_timed_out(now - client.sent_at)? {
-                    self.finish(index, mode);
-                    self.start(index, mode)?;
+                    self.advance(index, mode)?;
                 }
             }
         }
         let empty = epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
         let mut events = [empty; EVENTS_MAX];
-        let timeout = Timespec::try_from(TICK).expect("a few milliseconds");
+        let timeout = Timespec::try_from(self.start_due(now, mode)?).expect("a few milliseconds");
         let count = match epoll::wait(&self.epoll, &mut events, Some(&timeout)) {
             Err(rustix::io::Errno::INTR) => 0,
             result => result?,
@@ -270,11 +311,33 @@ impl Pipelined {
             let (index, socket) = ((token >> 32) as usize, token as u32 as usize);
             let client = &mut self.clients[index];
             if client.transport.receive(socket, &mut client.operations, &mut self.receive_buffer)? {
-                self.finish(index, mode);
-                self.start(index, mode)?;
+                self.advance(index, mode)?;
             }
         }
         Ok(())
+    }
+
+    /// Starts the scheduled pipelines that are due, and returns how long to wait for replies.
+    fn start_due(&mut self, now: Instant, mode: Mode) -> io::Result<Duration> {
+        while let Some(Schedule { interval, due, client }) = self.schedule
+            && self.clients[client].operations.is_empty()
+        {
+            if now < due {
+                return Ok(TICK.min(due - now));
+            }
+            self.start(client, mode)?;
+            self.clients[client].due = due;
+            self.tally.lateness.saturating_record((now - due).as_nanos() as u64);
+            self.schedule =
+                Some(Schedule { interval, due: due + interval, client: (client + 1) % self.clients.len() });
+        }
+        Ok(TICK)
+    }
+
+    /// Ends a client's pipeline and, in a closed loop, starts its next.
+    fn advance(&mut self, index: usize, mode: Mode) -> io::Result<()> {
+        self.finish(index, mode);
+        if self.schedule.is_none() { self.start(index, mode) } else { Ok(()) }
     }
 
     fn finish(&mut self, index: usize, mode: Mode) {
@@ -288,41 +351,37 @@ impl Pipelined {
                 Some(Answer::Partial) | None => self.tally.lost += 1,
             }
             if mode == Mode::Preload && operation.answer != Some(Answer::Right) {
-                self.keys[client.server].push(operation.key);
+                self.unwritten[self.source.owner(operation.key)].push(operation.key);
             }
         }
         if 0 < right {
             self.tally.answered += right;
-            self.tally.latency.saturating_record_n(client.sent_at.elapsed().as_nanos() as u64, right);
+            self.tally.latency.saturating_record_n(client.due.elapsed().as_nanos() as u64, right);
         }
     }
 
     fn start(&mut self, index: usize, mode: Mode) -> io::Result<()> {
-        let Some(server) = self.draw_server().filter(|_| mode != Mode::Drain) else { return Ok(()) };
-        let (client, keys) = (&mut self.clients[index], &mut self.keys[server]);
-        if mode == Mode::Preload {
-            let next = keys.drain(keys.len().saturating_sub(self.workload.depth)..);
-            client.operations.extend(next.map(|key| Operation { kind: Kind::Put, key, answer: None }));
-        } else {
-            client.operations.extend((0..self.workload.depth).map(|_| {
-                let is_get = self.random.below(100) < self.workload.get_percent as usize;
-                let kind = if is_get { Kind::Get } else { Kind::Put };
-                let drawn = match &mut self.ranks {
-                    Some(ranks) => {
-                        (ranks.next(&mut self.random) as u64 * RANK_STRIDE % keys.len() as u64) as usize
-                    }
-                    None => self.random.below(keys.len()),
-                };
-                // Skipping the table saves a cache miss.
-                let key = if keys.len() == self.workload.keys as usize { drawn as u32 } else { keys[drawn] };
-                Operation { kind, key, answer: None }
-            }));
-        }
+        let server = match mode {
+            Mode::Run => self.source.fill(&mut self.clients[index].operations, &mut self.random),
+            Mode::Preload => {
+                let Some(server) = self.draw_server() else { return Ok(()) };
+                let keys = &mut self.unwritten[server];
+                let next = keys.drain(keys.len().saturating_sub(self.workload.depth)..);
+                self.clients[index].operations.extend(next.map(|key| Operation {
+                    kind: Kind::Put,
+                    key,
+                    answer: None,
+                }));
+                server
+            }
+            Mode::Drain => return Ok(()),
+        };
+        let (client, now) = (&mut self.clients[index], Instant::now());
         self.tally.sent += client.operations.len() as u64;
-        (client.server, client.sent_at) = (server, Instant::now());
+        (client.due, client.sent_at) = (now, now);
         self.send_buffer.clear();
-        let target = match (self.entry, &self.routes, &client.operations[..]) {
-            (Entry::Replica, Some(routes), [Operation { kind: Kind::Get, key, .. }]) => {
+        let target = match (self.entry, &self.source.owners, &client.operations[..]) {
+            (Entry::Replica, Owners::Coordinators(routes), [Operation { kind: Kind::Get, key, .. }]) => {
                 routes.server(&parse(&self.contents.key(*key)), false, &mut self.random)
             }
             (Entry::Owner | Entry::Replica, ..) => server,
@@ -332,11 +391,11 @@ impl Pipelined {
         client.transport.send(target, &client.operations, &mut self.send_buffer)
     }
 
-    /// Weights servers by their key count, so that all keys are equally likely.
+    /// Weights servers by their unwritten keys, so that a preload ends on all at once.
     fn draw_server(&mut self) -> Option<usize> {
-        let drawn = self.random.below(self.keys.iter().map(Vec::len).sum());
+        let drawn = self.random.below(self.unwritten.iter().map(Vec::len).sum());
         let mut total = 0;
-        self.keys.iter().position(|keys| {
+        self.unwritten.iter().position(|keys| {
             total += keys.len();
             drawn < total
         })
@@ -372,21 +431,12 @@ fn parse(key: &[u8]) -> Key {
     Key::parse(key).expect("32 bytes are valid")
 }
 
-/// Without `routes`, the servers are the masters of a Redis cluster.
-fn keys_by_server(routes: Option<&Routes>, servers: usize, contents: &Contents, count: u32) -> Vec<Vec<u32>> {
-    if servers == 1 {
-        return vec![(0..count).collect()];
+/// Appends a number, at a fraction of the cost of `write!`.
+fn write_decimal(number: usize, out: &mut Vec<u8>) {
+    if 10 <= number {
+        write_decimal(number / 10, out);
     }
-    let (mut keys, mut random) = (vec![Vec::new(); servers], Random::new(0));
-    for index in 0..count {
-        let key = contents.key(index);
-        let server = match routes {
-            Some(routes) => routes.server(&parse(&key), true, &mut random),
-            None => master_of(&key, servers),
-        };
-        keys[server].push(index);
-    }
-    keys
+    out.push(b'0' + (number % 10) as u8);
 }
 
 #[cfg(test)]
@@ -395,10 +445,38 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_schedule_starts_only_due_pipelines_on_idle_clients() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let workload = Workload {
+            seed: 1,
+            shape: Shape::Items,
+            keys: 10,
+            value_bytes: 100,
+            get_percent: 50,
+            clients: 3,
+            depth: 4,
+        };
+        let load = Pipelined::new(Protocol::VioletUnbatched, &[silent.local_addr().unwrap()], workload, 1);
+        let mut load = load.unwrap().with_rate(40);
+        let first = load.schedule.unwrap().due;
+        for (ms, sent) in [(0, 4), (99, 4), (100, 8), (900, 12)] {
+            load.start_due(first + Duration::from_millis(ms), Mode::Run).unwrap();
+            assert_eq!(load.tally.sent, sent, "{ms} ms");
+        }
+    }
+
+    #[test]
     fn unanswered_requests_are_lost_even_in_a_short_run() {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let workload =
-            Workload { seed: 1, keys: 10, value_bytes: 100, get_percent: 50, clients: 3, depth: 1 };
+        let workload = Workload {
+            seed: 1,
+            shape: Shape::Plain,
+            keys: 10,
+            value_bytes: 100,
+            get_percent: 50,
+            clients: 3,
+            depth: 1,
+        };
         let mut load = Pipelined::new(Protocol::Relay, &[silent.local_addr().unwrap()], workload, 1).unwrap();
         load.poll(Mode::Run).unwrap();
         let times = Times { warm_up: Duration::ZERO, measured: Duration::ZERO };

@@ -8,20 +8,19 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use super::super::codec::{Answer, Kind};
-use super::super::contents::{Contents, HEAD_BYTES, KEY_BYTES};
+use super::super::contents::{Contents, KEY_BYTES};
 use super::super::redis::{self, Reply};
-use super::{Operation, Transport};
+use super::{Operation, Transport, write_decimal};
 
 /// TCP loses nothing, so a server that is silent for this long has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// The offset of the key in both GET and SET.
-const KEY_AT: usize = "*2\r\n$3\r\nGET\r\n$32\r\n".len();
 
 pub struct Resp {
     streams: Vec<TcpStream>,
     contents: Contents,
-    get: Vec<u8>,
-    set: Vec<u8>,
+    /// What precedes the key of a `SET`, and what follows its value.
+    set_start: &'static str,
+    set_end: String,
     /// The `WAIT` command and its expected result.
     wait: Option<(String, String)>,
     sets: u32,
@@ -33,16 +32,17 @@ pub struct Resp {
 
 impl Resp {
     pub fn connect(masters: &[SocketAddr], contents: &Contents, replicas: usize) -> io::Result<Self> {
-        let (mut get, mut set) = (Vec::new(), Vec::new());
-        redis::write_request(&contents.key(0), None, &mut get);
-        redis::write_request(&contents.key(0), Some(&contents.value(0, 0)), &mut set);
+        let (set_start, set_end) = match contents.ttl_seconds().map(|ttl| ttl.to_string()) {
+            Some(ttl) => ("*5\r\n$3\r\nSET\r\n", format!("\r\n$2\r\nEX\r\n${}\r\n{ttl}\r\n", ttl.len())),
+            None => ("*3\r\n$3\r\nSET\r\n", "\r\n".to_owned()),
+        };
         let count = replicas.to_string();
         let wait = format!("*3\r\n$4\r\nWAIT\r\n${}\r\n{count}\r\n$1\r\n0\r\n", count.len());
         Ok(Self {
             streams: masters.iter().map(connect).collect::<io::Result<_>>()?,
             contents: contents.clone(),
-            get,
-            set,
+            set_start,
+            set_end,
             wait: (0 < replicas).then_some((wait, count)),
             sets: 0,
             replies_seen: 0,
@@ -53,18 +53,18 @@ impl Resp {
 
     fn encode(&mut self, operations: &[Operation], out: &mut Vec<u8>) {
         let sets_before = self.sets;
-        for operation in operations {
-            let key_at = out.len() + KEY_AT;
-            match operation.kind {
-                Kind::Get => out.extend_from_slice(&self.get),
-                Kind::Put => {
-                    self.sets = self.sets.wrapping_add(1);
-                    out.extend_from_slice(&self.set);
-                    let value_at = out.len() - "\r\n".len() - self.contents.value_bytes();
-                    out[value_at..][..HEAD_BYTES].copy_from_slice(&Contents::head(operation.key, self.sets));
-                }
+        for &Operation { kind, key, .. } in operations {
+            let start = if kind == Kind::Get { "*2\r\n$3\r\nGET\r\n" } else { self.set_start };
+            out.extend_from_slice(start.as_bytes());
+            write_length(KEY_BYTES + self.contents.name_suffix(key).len(), out);
+            self.contents.write_name(key, out);
+            out.extend_from_slice(b"\r\n");
+            if kind == Kind::Put {
+                self.sets = self.sets.wrapping_add(1);
+                write_length(self.contents.value_bytes_of(key), out);
+                self.contents.write_value(key, self.sets, out);
+                out.extend_from_slice(self.set_end.as_bytes());
             }
-            out[key_at..][..KEY_BYTES].copy_from_slice(&self.contents.key(operation.key));
         }
         (self.replies_seen, self.replies_expected) = (0, operations.len());
         if let Some((command, _)) = self.wait.as_ref().filter(|_| self.sets != sets_before) {
@@ -83,6 +83,7 @@ impl Resp {
                 let is_right = match (operation.kind, reply) {
                     (Kind::Put, Reply::Simple(text)) => text == b"OK",
                     (Kind::Get, Reply::Bulk(Some(value))) => self.contents.is_value(operation.key, value),
+                    (Kind::Get, Reply::Bulk(None)) => Contents::is_absent(operation.key),
                     _ => false,
                 };
                 operation.answer = Some(if is_right { Answer::Right } else { Answer::Wrong });
@@ -127,6 +128,13 @@ impl Transport for Resp {
     fn udp_port(&self) -> Option<u16> {
         None
     }
+}
+
+/// Starts a bulk string.
+fn write_length(bytes: usize, out: &mut Vec<u8>) {
+    out.push(b'$');
+    write_decimal(bytes, out);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Opens a connection without Nagle's algorithm.

@@ -1,4 +1,6 @@
 //! Pipelines as Violet batches. Each socket is one session, and each pipeline acknowledges the previous one.
+//!
+//! A request that exceeds the datagram limit travels alone, as it does in the client library.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -17,6 +19,7 @@ use super::super::codec::{Answer, Asked, Codec, Kind};
 use super::super::contents::Contents;
 use super::super::generator::PATIENCE;
 use super::super::relay::{GET_REPLY_BYTES, PUT_REPLY_BYTES};
+use super::items::ItemCodec;
 use super::{Operation, Transport};
 use crate::load::IdKind;
 use crate::sockets;
@@ -29,17 +32,30 @@ pub struct Udp {
     socket: UdpSocket,
     servers: Vec<SocketAddr>,
     codec: Codec,
+    items: Option<ItemCodec>,
     format: Format,
     ids: IdKind,
     is_relay: bool,
+    is_batched: bool,
     datagram_bytes_max: Option<u16>,
     session: u64,
     /// The sequence numbers of the current pipeline.
     sequences: Range<u32>,
-    /// Its batches and the operations in each.
+    /// Its batches, each with its part of `batched`.
     batches: Vec<(MessageId, Range<usize>)>,
-    request: Vec<u8>,
+    /// The indices of its batched operations.
+    batched: Vec<usize>,
+    singles: Vec<Single>,
+    /// The datagrams of `singles`.
+    requests: Vec<u8>,
     control: Vec<u8>,
+}
+
+/// An operation with a datagram of its own.
+struct Single {
+    id: MessageId,
+    index: usize,
+    bytes: Range<usize>,
 }
 
 impl Udp {
@@ -61,19 +77,27 @@ impl Udp {
             socket,
             servers: servers.to_vec(),
             codec: Codec::new(format.into(), contents.clone(), 0),
+            items: ItemCodec::new(contents, format),
             format,
             ids,
             is_relay: false,
+            is_batched: true,
             datagram_bytes_max,
             sequences: 0..0,
             batches: Vec::new(),
-            request: Vec::new(),
+            batched: Vec::new(),
+            singles: Vec::new(),
+            requests: Vec::new(),
             control: nix::cmsg_space!(i32),
         })
     }
 
     pub fn for_relay(self) -> Self {
         Self { is_relay: true, ..self }
+    }
+
+    pub fn unbatched(self) -> Self {
+        Self { is_batched: false, ..self }
     }
 
     fn id(&self, index: usize) -> MessageId {
@@ -86,30 +110,46 @@ impl Udp {
         id
     }
 
+    /// Appends the batches to `out`, and keeps the other datagrams in `requests`.
     fn encode(&mut self, operations: &[Operation], out: &mut Vec<u8>) {
         self.sequences = self.sequences.end..self.sequences.end + operations.len() as u32;
         self.batches.clear();
-        if let [only] = operations {
-            return self.codec.write_with_id(only.kind, only.key, self.id(0), self.sequences.start, out);
-        }
+        self.batched.clear();
+        self.singles.clear();
+        self.requests.clear();
         let limit = self.datagram_bytes_max.map_or(usize::MAX, usize::from);
         let mut batch = Batch::default();
         for (index, operation) in operations.iter().enumerate() {
-            self.request.clear();
             let (id, sequence) = (self.id(index), self.sequences.start + index as u32);
-            self.codec.write_with_id(operation.kind, operation.key, id, sequence, &mut self.request);
-            if limit < BATCH_OVERHEAD_BYTES + batch.bytes() + self.request.len() {
-                self.seal(&std::mem::take(&mut batch), index, out);
+            let start = self.requests.len();
+            match &mut self.items {
+                Some(items) => items.write(operation, id, sequence, &mut self.requests),
+                None => {
+                    self.codec.write_with_id(operation.kind, operation.key, id, sequence, &mut self.requests)
+                }
+            }
+            let bytes = start..self.requests.len();
+            if !self.is_batched || operations.len() == 1 || limit < BATCH_OVERHEAD_BYTES + bytes.len() {
+                self.singles.push(Single { id, index, bytes });
+                continue;
+            }
+            if limit < BATCH_OVERHEAD_BYTES + batch.bytes() + bytes.len() {
+                self.seal(&std::mem::take(&mut batch), out);
                 // GSO needs equal lengths, and the raw format allows trailing bytes.
                 out.resize(self.batches.len() * limit, 0);
             }
-            assert!(batch.push(&self.request), "a pipeline fits in a batch");
+            assert!(batch.push(&self.requests[bytes]), "a pipeline fits in a batch");
+            self.batched.push(index);
+            self.requests.truncate(start);
         }
-        self.seal(&batch, operations.len(), out);
+        if !batch.is_empty() {
+            self.seal(&batch, out);
+        }
     }
 
-    /// Appends the batch of the operations before `end`.
-    fn seal(&mut self, batch: &Batch, end: usize, out: &mut Vec<u8>) {
+    /// Appends the batch of the operations that were batched last.
+    fn seal(&mut self, batch: &Batch, out: &mut Vec<u8>) {
+        let end = self.batched.len();
         let number = self.session << 32 | u64::from(self.sequences.start + end as u32);
         let id = match self.datagram_bytes_max {
             Some(bytes) => batch::split_reply_id(bytes, number),
@@ -121,34 +161,38 @@ impl Udp {
 
     /// Ignores late replies to abandoned pipelines.
     fn on_datagram(&self, datagram: &[u8], operations: &mut [Operation]) {
+        if operations.is_empty() {
+            return;
+        }
         let id = self.codec.id_of(datagram);
-        if let [only] = operations
-            && id == Some(self.id(0))
-        {
-            only.answer = Some(self.check(0, only, datagram));
+        if let Some(&Single { index, .. }) = self.singles.iter().find(|single| Some(single.id) == id) {
+            operations[index].answer = Some(self.check(index, &operations[index], datagram));
             return;
         }
         let Some((_, range)) = self.batches.iter().find(|(batch, _)| Some(*batch) == id) else { return };
-        let Some(operations) = operations.get_mut(range.clone()) else { return };
+        let indices = &self.batched[range.clone()];
         let response = decode_response(self.format, batch::COMMAND, datagram);
         let answer = match response.map(|response| (response.status, response.value)) {
             Ok((Status::Success, Some(value))) => {
                 for (place, reply) in batch::replies(value.bytes) {
-                    let Some(operation) = operations.get_mut(place) else { continue };
-                    let answer = reply.map(|reply| self.check(range.start + place, operation, reply));
-                    operation.answer = answer.or(Some(Answer::Partial));
+                    let Some(&index) = indices.get(place) else { continue };
+                    let answer = reply.map(|reply| self.check(index, &operations[index], reply));
+                    operations[index].answer = answer.or(Some(Answer::Partial));
                 }
                 return;
             }
             Ok((Status::Overload, _)) => Answer::Refused,
             _ => Answer::Wrong,
         };
-        operations.iter_mut().for_each(|operation| operation.answer = Some(answer));
+        indices.iter().for_each(|&index| operations[index].answer = Some(answer));
     }
 
     fn check(&self, index: usize, operation: &Operation, reply: &[u8]) -> Answer {
         if self.codec.id_of(reply) != Some(self.id(index)) {
             return Answer::Wrong;
+        }
+        if let Some(items) = &self.items {
+            return items.check(operation, reply);
         }
         if self.is_relay {
             let expected = if operation.kind == Kind::Get { GET_REPLY_BYTES } else { PUT_REPLY_BYTES };
@@ -165,6 +209,12 @@ impl Transport for Udp {
 
     fn send(&mut self, server: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()> {
         self.encode(operations, buffer);
+        for single in &self.singles {
+            self.socket.send_to(&self.requests[single.bytes.clone()], self.servers[server])?;
+        }
+        if buffer.is_empty() {
+            return Ok(());
+        }
         let gso = self.datagram_bytes_max.as_ref().map(ControlMessage::UdpGsoSegments);
         let to = SockaddrStorage::from(self.servers[server]);
         sendmsg(
@@ -222,6 +272,19 @@ mod tests {
         let (mut out, value) = (Vec::new(), Some(Value { bytes, version: 0 }));
         encode_response(Format::Raw, &Response { value, ..Response::of_status(id, status) }, &mut out);
         out
+    }
+
+    #[test]
+    fn only_requests_above_the_mtu_travel_alone() {
+        let contents = Contents::new(1, 4_096).with_shape(super::super::Shape::MixedItems);
+        let mut udp = Udp::open(&[], &contents, Format::Raw, IdKind::Session, Some(1_472)).unwrap();
+        let mut out = Vec::new();
+        udp.encode(&pipeline(Kind::Put, 16), &mut out);
+        let requests = out.chunks(1_472).flat_map(|datagram| batch::requests(Format::Raw, datagram).unwrap());
+        let ids = requests.map(|request| udp.codec.id_of(request).unwrap());
+        assert!(ids.eq(udp.batched.iter().map(|&index| udp.id(index))));
+        assert_eq!(udp.batched.len() + udp.singles.len(), 16);
+        assert!(Some(1_400) < udp.singles.iter().map(|single| single.bytes.len()).min());
     }
 
     #[test]
