@@ -40,7 +40,7 @@ ENDURE = $(TEST) endure --violet $(VIOLET) --port $(ENDURE_PORT) --dir $(DIR)/en
 INSTRUCTIONS = $(CARGO) bench --locked --package violet-instructions --bench instructions
 BENCH = $(TEST) bench --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench.json --markdown $(DIR)/bench.md $(BENCH_OPTIONS)
 FLAME_RUN = --port $(FLAME_PORT) --dir $(DIR)/flame $(FLAME_OPTIONS)
-FLAME_HOW = --violet $(VIOLET) --seconds $(FLAME_SECONDS) $(FLAME_RUN)
+FLAME_HOW = --violet $(VIOLET) $(if $(OTHER),--other $(OTHER)) --seconds $(FLAME_SECONDS) $(FLAME_RUN)
 SIM_LONG = $(VIOLET) sim --record $(DIR)/seeds.txt
 CLUSTER = $(VIOLET) cluster --nodes $(NODES) --port $(PORT) --dir $(DIR)
 
@@ -210,7 +210,7 @@ bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (2
 	$(BENCH)
 
 .PHONY: bench-goals
-bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
+bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md
@@ -307,7 +307,7 @@ lookups: ## Measure preference list lookups per second on one core
 flamegraph: build ## Profile an episode before and after its change (EPISODE=n), or one configuration (CONFIG=name [NAME=x])
 	$(TEST) flame take $(if $(EPISODE),--episode $(EPISODE)) $(if $(CONFIG),--config $(CONFIG)) $(if $(NAME),--name $(NAME)) $(FLAME_HOW)
 
-flamegraph-all: build ## Profile all episodes and write the index: 14 x 2 x 5 runs of about 4 + FLAME_SECONDS seconds
+flamegraph-all: build ## Profile all episodes and write the index: 10 runs of about 4 + FLAME_SECONDS seconds each; OTHER=path is the build of an earlier commit that some need
 	$(TEST) flame all $(FLAME_HOW)
 
 flamegraph-diff: build ## Compare two profiles (A=name B=name) as flame graphs and tables

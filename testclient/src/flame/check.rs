@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use clap::Args;
 
-use super::episodes::{Episode, SINGLE, Side};
+use super::episodes::{Datagrams, Episode, Load, SINGLE, Side};
 use super::groups::{self, Forbidden};
 use super::sampler::Sampler;
 use super::stacks::Stacks;
@@ -45,12 +45,11 @@ const RUN: Episode = Episode {
     title: "",
     before: PLANTED,
     after: USUAL,
+    before_commit: None,
     common: &[],
     nodes: 4,
-    entry: Entry::Random,
     rate: 2_000,
-    sockets: 16,
-    traffic: SINGLE,
+    load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
     look_at: "",
     original: None,
 };

@@ -1,14 +1,17 @@
 //! The episodes: pairs of settings whose difference a flame graph shows, one row each.
 //!
 //! The first three are the original's of 2015, made again as settings; the fourth shows what lay behind
-//! its first. The others are steps of this project's own tuning that exist as settings. Both sides of
-//! an episode get the same load: the same nodes, requests and offered rate, which the slower side must
-//! be able to serve, since graphs of different amounts of work cannot be compared.
+//! its first. The others are steps of this project's own tuning that exist as settings or as an earlier commit.
+//! Both sides of an episode get the same load: the same nodes, requests and offered rate, which the slower side
+//! must be able to serve, since graphs of different amounts of work cannot be compared.
 
 use anyhow::{Result, anyhow};
 use violet_client::Format;
 use violet_measure::load::IdKind;
 use violet_measure::load::steady::Entry;
+
+#[cfg(target_os = "linux")]
+use crate::client_loads::ClientLoad;
 
 /// Settings of nodes, `(name, value)`.
 pub type Settings = &'static [(&'static str, &'static str)];
@@ -33,18 +36,16 @@ pub struct Episode {
     pub before: Side,
     /// How it is.
     pub after: Side,
+    /// The commit that `before` runs, if no setting undoes the change.
+    pub before_commit: Option<&'static str>,
     /// Settings of both.
     pub common: Settings,
     /// Nodes of the cluster.
     pub nodes: usize,
-    /// Which node the clients ask.
-    pub entry: Entry,
     /// Requests a second, offered.
     pub rate: u32,
-    /// Sockets of the generator: few make many replies go to one address.
-    pub sockets: usize,
     /// What the generator sends.
-    pub traffic: Traffic,
+    pub load: Load,
     /// What to look for in the graphs.
     pub look_at: &'static str,
     /// What the original of 2015 reported, if this is one of its three: an improvement, each time.
@@ -54,7 +55,18 @@ pub struct Episode {
 impl Episode {
     /// The request IDs of one side.
     pub fn ids(&self, side: Side) -> IdKind {
-        self.traffic.ids[usize::from(side.config == self.after.config)]
+        match self.load {
+            Load::Datagrams(Datagrams { traffic, .. }) => {
+                traffic.ids[usize::from(side.config == self.after.config)]
+            }
+            #[cfg(target_os = "linux")]
+            Load::Pipelines(_) => IdKind::Session,
+        }
+    }
+
+    /// The commit of a side that needs another binary.
+    pub fn commit(&self, side: Side) -> Option<&'static str> {
+        self.before_commit.filter(|_| side.config == self.before.config)
     }
 
     /// The settings of one side, as `NAME=VALUE`. Those in `overrides` replace the episode's own.
@@ -63,6 +75,27 @@ impl Episode {
         let own = self.common.iter().chain(side.settings).filter(|(name, _)| !is_overridden(*name));
         own.map(|(name, value)| format!("{name}={value}")).chain(overrides.iter().cloned()).collect()
     }
+}
+
+/// The generator of an episode.
+#[derive(Clone, Copy, Debug)]
+pub enum Load {
+    /// GETs and PUTs of plain keys.
+    Datagrams(Datagrams),
+    /// The load of a benchmark row.
+    #[cfg(target_os = "linux")]
+    Pipelines(ClientLoad),
+}
+
+/// A load of GETs and PUTs.
+#[derive(Clone, Copy, Debug)]
+pub struct Datagrams {
+    /// Which node the clients ask.
+    pub entry: Entry,
+    /// Sockets of the generator: few make many replies go to one address.
+    pub sockets: usize,
+    /// What they send.
+    pub traffic: Traffic,
 }
 
 /// The requests of an episode.
@@ -105,6 +138,10 @@ const AS_IN_2015_TWO_COPIES: Settings = &[
 /// All requests go through the job channel.
 const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[1]];
 
+/// A commit in which only plain keys travel in batches, and eviction samples records under one lock.
+#[cfg(target_os = "linux")]
+const PLAIN_BATCHES_ONLY: &str = "6b95f683";
+
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
     Episode {
@@ -112,12 +149,11 @@ pub const EPISODES: &[Episode] = &[
         title: "A reply socket per worker instead of the shared receive socket",
         before: Side { config: "reply-shared", settings: &[("reply-sockets", "shared")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
+        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
-        entry: Entry::First,
         rate: 5_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Compare the workers' send stacks. On Linux, threads that share a UDP socket rarely contend, \
             so the two graphs should look the same.",
         original: Some("Base: 1,430 requests/s at S16, with a reply socket per worker"),
@@ -130,12 +166,11 @@ pub const EPISODES: &[Episode] = &[
             settings: &[("replication-sockets", "per-request")],
         },
         after: Side { config: "replication-per-worker", settings: &[("replication-sockets", "per-worker")] },
+        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
-        entry: Entry::First,
         rate: 5_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Look at SingleUse::open and the matching close: socket, setsockopt, bind and close for every \
             peer message. The change removes these calls.",
         original: Some("Replication: 1,430 to 1,670 requests/s at S16"),
@@ -145,12 +180,11 @@ pub const EPISODES: &[Episode] = &[
         title: "Dedicated forwarding sockets instead of one shared by all threads for forwarding and replication",
         before: Side { config: "forwarding-shared-all", settings: &[("forwarding-sockets", "shared-all")] },
         after: Side { config: "forwarding-own", settings: &[("forwarding-sockets", "own")] },
+        before_commit: None,
         common: AS_IN_2015_TWO_COPIES,
         nodes: 3,
-        entry: Entry::First,
         rate: 4_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Compare the send stacks for peer traffic. Neither graph shows lock contention.",
         original: Some("Forwarding: 1,670 to 3,020 requests/s at S16"),
     },
@@ -159,12 +193,11 @@ pub const EPISODES: &[Episode] = &[
         title: "A reply socket per worker instead of one behind a lock",
         before: Side { config: "reply-locked", settings: &[("reply-sockets", "locked")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
+        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
-        entry: Entry::First,
         rate: 5_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Look at the lock's slow path and its futex calls, which emulate Go's per-descriptor lock in \
             the 2015 system. Contention grows with the core count, not the request rate.",
         original: None,
@@ -174,12 +207,11 @@ pub const EPISODES: &[Episode] = &[
         title: "Jobs of up to 32 datagrams instead of one each",
         before: Side { config: "batch-1", settings: &[("batch-datagrams", "1")] },
         after: Side { config: "batch-32", settings: &[("batch-datagrams", "32")] },
+        before_commit: None,
         common: BY_WORKERS,
         nodes: 1,
-        entry: Entry::First,
         rate: 10_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Look at the channel, its wake-ups, and the receive and send calls. Each is now paid once per \
             batch instead of once per request.",
         original: None,
@@ -189,12 +221,11 @@ pub const EPISODES: &[Episode] = &[
         title: "The listener processes small batches inline instead of waking a worker",
         before: Side { config: "inline-0", settings: &[("inline-batch", "0")] },
         after: Side { config: "inline-16", settings: &[("inline-batch", "16")] },
+        before_commit: None,
         common: &LONG_QUEUE,
         nodes: 5,
-        entry: Entry::Random,
         rate: 6_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "The worker stacks disappear, along with the futex calls that wake a thread for one or two datagrams.",
         original: None,
     },
@@ -203,12 +234,11 @@ pub const EPISODES: &[Episode] = &[
         title: "Replies to one client are sent together with UDP segmentation offload (GSO)",
         before: Side { config: "segments-off", settings: &[("send-segments", "off")] },
         after: Side { config: "segments-on", settings: &[("send-segments", "on")] },
+        before_commit: None,
         common: &[],
         nodes: 1,
-        entry: Entry::First,
         rate: 20_000,
-        sockets: 1,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 1, traffic: SINGLE }),
         look_at: "Look at the callees of sendmmsg: many replies share one pass through the network stack, and \
             skb_segment splits them at the end.",
         original: None,
@@ -218,12 +248,11 @@ pub const EPISODES: &[Episode] = &[
         title: "Under load, a read queries the best replica instead of all replicas",
         before: Side { config: "fan-out-all", settings: &[("fan-out", "all")] },
         after: Side { config: "fan-out-adaptive", settings: &[("fan-out", "adaptive")] },
+        before_commit: None,
         common: &[],
         nodes: 5,
-        entry: Entry::Random,
         rate: 8_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "Look at a replica's work for a remote read: receive, authenticate, look up the key, reply. \
             It runs once instead of three times.",
         original: None,
@@ -233,12 +262,11 @@ pub const EPISODES: &[Episode] = &[
         title: "One worker instead of four, on two cores",
         before: Side { config: "workers-4", settings: &[("workers", "4")] },
         after: Side { config: "workers-1", settings: &[("workers", "1")] },
+        before_commit: None,
         common: BY_WORKERS,
         nodes: 1,
-        entry: Entry::First,
         rate: 10_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Four worker stacks become one. The saving is in wake-ups and scheduling; request processing is unchanged.",
         original: None,
     },
@@ -247,12 +275,11 @@ pub const EPISODES: &[Episode] = &[
         title: "The replica replies directly to the client instead of through the forwarding node",
         before: Side { config: "reply-proxy", settings: &[("reply-mode", "proxy")] },
         after: Side { config: "reply-direct", settings: &[("reply-mode", "direct")] },
+        before_commit: None,
         common: &[],
         nodes: 5,
-        entry: Entry::Random,
         rate: 8_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "Each forwarded request needs one peer message fewer, so the forwarding node spends less on \
             sending, receiving and authentication.",
         original: None,
@@ -262,12 +289,11 @@ pub const EPISODES: &[Episode] = &[
         title: "Kernel packet steering and batched system calls instead of one plain socket",
         before: Side { config: "lanes-shared", settings: &[("lanes", "shared")] },
         after: Side { config: "lanes-steered", settings: &[("lanes", "steered")] },
+        before_commit: None,
         common: &[],
         nodes: 5,
-        entry: Entry::Random,
         rate: 8_000,
-        sockets: 16,
-        traffic: SINGLE,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "recvfrom and sendto become recvmmsg and sendmmsg, and datagram classification moves into the kernel.",
         original: None,
     },
@@ -276,12 +302,15 @@ pub const EPISODES: &[Episode] = &[
         title: "Session IDs instead of course IDs for batched writes",
         before: Side { config: "ids-course", settings: &[] },
         after: Side { config: "ids-session", settings: &[] },
+        before_commit: None,
         common: &[],
         nodes: 1,
-        entry: Entry::Coordinator,
         rate: 200_000,
-        sockets: 4,
-        traffic: Traffic { gets_percent: 0, ids: [IdKind::Course, IdKind::Session], ..BATCHED },
+        load: Load::Datagrams(Datagrams {
+            entry: Entry::Coordinator,
+            sockets: 4,
+            traffic: Traffic { gets_percent: 0, ids: [IdKind::Course, IdKind::Session], ..BATCHED },
+        }),
         look_at: "Look at the reply cache. Course IDs fill a large table for the whole reply window; a session \
             keeps only its unacknowledged writes. The rate is below the limit for course IDs.",
         original: None,
@@ -291,12 +320,11 @@ pub const EPISODES: &[Episode] = &[
         title: "A batch is executed as a unit instead of being split into single requests",
         before: Side { config: "execution-split", settings: &[("batch-execution", "split")] },
         after: Side { config: "execution-grouped", settings: &[("batch-execution", "grouped")] },
+        before_commit: None,
         common: &[],
         nodes: 1,
-        entry: Entry::Coordinator,
         rate: 300_000,
-        sockets: 4,
-        traffic: BATCHED,
+        load: Load::Datagrams(Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED }),
         look_at: "Look at per-request dispatch and at the index lookups, whose cache misses overlap when the \
             whole batch is prefetched.",
         original: None,
@@ -306,14 +334,57 @@ pub const EPISODES: &[Episode] = &[
         title: "A batch is replicated as a unit instead of write by write",
         before: Side { config: "replication-split", settings: &[("batch-execution", "split")] },
         after: Side { config: "replication-grouped", settings: &[("batch-execution", "grouped")] },
+        before_commit: None,
         common: &[],
         nodes: 3,
-        entry: Entry::Coordinator,
         rate: 80_000,
-        sockets: 4,
-        traffic: BATCHED,
+        load: Load::Datagrams(Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED }),
         look_at: "Look at frame authentication, the table of pending writes and the send calls. They are paid \
             per datagram or batch instead of per write.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "memcached-batches",
+        title: "Pipelined memcached sets are forwarded and replicated together instead of one by one",
+        before: Side { config: "commands-single", settings: &[] },
+        after: Side { config: "commands-batched", settings: &[] },
+        before_commit: Some(PLAIN_BATCHES_ONLY),
+        common: &[],
+        nodes: 3,
+        rate: 20_000,
+        load: Load::Pipelines(ClientLoad::MEMCACHED_SETS),
+        look_at: "Look at the UDP calls and frame authentication. They are paid per coordinator of a TCP read \
+            instead of per command.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "item-batches",
+        title: "Item commands travel in batches instead of one datagram each",
+        before: Side { config: "items-single", settings: &[] },
+        after: Side { config: "items-batched", settings: &[] },
+        before_commit: Some(PLAIN_BATCHES_ONLY),
+        common: &[],
+        nodes: 3,
+        rate: 20_000,
+        load: Load::Pipelines(ClientLoad::ITEMS),
+        look_at: "Look at the receive and send calls, and at replication. What remains per item is the hash of \
+            its name and the store.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "eviction",
+        title: "A full cache finds a victim in constant time instead of reading 32 records",
+        before: Side { config: "eviction-sampled", settings: &[] },
+        after: Side { config: "eviction-constant", settings: &[] },
+        before_commit: Some(PLAIN_BATCHES_ONLY),
+        common: &[],
+        nodes: 1,
+        rate: 60_000,
+        load: Load::Pipelines(ClientLoad::FULL_CACHE),
+        look_at: "Look at the search for victims, and at its cache misses in Slabs::key.",
         original: None,
     },
 ];
@@ -362,7 +433,7 @@ mod tests {
         );
         assert_eq!(find("lanes").unwrap().0, 11);
         let error = find("12x").expect_err("there is none").to_string();
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 14 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 17 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
@@ -381,8 +452,8 @@ mod tests {
     #[test]
     fn both_sides_differ_and_names_are_unique() {
         for (index, episode) in EPISODES.iter().enumerate() {
-            let [before, after] =
-                [episode.before, episode.after].map(|side| (side.settings, episode.ids(side)));
+            let [before, after] = [episode.before, episode.after]
+                .map(|side| (side.settings, episode.ids(side), episode.commit(side)));
             assert_ne!(before, after);
             assert!(EPISODES[..index].iter().all(|other| other.name != episode.name));
         }

@@ -13,6 +13,8 @@ mod groups;
 mod index;
 mod names;
 mod picture;
+#[cfg(target_os = "linux")]
+mod pipelines;
 mod record;
 mod sampler;
 mod stacks;
@@ -89,6 +91,10 @@ pub fn run(arguments: &FlameArguments) -> Result<bool> {
 
 fn all(arguments: &AllArguments) -> Result<bool> {
     for (index, episode) in episodes::EPISODES.iter().enumerate() {
+        if let (Some(commit), None) = (episode.before_commit, &arguments.how.other) {
+            println!("{}: skipped; pass a build of commit {commit} with --other", episode.name);
+            continue;
+        }
         take::take_episode(index + 1, episode, &arguments.how, &arguments.out)?;
     }
     index::write(&arguments.out)?;
@@ -101,7 +107,10 @@ fn list() -> Table {
     for (index, episode) in episodes::EPISODES.iter().enumerate() {
         table.row(vec![
             format!("{} {}", index + 1, episode.name),
-            episode.before.config.to_owned(),
+            match episode.before_commit {
+                Some(commit) => format!("{} ({commit})", episode.before.config),
+                None => episode.before.config.to_owned(),
+            },
             episode.after.config.to_owned(),
             episode.title.to_owned(),
             episode.nodes.to_string(),

@@ -7,6 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+#[cfg(target_os = "linux")]
+use violet_measure::bench;
 
 use super::groups;
 use super::stacks::Stacks;
@@ -53,7 +55,7 @@ pub struct LoadRecord {
     pub entry: String,
     /// Requests a second.
     pub rate_offered: u32,
-    /// Requests per datagram, if they were batched.
+    /// Requests per datagram or pipeline, if they were batched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<u64>,
     /// Sockets of the generator.
@@ -148,6 +150,33 @@ impl ResultRecord {
             generator_late_p99_ms: tally.lateness.ms(99.0),
             lost: counts.offered - counts.answered,
             refused: counts.refused,
+        }
+    }
+
+    /// From what the benchmark's generator counted, and the CPU time of the nodes meanwhile.
+    #[cfg(target_os = "linux")]
+    pub fn of_pipelines(
+        tally: &bench::Tally,
+        rate_offered: u32,
+        seconds: f64,
+        cpu_nanos: Option<u64>,
+    ) -> Self {
+        let ms = |percentile| tally.latency.value_at_percentile(percentile) as f64 / 1e6;
+        let rate_reached = tally.answered as f64 / seconds;
+        let cpu_us_per_request =
+            cpu_nanos.filter(|_| 0 < tally.answered).map(|nanos| nanos as f64 / 1e3 / tally.answered as f64);
+        Self {
+            rate_reached,
+            offered_was_reached: f64::from(rate_offered) * REACHED_SHARE_MIN <= rate_reached,
+            cpu_us_per_request,
+            cpu_us_rounds: cpu_us_per_request.into_iter().collect(),
+            p50_ms: ms(50.0),
+            p99_ms: ms(99.0),
+            p999_ms: ms(99.9),
+            max_ms: ms(100.0),
+            generator_late_p99_ms: tally.lateness.value_at_percentile(99.0) as f64 / 1e6,
+            lost: tally.lost,
+            refused: tally.refused,
         }
     }
 }

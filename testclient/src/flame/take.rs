@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use violet_cli_support::process;
 
-use super::episodes::{self, Episode, Side, Traffic};
+use super::episodes::{self, Datagrams, Episode, Load, Side, Traffic};
 use super::record::{
     self, FLAME_FILE, LoadRecord, META_FILE, MachineRecord, Meta, ResultRecord, STACKS_FILE, SamplingRecord,
 };
@@ -19,11 +19,12 @@ use super::sampler::{self, Sampler, Target};
 use super::stacks::Stacks;
 use super::{diff, picture};
 use crate::batch;
+#[cfg(target_os = "linux")]
+use crate::client_loads::{CLIENTS, ClientLoad, Interface};
 use crate::interrupt::Stop;
 use crate::load::steady::Steady;
-use crate::load::{Ask, Call, Signals};
+use crate::load::{Ask, Call, IdKind, Signals};
 use crate::servers::own::{Home, OwnCluster};
-use crate::tally::Tally;
 
 /// From a node's UDP port to the TCP port of its admin server.
 const ADMIN_PORT_OFFSET: u16 = 500;
@@ -46,6 +47,9 @@ pub struct HowArguments {
     /// The violet binary to run.
     #[arg(long, value_name = "FILE")]
     pub violet: PathBuf,
+    /// A build of the earlier commit, for the episodes that start from one; see `flame list`.
+    #[arg(long, value_name = "FILE")]
+    pub other: Option<PathBuf>,
     /// UDP port of the first node; the others use consecutive ports.
     #[arg(long, default_value_t = 26_410)]
     pub port: u16,
@@ -199,36 +203,41 @@ pub fn try_to_take(
         .port
         .checked_add(ADMIN_PORT_OFFSET)
         .context("--port: too few ports above it; use a lower port")?;
+    let binary = match episode.commit(side) {
+        Some(commit) => how.other.as_ref().with_context(|| {
+            format!("{} needs a build of commit {commit}; pass it with --other", side.config)
+        })?,
+        None => &how.violet,
+    };
     let home = Home {
-        violet: how.violet.clone(),
+        violet: binary.clone(),
         directory: how.dir.clone(),
         port: how.port,
         admin_port: Some(admin_port),
         settings: settings.clone(),
         has_data: false,
     };
-    let cluster = OwnCluster::start(&home, load.nodes, &Stop::default())?;
-    store_keys(&cluster.servers, episode.traffic)?;
     let admins: Vec<SocketAddr> =
         (admin_port..).take(load.nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    let target = Target {
-        pids: &cluster.pids(),
-        admins: &admins,
-        binary: &how.violet,
-        directory: &how.dir,
-        seconds: how.seconds,
-        hz: how.hz,
+    let target =
+        Target { pids: &[], admins: &admins, binary, directory: &how.dir, seconds: how.seconds, hz: how.hz };
+    let (result, stacks) = match episode.load {
+        Load::Datagrams(datagrams) => measure(&load, datagrams, episode.ids(side), &home, sampler, &target)?,
+        #[cfg(target_os = "linux")]
+        Load::Pipelines(clients) => super::pipelines::measure(
+            &load,
+            ClientLoad { nodes: load.nodes, ..clients },
+            home,
+            sampler,
+            &target,
+        )?,
     };
-    let measured = measure(&load, episode, side, &cluster.servers, sampler, &target)?;
-    // The nodes have done their part; reading the samples takes no processor time from them.
-    let stacks = measured.recording.stacks(&target)?;
-    let (rate, cpu_us) = (load.rate_offered, measured.cpu_us_per_request);
     let meta = Meta {
         name: name.to_owned(),
         config: Some(side.config.to_owned()),
-        commit: record::commit(),
+        commit: episode.commit(side).map_or_else(record::commit, str::to_owned),
         settings,
-        result: ResultRecord::new(&measured.tally, rate, load.seconds, cpu_us),
+        result,
         load,
         sampling: SamplingRecord::new(sampler.name(), note, how.hz, &stacks),
         machine,
@@ -237,18 +246,36 @@ pub fn try_to_take(
 }
 
 fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
-    LoadRecord {
-        nodes: how.nodes.unwrap_or(episode.nodes),
-        entry: episode.entry.name().into(),
-        rate_offered: how.rate.unwrap_or(episode.rate),
-        sockets: episode.sockets,
-        batch: Some(episode.traffic.batch).filter(|&batch| 1 < batch),
-        keys: episode.traffic.keys,
-        value_bytes: VALUE_BYTES,
-        gets_percent: episode.traffic.gets_percent,
-        warm_up_seconds: how.warm_up_seconds,
-        seconds: how.seconds,
-        rounds: 1,
+    let (nodes, rate_offered) = (how.nodes.unwrap_or(episode.nodes), how.rate.unwrap_or(episode.rate));
+    let HowArguments { warm_up_seconds, seconds, .. } = *how;
+    match episode.load {
+        Load::Datagrams(Datagrams { entry, sockets, traffic }) => LoadRecord {
+            nodes,
+            entry: entry.name().into(),
+            rate_offered,
+            sockets,
+            batch: Some(traffic.batch).filter(|&batch| 1 < batch),
+            keys: traffic.keys,
+            value_bytes: VALUE_BYTES,
+            gets_percent: traffic.gets_percent,
+            warm_up_seconds,
+            seconds,
+            rounds: 1,
+        },
+        #[cfg(target_os = "linux")]
+        Load::Pipelines(ClientLoad { interface, depth, keys, value_bytes, get_percent, .. }) => LoadRecord {
+            nodes,
+            entry: if interface == Interface::Routed { "coordinator" } else { "random" }.into(),
+            rate_offered,
+            sockets: CLIENTS,
+            batch: Some(depth as u64),
+            keys: keys as usize,
+            value_bytes,
+            gets_percent: get_percent as usize,
+            warm_up_seconds,
+            seconds,
+            rounds: 1,
+        },
     }
 }
 
@@ -269,28 +296,25 @@ fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> 
     if failed == 0 { Ok(()) } else { Err(anyhow!("cannot preload {failed} of {keys} keys")) }
 }
 
-struct Measured {
-    tally: Tally,
-    cpu_us_per_request: Option<f64>,
-    recording: sampler::Recording,
-}
-
-/// Loads, warms up, samples.
+/// Starts the nodes of `target`, loads them, warms up and samples.
 fn measure(
     load: &LoadRecord,
-    episode: &Episode,
-    side: Side,
-    servers: &[SocketAddr],
+    Datagrams { entry, traffic, .. }: Datagrams,
+    ids: IdKind,
+    home: &Home,
     sampler: Sampler,
     target: &Target<'_>,
-) -> Result<Measured> {
+) -> Result<(ResultRecord, Stacks)> {
+    let cluster = OwnCluster::start(home, load.nodes, &Stop::default())?;
+    store_keys(&cluster.servers, traffic)?;
+    let target = &Target { pids: &cluster.pids(), ..*target };
     let (warm_up, window) = (Duration::from_secs(load.warm_up_seconds), Duration::from_secs(load.seconds));
     let steady = Steady {
-        servers: servers.to_vec(),
-        entry: episode.entry,
-        batch: episode.traffic.batch,
-        format: episode.traffic.format,
-        ids: episode.ids(side),
+        servers: cluster.servers.clone(),
+        entry,
+        batch: traffic.batch,
+        format: traffic.format,
+        ids,
         rate: load.rate_offered,
         sockets: load.sockets,
         keys: load.keys,
@@ -316,7 +340,9 @@ fn measure(
         let nanos = cpu_before.zip(cpu_after).map(|(before, after)| after.saturating_sub(before));
         let cpu_us_per_request =
             nanos.filter(|_| 0 < answers).map(|nanos| nanos as f64 / 1_000.0 / answers as f64);
-        Ok(Measured { tally, cpu_us_per_request, recording: recording? })
+        let result = ResultRecord::new(&tally, load.rate_offered, load.seconds, cpu_us_per_request);
+        // The load has ended, so reading the samples takes no CPU time from it.
+        Ok((result, recording?.stacks(target)?))
     })
 }
 
