@@ -259,7 +259,7 @@ impl Node {
         let window = Duration::from_millis(config.reply_window_ms);
         let replica =
             Replica::new(engine, hints, witnesses, log).with_local_log(boot.log.clone()).with_items(
-                Expiry::new(view.partitions(), config.consistency == Consistency::Available),
+                Expiry::new(config.consistency == Consistency::Available),
                 Eviction::new(view.partitions(), config.when_full == WhenFull::Evict),
                 Numbers::new(Arc::clone(&budget), window),
             );

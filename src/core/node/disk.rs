@@ -27,7 +27,6 @@ use crate::time::{Duration, Instant};
 use cleaner::{Cleaner, Parts, Step};
 use std::ops::Range;
 use std::sync::Arc;
-use violet_client::members::item::Item;
 use violet_client::{Format, Status};
 
 /// What an entry of the log takes beside key and value.
@@ -116,9 +115,6 @@ struct Recovery<'a> {
 impl Recovery<'_> {
     #[inline(never)]
     fn add_item(&mut self, write: &Write<'_>) {
-        let partition = self.node.view.load().partition_of(write.key.as_bytes());
-        let item = write.value.and_then(|value| Item::decode(value.bytes)).unwrap_or_default();
-        self.node.replica.expiry.note(partition, item.expires_at);
         if let Some(number) = numbers::number_in(write) {
             self.add_number(write.request, write.version.time, number);
         }

@@ -11,14 +11,21 @@ use crate::log::Entry;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 
-/// One eviction drops this fraction (1/n) of the records. The sweep visits n records for each that it drops.
+/// One eviction drops this fraction (1/n) of the records.
 const EVICTED_SHARE: usize = 32;
 /// Records from which the ages are estimated.
 const SAMPLED: usize = 512;
-/// The records that one background step visits, plus at most a page.
-const VISITED_MAX: usize = 16_384;
+/// The tombstones after which a sample ends.
+const SAMPLED_TOMBSTONES_MAX: usize = 16_384;
+/// The dropped records, and the visited pages, after which a background step ends: a few milliseconds.
+const DROPPED_MAX: usize = 16_384;
+const PAGES_MAX: usize = 2_048;
+/// The same while writes drop records themselves. A step then would only delay them.
+const DROPPED_MAX_BESIDE_WRITES: usize = 1_024;
+/// A write that does not fit drops this many records, so that the next few writes find memory.
+const DROPPED_AT_ONCE: usize = 16;
 /// The lowest floor. It drops nothing, and marks record format 2 as activated.
 pub const ACTIVATED: u64 = 1;
 
@@ -27,7 +34,7 @@ pub const ACTIVATED: u64 = 1;
 pub struct Eviction {
     /// 0 until record format 2 is activated.
     floor: AtomicU64,
-    /// The floors of which that is the lowest. Held while the floor changes and is logged; locked after `sweep`.
+    /// The floors of which that is the lowest. Held while the floor changes and is logged.
     floors: Mutex<Floors>,
     /// The floor of the last flush that is still in force.
     flushed_at: AtomicU64,
@@ -40,20 +47,12 @@ pub struct Eviction {
     aging_until: AtomicU64,
     /// The records dropped since the count was last taken.
     dropped: AtomicU64,
-    /// Locked before the engine.
-    sweep: Mutex<Sweep>,
-}
-
-#[derive(Debug, Default)]
-struct Sweep {
-    /// The floor of the last pass, and the partitions that this has yet to finish, from the highest down.
-    floor: u64,
-    left: u16,
-    cursor: Cursor,
-    /// The floor of the last complete pass.
-    finished: u64,
+    /// No record at or below this time is left. It changes under the lock of `floors`.
+    swept: AtomicU64,
+    /// The floor up to which the background sweep runs. It stays until that is done, however fast the floor rises.
+    sweep_target: AtomicU64,
     /// The partition that was sampled last.
-    sampled: u16,
+    sampled: AtomicU16,
 }
 
 impl Eviction {
@@ -128,7 +127,7 @@ impl Eviction {
     /// Whether no record at or below this floor is left.
     #[must_use]
     pub fn has_swept(&self, floor: u64) -> bool {
-        floor <= self.sweep.lock().finished.max(ACTIVATED)
+        floor <= self.swept.load(SeqCst).max(ACTIVATED)
     }
 }
 
@@ -136,17 +135,20 @@ impl Replica {
     /// Raises the floor of all clusters in this node's scope, and logs it. The caller must keep new versions above it.
     pub fn raise_floor(&self, floor: u64) {
         if self.eviction.floor() < floor {
-            let floors = &mut *self.eviction.floors.lock();
-            floors.raise_all(floor);
-            self.eviction.floor.fetch_max(floor, SeqCst);
-            self.log_floor();
+            self.raise_locked_floor(&mut self.eviction.floors.lock(), floor);
         }
+    }
+
+    fn raise_locked_floor(&self, floors: &mut Floors, floor: u64) {
+        floors.raise_all(floor);
+        self.eviction.floor.fetch_max(floor, SeqCst);
+        self.log_floor();
     }
 
     /// Adds clusters to the scope, and accepts their older records from now on. The floor must have been
     /// [swept](Eviction::has_swept), and the caller persists the result.
     pub fn widen_scope(&self, theirs: &Floors) {
-        let (sweep, floors) = (&mut *self.eviction.sweep.lock(), &mut *self.eviction.floors.lock());
+        let floors = &mut *self.eviction.floors.lock();
         let before = self.eviction.floor();
         self.hints.sweep(before + 1);
         self.note_purged(self.emptied_at());
@@ -156,7 +158,7 @@ impl Replica {
         self.eviction.floor.store(floor, SeqCst);
         self.eviction.flushed_at.store(0, Relaxed);
         self.wipe_floor.store(0, SeqCst);
-        *sweep = Sweep::default();
+        self.eviction.swept.store(0, SeqCst);
         if let Some(log) = &self.log {
             log.clear_wiped();
             if floor < before {
@@ -185,27 +187,35 @@ impl Replica {
         }
     }
 
-    /// Drops a few records that are below the floor already. Returns whether there were any.
-    pub(super) fn drop_evicted(&self) -> bool {
-        let sweep = &mut *self.eviction.sweep.lock();
-        std::iter::from_fn(|| self.sweep_page(sweep)).any(|(_, dropped)| 0 < dropped)
+    /// Drops a few records that are below the floor already, preferably in this shard. Returns whether there were any.
+    pub(super) fn drop_evicted(&self, mut shard: usize) -> bool {
+        let mut dropped = 0;
+        while dropped < DROPPED_AT_ONCE
+            && let Some(records) = self.sweep_page(&mut shard, self.eviction.floor())
+        {
+            dropped += records;
+        }
+        0 < dropped
     }
 
     /// Raises the floor past the oldest values, unless another thread just has. Returns `false` if there are no records.
     pub(super) fn evict(&self) -> bool {
-        let sweep = &mut *self.eviction.sweep.lock();
-        if self.eviction.floor() <= sweep.finished.max(ACTIVATED) {
-            let times = self.sample(sweep);
+        let before = self.eviction.floor();
+        if !self.eviction.has_swept(before) {
+            return true;
+        }
+        let times = self.sample();
+        let floors = &mut *self.eviction.floors.lock();
+        if self.eviction.floor() == before {
             let Some(floor) = times.get(times.len() / EVICTED_SHARE) else { return false };
-            self.raise_floor(*floor);
+            self.raise_locked_floor(floors, *floor);
         }
         true
     }
 
-    /// Replay stores records whatever the floor is, so earlier passes do not count.
+    /// Replay stores records whatever the floor is, so earlier sweeps do not count.
     pub(super) fn restart_sweep(&self) {
-        let sweep = &mut *self.eviction.sweep.lock();
-        *sweep = Sweep { sampled: sweep.sampled, ..Sweep::default() };
+        self.eviction.with_floors(|_| self.eviction.swept.store(0, SeqCst));
     }
 
     /// With `when-full=evict`, evicts until the replayed records fit.
@@ -215,7 +225,7 @@ impl Replica {
         }
         self.restart_sweep();
         loop {
-            while self.drop_evicted() {}
+            while self.drop_evicted(0) {}
             if self.engine.replay_fits() || !self.evict() {
                 break;
             }
@@ -237,16 +247,9 @@ impl Replica {
     /// since the last call.
     pub fn sweep_evicted(&self, is_peer_full: bool) -> u64 {
         if ACTIVATED < self.eviction.floor() || self.eviction.is_on() {
-            let mut visited = 0;
-            // The lock is released after each page, because writes wait for it.
-            while visited < VISITED_MAX
-                && self.admits_gc()
-                && let Some((records, _)) = { self.sweep_page(&mut self.eviction.sweep.lock()) }
-            {
-                visited += records + 1;
-            }
+            self.sweep_in_background();
             let is_full = self.eviction.is_on() && (is_peer_full || self.expects_eviction());
-            let times = if is_full { self.sample(&mut self.eviction.sweep.lock()) } else { Vec::new() };
+            let times = if is_full { self.sample() } else { Vec::new() };
             self.eviction.aging_until.store(times.get(times.len() / 2).copied().unwrap_or(0), Relaxed);
         }
         self.eviction.dropped.swap(0, Relaxed)
@@ -259,46 +262,59 @@ impl Replica {
             || self.eviction.flushed_at().max(ACTIVATED) < self.eviction.floor()
     }
 
-    /// Sweeps one page, and returns the records that it has visited and dropped; `None` if none is left below the floor.
-    fn sweep_page(&self, sweep: &mut Sweep) -> Option<(usize, usize)> {
-        let floor = self.eviction.floor();
-        if sweep.left == 0 {
-            (sweep.floor.max(ACTIVATED) < floor).then_some(())?;
-            (sweep.floor, sweep.left) = (floor, self.eviction.partitions);
+    fn sweep_in_background(&self) {
+        let (eviction, mut shard, mut dropped) = (&self.eviction, 0, 0);
+        let dropped_max =
+            if eviction.dropped.load(Relaxed) == 0 { DROPPED_MAX } else { DROPPED_MAX_BESIDE_WRITES };
+        for _ in 0..PAGES_MAX {
+            let floor = eviction.floor();
+            if dropped_max <= dropped || eviction.has_swept(floor) || !self.admits_gc() {
+                return;
+            }
+            match self.sweep_page(&mut shard, eviction.sweep_target.load(Relaxed).min(floor)) {
+                Some(records) => dropped += records,
+                None => eviction.sweep_target.store(floor, Relaxed),
+            }
+            // Writes that wait for this shard's lock get it meanwhile.
+            shard += 1;
         }
-        let (partition, mut visited, mut victims) = (sweep.left - 1, 0, Vec::new());
-        let scan = Scan { leaves: ALL_LEAVES, cursor: sweep.cursor, with_values: false };
-        let next = self.engine.scan_page(partition, scan, &mut |key, meta, _| {
-            visited += 1;
-            victims.extend((meta.version.time <= floor).then_some((*key, meta.version)));
-            true
-        });
-        victims.iter().for_each(|(key, version)| self.engine.undo(partition, key, *version));
-        self.eviction.dropped.fetch_add(victims.len() as u64, Relaxed);
-        (sweep.left, sweep.cursor) = (sweep.left - u16::from(next.is_none()), next.unwrap_or_default());
-        if sweep.left == 0 {
-            sweep.finished = sweep.floor;
+    }
+
+    /// Drops the records of one page up to a floor, and returns their number; `None` if none is left.
+    fn sweep_page(&self, shard: &mut usize, floor: u64) -> Option<usize> {
+        let eviction = &self.eviction;
+        if eviction.has_swept(floor) {
+            return None;
         }
-        Some((visited, victims.len()))
+        // A merge of clusters may lower the floor meanwhile.
+        let in_force = || floor.min(eviction.floor());
+        let dropped = self.engine.drop_older(shard, &in_force);
+        match dropped {
+            Some(records) => eviction.dropped.fetch_add(records as u64, Relaxed),
+            None => eviction.with_floors(|_| eviction.swept.fetch_max(in_force(), SeqCst)),
+        };
+        dropped
     }
 
     /// The version times of some values above the floor, in ascending order. Tombstones count only if there is no value: many young
     /// ones would make one eviction take all old values.
-    fn sample(&self, sweep: &mut Sweep) -> Vec<u64> {
+    fn sample(&self) -> Vec<u64> {
         let (floor, mut values, mut tombstones) = (self.eviction.floor(), Vec::new(), Vec::new());
+        let mut partition = self.eviction.sampled.load(Relaxed);
         for _ in 0..self.eviction.partitions {
-            sweep.sampled = (sweep.sampled + 1) % self.eviction.partitions;
+            partition = (partition + 1) % self.eviction.partitions;
             let scan = Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false };
-            self.engine.scan_page(sweep.sampled, scan, &mut |_, meta, _| {
+            self.engine.scan_page(partition, scan, &mut |_, meta, _| {
                 let is_dead = meta.removed || self.expiry.has_expired(meta);
                 let times = if is_dead { &mut tombstones } else { &mut values };
                 times.extend((floor < meta.version.time).then_some(meta.version.time));
                 values.len() < SAMPLED
             });
-            if SAMPLED <= values.len() || VISITED_MAX <= tombstones.len() {
+            if SAMPLED <= values.len() || SAMPLED_TOMBSTONES_MAX <= tombstones.len() {
                 break;
             }
         }
+        self.eviction.sampled.store(partition, Relaxed);
         let mut times = if values.is_empty() { tombstones } else { values };
         times.sort_unstable();
         times
@@ -326,8 +342,42 @@ mod tests {
     }
 
     #[test]
+    fn a_step_is_short_while_writes_drop_records() {
+        let replica = replica_of_items(4 * DROPPED_MAX_BESIDE_WRITES);
+        replica.raise_floor(2);
+        assert!(replica.drop_evicted(0));
+        assert_eq!(replica.sweep_evicted(false) as usize / DROPPED_MAX_BESIDE_WRITES, 1);
+    }
+
+    #[test]
+    fn a_step_visits_a_bounded_number_of_pages_without_victims() {
+        let replica = replica_with(32, false);
+        // A page holds 26 such records.
+        for time in [2, 4] {
+            (0..30 * PAGES_MAX).for_each(|number| assert!(set(&replica, number, (time, 0), 250)));
+        }
+        replica.raise_floor(3);
+        let steps = [(); 2].map(|()| (replica.sweep_evicted(false), replica.eviction.has_swept(3)));
+        assert_eq!(steps, [(0, false), (0, true)]);
+    }
+
+    #[test]
+    fn concurrent_writes_into_a_full_cache_all_succeed_and_keep_it_full() {
+        let (replica, clock) = (replica_with(5, true), AtomicU64::new(2));
+        let write = || {
+            let time = clock.fetch_add(1, Relaxed);
+            assert!(set(&replica, time as usize, (time, 0), 1_000));
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(|| (0..3_000).for_each(|_| write()))));
+        while 0 < replica.sweep_evicted(false) {}
+        let above_floor = clock.load(Relaxed) - 1 - replica.eviction.floor();
+        assert_eq!(replica.usage().keys as u64, above_floor);
+        assert!(replica.capacity_bytes() / 2 < replica.usage().live_bytes);
+    }
+
+    #[test]
     fn a_sweep_stops_at_its_limit_and_the_next_ones_continue() {
-        let (replica, items) = (replica_of_items(2 * VISITED_MAX), 2 * VISITED_MAX as u64);
+        let (replica, items) = (replica_of_items(2 * DROPPED_MAX), 2 * DROPPED_MAX as u64);
         replica.raise_floor(u64::MAX);
         let dropped = [(); 3].map(|()| replica.sweep_evicted(false));
         assert!((items / 3..items * 3 / 4).contains(&dropped[0]), "{dropped:?}");

@@ -1,30 +1,22 @@
-//! Expiry of items: hides them from reads at once, and finds them for deletion by a bounded scan.
+//! Expiry of items: hides them from reads at once, and deletes them in bounded steps.
 //!
 //! In the default mode each replica replaces an expired item by the [same tombstone](expiry_of). Their digests therefore
 //! converge, and no older value returns. In strict mode the head of the chain deletes it instead.
 //!
-//! Invariant: a partition's entry in `due` is no later than the expiry of any item that the running pass has not seen.
+//! Invariant: a scan holds no lock between pages, so any number of threads may run one.
 
 use super::Replica;
 use crate::ids::Version;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Cursor, Meta, Record, Scan, expiry_of};
-use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use crate::storage::{Expired, Meta, PageId, Record, Written, expiry_of};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
 
-/// The records that one background step visits, plus at most a page: a few milliseconds.
-const VISITED_MAX: usize = 8_192;
-/// Each deleted item allows this many further visits, so the scan keeps up with a high rate of expiry.
-const VISITS_PER_DELETED: usize = 8;
+/// The visited pages after which a scan ends: a few milliseconds.
+const PAGES_MAX: usize = 2_048;
 /// The items after which a background step ends.
 const DELETED_MAX: usize = 16_384;
-/// The records that a write without memory visits before it gives up: tens of milliseconds.
-const URGENT_VISITED_MAX: usize = 262_144;
-/// Such scans are worth their time while they visit at most this many records per expired item, as eviction does.
-const URGENT_VISITS_PER_DELETED: usize = 32;
-/// Beyond that, they pause for a millisecond per this many visits after each round over the partitions.
-const WASTED_VISITS_PER_MS: usize = 4_096;
+/// A write that does not fit deletes this many, so that the next few writes find memory.
+const DELETED_AT_ONCE: usize = 32;
 
 /// The Unix time in milliseconds against which expiry is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +28,7 @@ pub enum ExpiryTime {
 }
 
 /// What a replica knows about expiry.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Expiry {
     /// Items that expire up to this Unix time in milliseconds have expired.
     now_ms: AtomicU64,
@@ -44,57 +36,35 @@ pub struct Expiry {
     certain_ms: AtomicU64,
     /// Reads treat expired items as tombstones.
     pub(super) hides: bool,
-    /// The earliest expiry in each partition, and a lower bound of all of them.
-    due: Box<[AtomicU64]>,
-    earliest: AtomicU64,
     /// The last background step found more expired items than it could delete.
     has_backlog: AtomicBool,
     /// The items deleted since the count was last taken.
     buried: AtomicU64,
-    /// Locked before the engine.
-    scan: Mutex<Position>,
-    /// Locked before `scan`.
-    urgent: Mutex<UrgentRound>,
+    /// The [`PageId`] at which the next background step starts.
+    next_page: AtomicU64,
 }
 
-/// The partition of the scan, and where a pass through it continues.
-#[derive(Debug, Default)]
-struct Position {
-    partition: usize,
-    cursor: Option<Cursor>,
-}
-
-/// The work of one or more scans.
+/// The progress of a scan.
 #[derive(Clone, Copy, Debug, Default)]
 struct Work {
-    partitions: usize,
-    visited: usize,
+    next: PageId,
+    pages: usize,
+    /// The expired items that the scan may delete, and those that it has.
     found: usize,
     deleted: usize,
 }
 
-/// The current round of the scans that writes without memory run.
-#[derive(Debug, Default)]
-struct UrgentRound {
-    work: Work,
-    paused_until_ms: u64,
+impl Work {
+    fn has_reached(&self, deleted_max: usize) -> bool {
+        PAGES_MAX <= self.pages || deleted_max <= self.deleted
+    }
 }
 
 impl Expiry {
-    /// The state for this many partitions. `hides` is for the default mode.
+    /// The initial state. `hides` is for the default mode.
     #[must_use]
-    pub fn new(partitions: u16, hides: bool) -> Self {
-        Self {
-            now_ms: 0.into(),
-            certain_ms: 0.into(),
-            hides,
-            due: (0..partitions).map(|_| u64::MAX.into()).collect(),
-            earliest: u64::MAX.into(),
-            has_backlog: false.into(),
-            buried: 0.into(),
-            scan: Mutex::default(),
-            urgent: Mutex::default(),
-        }
+    pub fn new(hides: bool) -> Self {
+        Self { hides, ..Self::default() }
     }
 
     /// Sets the time against which expiry is checked.
@@ -139,15 +109,6 @@ impl Expiry {
     pub fn has_passed(&self, expires_at: u64) -> bool {
         expires_at != 0 && expires_at <= self.now_ms.load(Relaxed)
     }
-
-    /// Notes the expiry of an item that was stored.
-    pub fn note(&self, partition: u16, expires_at: u64) {
-        for due in self.due.get(usize::from(partition)).into_iter().chain([&self.earliest]) {
-            if expires_at != 0 && expires_at < due.load(SeqCst) {
-                due.fetch_min(expires_at, SeqCst);
-            }
-        }
-    }
 }
 
 impl Replica {
@@ -158,118 +119,91 @@ impl Replica {
         may_scan: impl Fn(u16) -> bool,
         mut delete: impl FnMut(u16, &Key, Version) -> bool,
     ) {
-        let is_enough = |work: &Work| {
-            VISITED_MAX + VISITS_PER_DELETED * work.deleted <= work.visited || DELETED_MAX <= work.deleted
-        };
-        let work =
-            self.scan_expired(self.expiry.certain_ms.load(Relaxed), &is_enough, &may_scan, &mut delete);
-        let is_productive = work.visited < URGENT_VISITS_PER_DELETED * work.found;
-        self.expiry
-            .has_backlog
-            .store(is_productive && (is_enough(&work) || work.deleted < work.found), Relaxed);
+        let expiry = &self.expiry;
+        let (start, now_ms) = (PageId(expiry.next_page.load(Relaxed)), expiry.certain_ms.load(Relaxed));
+        let work = self.scan_expired(start, now_ms, DELETED_MAX, &may_scan, &mut delete);
+        expiry.next_page.store(work.next.0, Relaxed);
+        let is_unfinished = work.has_reached(DELETED_MAX) || work.deleted < work.found;
+        expiry.has_backlog.store(0 < work.found && is_unfinished, Relaxed);
     }
 
     /// One background step of the default mode. Returns how many items were deleted since the last call.
     pub fn bury_expired(&self) -> u64 {
-        self.find_expired(|_| self.admits_gc(), |partition, key, version| self.bury(partition, key, version));
+        if self.admits_gc() {
+            self.find_expired(
+                |_| self.admits_gc(),
+                |partition, key, version| self.bury(partition, key, version),
+            );
+        }
         self.expiry.buried.swap(0, Relaxed)
     }
 
-    /// Deletes a few expired items for a write that did not fit. Returns whether there were any.
-    pub(super) fn bury_urgently(&self) -> bool {
-        let (now_ms, round) = (self.expiry.certain_ms.load(Relaxed), &mut *self.expiry.urgent.lock());
-        if now_ms < round.paused_until_ms {
-            return false;
-        }
-        let is_enough = |work: &Work| 0 < work.deleted || URGENT_VISITED_MAX <= work.visited;
+    /// Deletes a few expired items for a write that did not fit, preferably in this shard. Returns whether there were any.
+    pub(super) fn bury_urgently(&self, shard: usize) -> bool {
+        let (start, now_ms) = (PageId::new(shard, 0), self.expiry.certain_ms.load(Relaxed));
         let mut bury = |partition, key: &Key, version| self.bury(partition, key, version);
-        let work = self.scan_expired(now_ms, &is_enough, &|_| true, &mut bury);
-        round.work.partitions += work.partitions;
-        round.work.visited += work.visited;
-        round.work.deleted += work.deleted;
-        if self.expiry.due.len() <= round.work.partitions || URGENT_VISITED_MAX <= round.work.visited {
-            // Without the pause, a full cache would take writes only as fast as its items expire.
-            let Work { visited, deleted, .. } = std::mem::take(&mut round.work);
-            let wasted = visited.saturating_sub(URGENT_VISITS_PER_DELETED * deleted);
-            round.paused_until_ms = now_ms + (wasted / WASTED_VISITS_PER_MS) as u64;
-        }
-        0 < work.deleted
+        0 < self.scan_expired(start, now_ms, DELETED_AT_ONCE, &|_| true, &mut bury).deleted
     }
 
     /// Drops all items that have expired at this time, without tombstones.
     pub(super) fn drop_expired(&self, now_ms: u64) {
-        self.scan_expired(now_ms, &|_| false, &|_| true, &mut |partition, key, version| {
-            self.purge(partition, key, version);
-            true
-        });
+        let (mut from, mut expired) = (PageId::default(), Vec::new());
+        while let Some(page) = self.engine.list_expired(from, now_ms, &mut expired) {
+            from = PageId(page.0 + 1);
+            expired.drain(..).for_each(|item| _ = self.purge(item.partition, &item.key, item.version));
+        }
     }
 
-    /// Replaces an expired item by its tombstone, or drops it if that could be collected at once.
+    /// Replaces an expired item by its tombstone, or drops it if that could be collected at once. Returns whether it is gone.
     fn bury(&self, partition: u16, key: &Key, version: Version) -> bool {
-        self.expiry.buried.fetch_add(1, Relaxed);
-        if inject!(self, expiry_leaves_no_tombstone) {
-            self.engine.undo(partition, key, version);
+        let is_first = if inject!(self, expiry_leaves_no_tombstone) {
+            self.engine.undo(partition, key, version)
         } else if self.gc.collects_expiry(version.time) {
-            self.purge(partition, key, version);
+            self.purge(partition, key, version)
         } else {
             let tombstone = Record { version: expiry_of(version), ..Record::default() };
             // A sibling set that has replaced the item meanwhile must not be merged with it.
             let mut is_unchanged =
                 |meta: Option<Meta>| (meta?.version == version).then_some(tombstone.version);
-            self.engine.write_if(partition, key, tombstone, &mut is_unchanged);
-        }
+            match self.engine.write_if(partition, key, tombstone, &mut is_unchanged) {
+                Some(Written::Stored { .. }) => true,
+                Some(Written::Older { .. } | Written::NoSpace) => return false,
+                None => false,
+            }
+        };
+        self.expiry.buried.fetch_add(is_first.into(), Relaxed);
         true
     }
 
-    /// Continues the scan until the work `is_enough`, for at most one round over the partitions.
+    /// Deletes about `deleted_max` items. A deletion can move another expired item to a page that the scan has passed, so it
+    /// ends early only after a whole round without one.
     fn scan_expired(
         &self,
+        start: PageId,
         now_ms: u64,
-        is_enough: &dyn Fn(&Work) -> bool,
+        deleted_max: usize,
         may_scan: &dyn Fn(u16) -> bool,
         delete: &mut dyn FnMut(u16, &Key, Version) -> bool,
     ) -> Work {
-        let (expiry, mut work, mut expired) = (&self.expiry, Work::default(), Vec::new());
-        let Position { partition: index, cursor } = &mut *expiry.scan.lock();
-        if cursor.is_none() && now_ms < expiry.earliest.load(SeqCst) {
-            return work;
+        let (mut work, mut expired) = (Work { next: start, ..Work::default() }, Vec::new());
+        // The round starts after the last deletion. `passed` is the distance from there to the last page.
+        let (mut round_start, mut passed) = (start, None);
+        while !work.has_reached(deleted_max)
+            && let Some(page) = self.engine.list_expired(work.next, now_ms, &mut expired)
+        {
+            let distance = Some(page.0.wrapping_sub(round_start.0));
+            if distance <= passed {
+                break;
+            }
+            expired.retain(|item| may_scan(item.partition));
+            self.prefetch(&expired.iter().map(|item| (item.partition, &item.key)).collect::<Vec<_>>());
+            work.found += expired.len();
+            let is_deleted = |item: &Expired| delete(item.partition, &item.key, item.version);
+            let deleted = expired.drain(..).filter(is_deleted).count();
+            (work.pages, work.deleted) = (work.pages + 1, work.deleted + deleted);
+            work.next = PageId(page.0 + 1);
+            (round_start, passed) = if deleted == 0 { (round_start, distance) } else { (work.next, None) };
         }
-        while work.partitions < expiry.due.len() {
-            if is_enough(&work) {
-                return work;
-            }
-            let (partition, due) = (*index as u16, &expiry.due[*index]);
-            if cursor.is_none() && due.load(SeqCst) <= now_ms && may_scan(partition) {
-                due.store(u64::MAX, SeqCst);
-                *cursor = Some(Cursor::default());
-            }
-            if let Some(from) = *cursor {
-                let scan = Scan { leaves: ALL_LEAVES, cursor: from, with_values: false };
-                *cursor = self.engine.scan_page(partition, scan, &mut |key, meta, _| {
-                    work.visited += 1;
-                    match (1..=now_ms).contains(&meta.expires_at) {
-                        true => expired.push((*key, meta.version)),
-                        false => expiry.note(partition, meta.expires_at),
-                    }
-                    true
-                });
-                work.found += expired.len();
-                for (key, version) in expired.drain(..) {
-                    match delete(partition, &key, version) {
-                        true => work.deleted += 1,
-                        false => expiry.note(partition, now_ms),
-                    }
-                }
-            }
-            if cursor.is_none() {
-                *index = (*index + 1) % expiry.due.len();
-                work.partitions += 1;
-            }
-        }
-        // In this order, an item that is noted meanwhile lowers one of the two.
-        expiry.earliest.store(u64::MAX, SeqCst);
-        let earliest = expiry.due.iter().map(|due| due.load(SeqCst)).min();
-        expiry.earliest.fetch_min(earliest.unwrap_or(u64::MAX), SeqCst);
         work
     }
 }
@@ -290,18 +224,40 @@ mod tests {
     }
 
     #[test]
-    fn fruitless_scans_are_bounded_and_then_pause() {
+    fn one_step_finds_a_few_expired_items_among_many() {
         let replica = replica_of_items(0);
-        (0..URGENT_VISITED_MAX + 3 * VISITED_MAX)
-            .for_each(|number| assert!(set(&replica, number, (2, 0), 0)));
-        replica.expiry.note(0, 1);
+        let expiry = |number| if number % 10_000 == 0 { 1 } else { 9 };
+        (0..50_000).for_each(|number| assert!(set(&replica, number, (2, expiry(number)), 0)));
         replica.expiry.set_now(ExpiryTime::Median(1));
-        let cursor = || replica.expiry.scan.lock().cursor;
-        assert!(replica.bury_expired() == 0 && !replica.bury_urgently() && cursor().is_some());
-        let paused_at = cursor();
-        assert!(!replica.bury_urgently() && cursor() == paused_at);
-        replica.expiry.set_now(ExpiryTime::Median(100));
-        assert!(!replica.bury_urgently() && cursor().is_none());
+        let mut offered = 0;
+        replica.find_expired(
+            |_| true,
+            |_, _, _| {
+                offered += 1;
+                false
+            },
+        );
+        assert_eq!((offered, replica.expiry.has_backlog()), (5, true));
+        assert_eq!((replica.bury_expired(), replica.expiry.has_backlog()), (5, false));
+    }
+
+    #[test]
+    fn expired_items_do_not_queue_up_for_one_hole_in_a_live_page() {
+        let replica = replica_of_items(4 * PAGES_MAX);
+        (1..200).for_each(|number| assert!(set(&replica, number, (3, 0), 0)));
+        replica.expiry.set_now(ExpiryTime::Median(1));
+        replica.find_expired(|_| true, |partition, key, version| replica.purge(partition, key, version));
+        assert_eq!(replica.usage().keys, 199);
+    }
+
+    #[test]
+    fn a_write_visits_a_bounded_number_of_pages_whose_items_were_renewed() {
+        // A page holds 26 such records.
+        let (replica, items) = (replica_of_items(0), 30 * PAGES_MAX);
+        (0..=items).for_each(|number| assert!(set(&replica, number, (2, 1), 250)));
+        (0..items).for_each(|number| assert!(set(&replica, number, (3, 9), 250)));
+        replica.expiry.set_now(ExpiryTime::Median(1));
+        assert_eq!([(); 3].map(|()| replica.bury_urgently(0)), [false, true, false]);
     }
 
     #[test]
@@ -309,7 +265,7 @@ mod tests {
         let replica = replica_of_items(1);
         replica.expiry.set_now(ExpiryTime::Local(5));
         assert!(replica.meta(0, &key(0)).unwrap().removed);
-        assert!(replica.bury_expired() == 0 && !replica.bury_urgently());
+        assert!(replica.bury_expired() == 0 && !replica.bury_urgently(0));
         assert!(replica.read_record(0, &key(0), &mut Vec::new()).unwrap().unwrap().value.is_some());
     }
 }

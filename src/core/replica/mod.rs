@@ -97,7 +97,7 @@ impl Replica {
             hints,
             witnesses,
             completeness: Completeness::default(),
-            expiry: Expiry::new(0, true),
+            expiry: Expiry::new(true),
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
             limits: std::sync::OnceLock::new(),
@@ -126,7 +126,7 @@ impl Replica {
         while !self.eviction.is_on()
             && !self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
         {
-            if !self.make_room() {
+            if !self.make_room(partition) {
                 return false;
             }
         }
@@ -262,7 +262,7 @@ impl Replica {
                 }
                 true
             });
-            old.drain(..).for_each(|(key, version)| self.engine.undo(partition, &key, version));
+            old.drain(..).for_each(|(key, version)| _ = self.engine.undo(partition, &key, version));
         }
     }
 

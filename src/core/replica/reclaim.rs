@@ -79,19 +79,22 @@ impl Replica {
 
     /// Frees memory for a write that did not fit. Returns whether a retry may succeed.
     #[cold]
-    pub(super) fn make_room(&self) -> bool {
+    pub(super) fn make_room(&self, partition: u16) -> bool {
         if self.eviction.floor() == 0 {
             return false;
         }
+        // Concurrent writes mostly work in different shards.
+        let shard = self.engine.shard_of(partition);
         let collect = |kind, horizon: &AtomicU64| 0 < self.engine.collect(kind, horizon.load(Relaxed));
         let reclaim = || {
             !self.is_saturated()
                 && !inject!(self, expired_items_displace_data)
                 && (collect(Tombstone::Expiry, &self.gc.urgent_expiries)
-                    || self.bury_urgently()
+                    || self.bury_urgently(shard)
                     || collect(Tombstone::Delete, &self.gc.urgent_deletes))
         };
-        !self.is_disk_full() && (self.drop_evicted() || reclaim() || (self.eviction.is_on() && self.evict()))
+        !self.is_disk_full()
+            && (self.drop_evicted(shard) || reclaim() || (self.eviction.is_on() && self.evict()))
     }
 
     /// Whether memory is running out while items are in use. Expiry then keeps the replicas' digests from being equal.
@@ -100,10 +103,10 @@ impl Replica {
         self.eviction.floor() != 0 && self.engine.is_short()
     }
 
-    /// Drops a record as if its tombstone had been collected.
-    pub(super) fn purge(&self, partition: u16, key: &Key, version: Version) {
+    /// Drops a record as if its tombstone had been collected. Returns whether it was still there.
+    pub(super) fn purge(&self, partition: u16, key: &Key, version: Version) -> bool {
         self.note_purged(version.time);
-        self.engine.undo(partition, key, version);
+        self.engine.undo(partition, key, version)
     }
 
     /// Records that keys were deleted up to this time without a tombstone that says so.

@@ -238,7 +238,7 @@ impl Replica {
                     keys.push(*key);
                 }
             });
-            keys.iter().for_each(|key| self.engine.undo(held, key, LATEST));
+            keys.iter().for_each(|key| _ = self.engine.undo(held, key, LATEST));
         }
     }
 

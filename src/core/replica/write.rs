@@ -8,7 +8,6 @@ use crate::peer::{Write, WriteOutcome};
 use crate::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
 use std::sync::atomic::Ordering;
 use violet_client::Key;
-use violet_client::members::item::Item;
 
 impl Replica {
     /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
@@ -41,7 +40,7 @@ impl Replica {
             self.engine.write(partition, &write.key, &record, may_use_reserve)
         };
         if form == Form::Item || has_items {
-            while written == Written::NoSpace && self.make_room() {
+            while written == Written::NoSpace && self.make_room(partition) {
                 written = self.engine.write(partition, &write.key, &record, may_use_reserve);
             }
             self.after_write(partition, write, written);
@@ -108,7 +107,7 @@ impl Replica {
     ) -> Option<Written> {
         let Write { version, value, form, request, .. } = *write;
         let (record, mut written) = (Record { version, value, form, request }, Written::NoSpace);
-        while written == Written::NoSpace && self.make_room() {
+        while written == Written::NoSpace && self.make_room(partition) {
             written = self.engine.write_if(partition, &write.key, record, precondition)?;
         }
         Some(written)
@@ -121,9 +120,6 @@ impl Replica {
         if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
             self.engine.undo(partition, &write.key, write.version);
         }
-        let item =
-            write.value.filter(|_| write.form == Form::Item).and_then(|value| Item::decode(value.bytes));
-        self.expiry.note(partition, item.map_or(0, |item| item.expires_at));
         match (numbers::number_in(write), written) {
             (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
             (Some(number), Written::Stored { .. }) => self.numbers.insert(write.request.short(), number),
@@ -169,7 +165,7 @@ impl Replica {
         loop {
             let written =
                 self.engine.rewrite(partition, (key, request), may_use_reserve, &mut change, set)?;
-            if written != Written::NoSpace || !self.make_room() {
+            if written != Written::NoSpace || !self.make_room(partition) {
                 return Ok(written);
             }
             set.clear();
@@ -201,6 +197,7 @@ pub(super) mod tests {
     use crate::time::Duration;
     use std::sync::Arc;
     use violet_client::Value;
+    use violet_client::members::item::Item;
 
     /// An empty replica of one partition.
     pub(in crate::replica) fn replica_with(memory_mib: usize, evicts: bool) -> Replica {
@@ -209,7 +206,7 @@ pub(super) mod tests {
         let numbers = Numbers::new(Arc::clone(&budget), Duration::ZERO);
         let replica =
             Replica::new(engine, Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None)
-                .with_items(Expiry::new(1, true), Eviction::new(1, evicts), numbers);
+                .with_items(Expiry::new(true), Eviction::new(1, evicts), numbers);
         replica.raise_floor(ACTIVATED);
         replica
     }

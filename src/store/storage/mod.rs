@@ -157,6 +157,37 @@ pub struct Scan {
     pub with_values: bool,
 }
 
+/// A page of the engine's memory. Any number is a valid start for [`Engine::list_expired`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PageId(pub u64);
+
+impl PageId {
+    /// The page with this number in a [shard](Engine::shard_of).
+    #[must_use]
+    pub fn new(shard: usize, page: u32) -> Self {
+        Self((shard as u64) << u32::BITS | u64::from(page))
+    }
+
+    fn shard(self) -> usize {
+        (self.0 >> u32::BITS) as usize
+    }
+
+    fn page(self) -> u32 {
+        self.0 as u32
+    }
+}
+
+/// An item that has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expired {
+    /// Its partition.
+    pub partition: u16,
+    /// Its key.
+    pub key: Key,
+    /// Its version.
+    pub version: Version,
+}
+
 /// A reference to a log entry, for [`Engine::replay_shard`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Logged {
@@ -222,8 +253,16 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Looks a key up without its bytes.
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta>;
 
-    /// Drops a record, leaving no tombstone, unless it is newer than `version`.
-    fn undo(&self, partition: u16, key: &Key, version: Version);
+    /// Drops a record, leaving no tombstone, unless it is newer than `version`. Returns whether it has.
+    fn undo(&self, partition: u16, key: &Key, version: Version) -> bool;
+
+    /// Drops the records of one page whose version time is at most `floor`, which is read under that page's lock. Returns their
+    /// number, which may be 0, or `None` if no such record is left. The search starts at `shard`, and advances it.
+    fn drop_older(&self, shard: &mut usize, floor: &dyn Fn() -> u64) -> Option<usize>;
+
+    /// Appends the items of one page that have expired at this Unix time, possibly none, and returns that page; `None` if no
+    /// item has expired. The search runs upwards from `from` and wraps around. An item is listed until it is deleted.
+    fn list_expired(&self, from: PageId, now_ms: u64, expired: &mut Vec<Expired>) -> Option<PageId>;
 
     /// Drops all records and GC watermarks.
     fn wipe(&self);

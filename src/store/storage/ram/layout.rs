@@ -9,6 +9,7 @@
 //! Header flags select the optional fields, so a record pays only for those it has: the hash of a sibling set, or the
 //! expiry of an item. The head of a [large](super::large) value holds only that value's number.
 
+use super::min_tree::NEVER;
 use super::pool::PAGE_BYTES;
 use crate::ids::{Form, Version};
 use crate::log::EPOCHS_MAX;
@@ -188,6 +189,17 @@ impl Header {
         self.key_bytes & ITEM != 0
     }
 
+    /// When it expires, or [`NEVER`].
+    #[inline(always)]
+    pub(super) fn expiry(&self) -> u64 {
+        if self.is_item() && self.stored_expiry() != 0 { self.stored_expiry() } else { NEVER }
+    }
+
+    #[inline(always)]
+    fn stored_expiry(&self) -> u64 {
+        u64::from(self.expiry_high) << 32 | self.detail >> 32
+    }
+
     pub(super) fn is_large(&self) -> bool {
         self.key_bytes & LARGE != 0
     }
@@ -278,11 +290,7 @@ impl Header {
         } else if self.is_set() {
             Meta { form: Form::Set, client_version: 0, contents: self.detail, ..plain }
         } else {
-            Meta {
-                form: Form::Item,
-                expires_at: u64::from(self.expiry_high) << 32 | self.detail >> 32,
-                ..plain
-            }
+            Meta { form: Form::Item, expires_at: self.stored_expiry(), ..plain }
         }
     }
 }

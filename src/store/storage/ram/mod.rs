@@ -12,6 +12,7 @@
 mod index;
 mod large;
 mod layout;
+mod min_tree;
 mod partition;
 mod pool;
 mod prefetch;
@@ -28,8 +29,8 @@ pub use tiered::Tiered;
 use super::chunks::Chunks;
 use super::digest::Digest;
 use super::{
-    Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan, Tombstone,
-    Usage, Visitor, Written,
+    Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition, Record,
+    Scan, Tombstone, Usage, Visitor, Written,
 };
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
@@ -222,9 +223,28 @@ impl Engine for Ram {
         shard.lock().find(place, key).map(|found| found.header.meta())
     }
 
-    fn undo(&self, partition: u16, key: &Key, version: Version) {
+    fn undo(&self, partition: u16, key: &Key, version: Version) -> bool {
         let (shard, place) = self.locate(partition, key);
-        shard.lock().undo(place, key, version);
+        shard.lock().undo(place, key, version)
+    }
+
+    fn drop_older(&self, shard: &mut usize, floor: &dyn Fn() -> u64) -> Option<usize> {
+        (*shard..*shard + self.shards.len()).find_map(|number| {
+            *shard = number % self.shards.len();
+            let mut locked = self.shards[*shard].lock();
+            locked.drop_older(floor())
+        })
+    }
+
+    fn list_expired(&self, from: PageId, now_ms: u64, expired: &mut Vec<Expired>) -> Option<PageId> {
+        // The first shard comes twice, because its search may start in the middle.
+        (0..=self.shards.len()).find_map(|step| {
+            let shard = (from.shard() + step) % self.shards.len();
+            let first = if step == 0 { from.page() } else { 0 };
+            let partition_of = |slot| self.partition(slot, shard);
+            let page = self.shards[shard].lock().list_expired(first, now_ms, partition_of, expired)?;
+            Some(PageId::new(shard, page))
+        })
     }
 
     fn wipe(&self) {

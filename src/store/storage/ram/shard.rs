@@ -5,6 +5,7 @@ mod gc;
 mod located;
 mod scan;
 mod tier;
+mod victims;
 mod write;
 
 pub(super) use tier::{Tier, Totals};
@@ -53,6 +54,8 @@ pub(super) struct Shard {
     reclaim_shard: usize,
     /// Where the next sweep starts.
     sweep_slot: usize,
+    /// Where the next search for evicted records starts.
+    eviction_page: u32,
     /// By kind: no collectable tombstone is older than this. It spares a full shard a search before each refused write.
     due_from: [u64; Tombstone::ALL.len()],
     /// See [`Engine::limit_early_gc`](crate::storage::Engine::limit_early_gc).
@@ -109,6 +112,7 @@ impl Shard {
             promises: Promises::default(),
             doomed: Vec::new(),
             sweep_slot: 0,
+            eviction_page: 0,
             due_from: [u64::MAX; _],
             early_gc_before: u64::MAX,
             backlog_before: 0,
@@ -174,12 +178,14 @@ impl Shard {
         Record::of(&header.meta(), bytes)
     }
 
-    /// Drops a record unless it is newer than `version`.
-    pub(super) fn undo(&mut self, place: Place, key: &Key, version: Version) {
-        if let Some(old) = self.find(place, key).filter(|old| old.header.version <= version) {
-            self.losses += u64::from(old.header.is_set());
-            self.remove(place, old.position, old.head);
-        }
+    /// Drops a record unless it is newer than `version`. Returns whether it has.
+    pub(super) fn undo(&mut self, place: Place, key: &Key, version: Version) -> bool {
+        let Some(old) = self.find(place, key).filter(|old| old.header.version <= version) else {
+            return false;
+        };
+        self.losses += u64::from(old.header.is_set());
+        self.remove(place, old.position, old.head);
+        true
     }
 
     /// Looks a key up and appends its value.
@@ -284,7 +290,8 @@ impl Shard {
         let live_bytes = self.usage.live_bytes + self.charged_bytes;
         let usage =
             Usage { held_bytes: self.charged_bytes, live_bytes, resident_bytes: live_bytes, ..self.usage };
-        self.tier.as_ref().map_or(usage, |tier| tier.complete(usage))
+        let usage = self.tier.as_ref().map_or(usage, |tier| tier.complete(usage));
+        Usage { held_bytes: usage.held_bytes + self.slabs.charged_bytes(), ..usage }
     }
 
     /// The quota that records and reservations hold.

@@ -8,7 +8,10 @@ use super::large::LargeValues;
 use super::layout::{
     self, ADDRESS_BYTES, HEAD_BYTES_MAX, HEAD_BYTES_MIN, Header, PIECE_BYTES_MIN, UNIT_BYTES,
 };
+use super::min_tree::{MinTree, NEVER};
 use super::pool::{PAGE_BYTES, PageTable, Pool, SPARE_PAGES_MAX, prefetch};
+use std::iter::StepBy;
+use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;
 
@@ -28,6 +31,10 @@ pub(super) struct Slabs {
     table: PageTable,
     classes: [Slab; CLASSES],
     large: LargeValues,
+    /// By page: no record there has an earlier version time. [`NEVER`] for a page without heads.
+    pub(super) oldest: MinTree,
+    /// The same for the expiry of items.
+    pub(super) earliest_expiry: MinTree,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +71,8 @@ impl Class {
 impl Slabs {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
         Self {
+            oldest: MinTree::new(Arc::clone(&pool)),
+            earliest_expiry: MinTree::new(Arc::clone(&pool)),
             table: PageTable::new(pool),
             classes: std::array::from_fn(|_| Slab::default()),
             large: LargeValues::default(),
@@ -75,7 +84,7 @@ impl Slabs {
         Header::decode(self.cell(head))
     }
 
-    /// Replaces a header with one of the same layout.
+    /// Replaces a header with one of the same layout, version and expiry.
     pub(super) fn set_header(&mut self, head: u32, header: &Header) {
         header.encode(self.cell_mut(head));
     }
@@ -129,13 +138,29 @@ impl Slabs {
             self.set_link(piece, 0, head);
             self.set_link(head, link_at(header, index), piece);
         }
-        self.overwrite(head, header, value);
+        self.write(head, header, value);
+        self.lower_bounds(head, header);
         head
     }
 
     /// Replaces a record with one of the same key and layout.
     #[inline(always)]
-    pub(super) fn overwrite(&mut self, head: u32, header: &Header, value: &[u8]) {
+    pub(super) fn overwrite(&mut self, head: u32, old: &Header, new: &Header, value: &[u8]) {
+        if new.version.time < old.version.time || new.expiry() < old.expiry() {
+            self.lower_bounds(head, new);
+        }
+        self.write(head, new, value);
+    }
+
+    /// Includes a record in the bounds of its page.
+    #[inline(always)]
+    fn lower_bounds(&mut self, head: u32, header: &Header) {
+        self.oldest.lower(head / PAGE_UNITS, header.version.time);
+        self.earliest_expiry.lower(head / PAGE_UNITS, header.expiry());
+    }
+
+    #[inline(always)]
+    fn write(&mut self, head: u32, header: &Header, value: &[u8]) {
         let cell = self.cell_mut(head);
         header.encode(cell);
         if header.has_pieces() {
@@ -186,7 +211,35 @@ impl Slabs {
         for at in self.links(head) {
             self.set_link(self.link(head, at), 0, head);
         }
+        self.lower_bounds(head, &self.header(head));
         Some(moved)
+    }
+
+    /// The records of a page that has heads, by ascending address. Prefetches their headers.
+    pub(super) fn heads_in(&self, page: u32) -> impl ExactSizeIterator<Item = u32> + use<> {
+        let class = self.class_of(page);
+        let heads = self.classes[class.number].cells_in(page, class);
+        heads.clone().for_each(|head| self.prefetch(head, 2));
+        heads
+    }
+
+    /// The records that will move if this many of a page are freed. Prefetches them.
+    pub(super) fn next_to_move(&self, page: u32, count: usize) -> impl Iterator<Item = u32> {
+        let class = self.class_of(page);
+        let slab = &self.classes[class.number];
+        let heads = slab.pages.iter().flat_map(move |page| slab.cells_in(*page, class)).rev().take(count);
+        heads.clone().for_each(|head| self.prefetch(head, class.bytes.div_ceil(CACHE_LINE_BYTES)));
+        heads
+    }
+
+    /// The class of a page that has heads.
+    fn class_of(&self, page: u32) -> Class {
+        Class::of_head(self.header(page * PAGE_UNITS).shape().head_bytes)
+    }
+
+    /// What the bounds of the pages take from the budget.
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.oldest.held_bytes() + self.earliest_expiry.held_bytes()
     }
 
     /// The length of a value, which the header of a large one rounds up.
@@ -281,7 +334,10 @@ impl Slabs {
         }
         slab.end -= class.bytes;
         if slab.end == 0 {
-            self.table.free(slab.pages.pop().expect("it held the last cell"));
+            let page = slab.pages.pop().expect("it held the last cell");
+            self.table.free(page);
+            self.oldest.set(page, NEVER);
+            self.earliest_expiry.set(page, NEVER);
             slab.end = PAGE_BYTES - PAGE_BYTES % class.bytes;
             if slab.pages.len() < slab.pages.capacity() / 8 {
                 slab.pages.shrink_to_fit();
@@ -319,6 +375,12 @@ impl Slabs {
 }
 
 impl Slab {
+    fn cells_in(&self, page: u32, class: Class) -> StepBy<Range<u32>> {
+        let end = if self.pages.last() == Some(&page) { self.end } else { PAGE_BYTES };
+        let (first, last_offset) = (page * PAGE_UNITS, ((end - class.bytes) / UNIT_BYTES) as u32);
+        (first..first + last_offset + 1).step_by(class.bytes / UNIT_BYTES)
+    }
+
     fn last_cell(&self, class: Class) -> u32 {
         self.pages[self.pages.len() - 1] * PAGE_UNITS + ((self.end - class.bytes) / UNIT_BYTES) as u32
     }

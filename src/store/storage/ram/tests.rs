@@ -9,6 +9,7 @@ mod sets;
 mod threads;
 mod tiered;
 mod tombstones;
+mod victims;
 
 use super::shard::{SWEEP_MAX, TOMBSTONE_NANOS_MIN};
 use super::*;
@@ -255,8 +256,12 @@ fn partitions_without_records_cost_next_to_nothing() {
     }
     let chunk_bytes = engine.pool.held_bytes();
     assert!(budget.used_bytes() - chunk_bytes <= 512 << 14, "{}", budget.used_bytes() - chunk_bytes);
-    (0..1 << 14).for_each(|partition| engine.undo(partition, &key(0), at(1)));
-    assert_eq!(budget.used_bytes() - chunk_bytes, slots_bytes);
+    (0..1 << 14).for_each(|partition| _ = engine.undo(partition, &key(0), at(1)));
+    assert_eq!(engine.usage().live_bytes, slots_bytes);
+    assert!(
+        budget.used_bytes() - chunk_bytes <= slots_bytes + chunk_bytes / 1_000,
+        "only the page bounds stay"
+    );
 }
 
 #[test]
@@ -265,7 +270,7 @@ fn an_index_shrinks_with_what_it_holds() {
     let numbers: Vec<u32> = numbers_of(0, 20_000).collect();
     numbers.iter().for_each(|number| assert_ne!(put(&engine, *number, 1, b"x"), Written::NoSpace));
     let full = budget.used_bytes();
-    numbers[100..].iter().for_each(|number| engine.undo(0, &key(*number), at(1)));
+    numbers[100..].iter().for_each(|number| _ = engine.undo(0, &key(*number), at(1)));
     assert_eq!(scanned(&engine, 0, ALL_LEAVES).len(), 100);
     assert!(numbers[..100].iter().all(|number| get(&engine, *number).is_some()));
     assert!(100_000 < full - budget.used_bytes(), "{full} and then {}", budget.used_bytes());

@@ -10,8 +10,8 @@ use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::{
-    Budget, Change, ColdValue, Cursor, Engine, Logged, Meta, PartitionSize, Precondition, Record, Scan,
-    Tombstone, Usage, Visitor, Written,
+    Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
+    Record, Scan, Tombstone, Usage, Visitor, Written,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -247,8 +247,16 @@ impl Engine for Tiered {
         self.ram.meta(partition, key)
     }
 
-    fn undo(&self, partition: u16, key: &Key, version: Version) {
-        self.ram.undo(partition, key, version);
+    fn undo(&self, partition: u16, key: &Key, version: Version) -> bool {
+        self.ram.undo(partition, key, version)
+    }
+
+    fn drop_older(&self, shard: &mut usize, floor: &dyn Fn() -> u64) -> Option<usize> {
+        self.ram.drop_older(shard, floor)
+    }
+
+    fn list_expired(&self, from: PageId, now_ms: u64, expired: &mut Vec<Expired>) -> Option<PageId> {
+        self.ram.list_expired(from, now_ms, expired)
     }
 
     fn wipe(&self) {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::config::WhenFull;
 use crate::replica::floors::Floors;
+use violet_client::members::item::Item;
 
 const KEYS: usize = 1_500;
 

@@ -206,7 +206,7 @@ impl Shard {
         self.partitions[place.slot].replace(key, &old.header, &new);
         self.count_out(&old.header);
         if new.has_layout_of(&old.header) {
-            self.slabs.overwrite(old.head, &new, value);
+            self.slabs.overwrite(old.head, &old.header, &new, value);
         } else {
             self.free_cells(old.head);
             let head = self.slabs.insert(&new, key, value);

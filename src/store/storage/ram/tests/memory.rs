@@ -57,7 +57,7 @@ fn scattered_deletes_free_memory_for_any_size_and_shard() {
         assert!(engine.capacity_bytes() - CHUNK_BYTES < engine.usage().live_bytes, "{length}");
         for group in stored.chunks(16) {
             kept.push((group[0], length));
-            group[1..].iter().for_each(|number| engine.undo(round, &key(*number), at(1)));
+            group[1..].iter().for_each(|number| _ = engine.undo(round, &key(*number), at(1)));
         }
         (0..4).for_each(|_| engine.sweep(0));
         assert!(budget.used_bytes() < engine.usage().live_bytes + 2 * CHUNK_BYTES, "{length}");

@@ -91,7 +91,7 @@ pub(super) fn apply(engine: &Ram, step: &Step) {
             assert_ne!(put(engine, number, time, &vec![5; value_bytes]), Written::NoSpace);
         }
         Step::Remove { number, time } => assert_ne!(remove(engine, number, time), Written::NoSpace),
-        Step::Undo { number, time } => engine.undo(partition_of(number), &key(number), at(time)),
+        Step::Undo { number, time } => _ = engine.undo(partition_of(number), &key(number), at(time)),
         Step::Agree { partition, up_to } => engine.agree(partition, up_to),
         Step::Sweep { older_than } => engine.sweep(older_than),
         Step::Forget { partition } => engine.forget_partition(partition),

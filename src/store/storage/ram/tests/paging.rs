@@ -14,7 +14,7 @@ fn insert(engine: &Ram, places: Range<u32>) {
 }
 
 fn erase(engine: &Ram, places: Range<u32>) {
-    places.for_each(|place| engine.undo(0, &key(place * u32::from(PARTITIONS)), at(1)));
+    places.for_each(|place| _ = engine.undo(0, &key(place * u32::from(PARTITIONS)), at(1)));
 }
 
 /// Scans partition 0 with `extra` more records, calling `disturb` after each page; returns the number of visits.

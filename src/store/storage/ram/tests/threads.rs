@@ -21,7 +21,7 @@ fn stress(engine: &Ram, keys: u64, length_max: u64, mut background: impl FnMut()
                 1..10 => engine.agree(partition, time),
                 10..20 => engine.sweep(time),
                 20..30 => _ = engine.reserve_memory(partition, &key, 500, time),
-                30..80 => engine.undo(partition, &key, at(time)),
+                30..80 => _ = engine.undo(partition, &key, at(time)),
                 80..200 => _ = remove(engine, number, time),
                 _ => _ = put(engine, number, time, &value_at(time)),
             }

@@ -115,8 +115,10 @@ fn tombstones_take_no_memory_once_they_are_gone() {
     engine.agree(0, 9);
     (0..20_000 / SWEEP_MAX + 1).for_each(|_| engine.sweep(9));
     assert_eq!(engine.usage().tombstones, 1);
+    assert!(engine.usage().live_bytes < 1_000);
+    // The page bounds stay.
     assert!(
-        budget.used_bytes() - chunks_bytes < 1_000,
+        budget.used_bytes() - chunks_bytes < 1_000 + chunks_bytes / 1_000,
         "{} beside the chunks",
         budget.used_bytes() - chunks_bytes
     );
