@@ -56,8 +56,8 @@ const ACCEPTS_A_ROUND_MAX: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Longest sleep; nothing depends on it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// Bytes read at once, for all connections in turn.
-const SCRATCH_BYTES: usize = 64 * 1024;
+/// The buffer for hellos and frame headers. Bodies are read in place.
+const SCRATCH_BYTES: usize = 4 * 1024;
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
 const CONNECTIONS_FROM: usize = 2;
@@ -72,6 +72,8 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     }
     /// A member has answered a request of this node.
     fn on_response(&self, _from: MemberId) {}
+    /// Takes a streamed peer frame, whose own tag is yet to be verified; `false` if the sender may not send one.
+    fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.

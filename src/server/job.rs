@@ -7,6 +7,7 @@ use super::batch::{Batch, BatchPool, PooledBatch};
 use super::bulk::Streams;
 use super::clock::Clock;
 use super::connections::{Connections, Entry, Scratch};
+use super::frame_inlet::StreamedFrame;
 use super::logging::{log_format, request_log, stderr};
 use super::readers::ReadQueue;
 use super::transport::Sender;
@@ -23,7 +24,6 @@ use crossbeam_channel::Sender as JobSender;
 use crossbeam_utils::sync::Unparker;
 use mio::Waker;
 use smallvec::SmallVec;
-use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
@@ -86,8 +86,8 @@ pub(super) enum Job {
     Datagrams(SmallVec<[PooledBatch; 1]>),
     /// Memcached connections that have work.
     Connections(Vec<Arc<Entry>>),
-    /// A member's frame that has come over TCP: that member's address, when, and the frame.
-    Frame(Box<(SocketAddr, Instant, Vec<u8>)>),
+    /// A member's frame that has come over TCP.
+    Frame(Box<StreamedFrame>),
 }
 
 /// The way to the workers. They end when all of these are gone.
@@ -241,7 +241,8 @@ impl Runner {
             Job::Datagrams(buffers) => buffers.into_iter().for_each(|buffer| self.run_batch(plane, &buffer)),
             Job::Connections(entries) => self.run_connections(plane, entries.into_iter()),
             Job::Frame(frame) => {
-                let (from, received_at, ref bytes) = *frame;
+                let StreamedFrame { from, received_at, ref bytes, permit } = *frame;
+                drop(permit);
                 self.run_one(plane, &Datagram { from, to: OwnAddress::default(), received_at, bytes });
             }
         }

@@ -29,6 +29,7 @@ mod descriptors;
 mod disk;
 mod drain;
 mod floods;
+mod frame_inlet;
 mod free_space;
 mod heartbeat;
 pub mod huge_pages;
@@ -284,7 +285,7 @@ impl Server {
                 disk: storage.disk.clone(),
                 segments: files.map(|files| (files, storage.backups.clone())),
                 round: Default::default(),
-                inlet: inlet.clone(),
+                inlet: frame_inlet::FrameInlet::new(inlet.clone()),
                 clock,
                 data_plane: Arc::clone(&data_threads.shared),
             }),

@@ -17,6 +17,9 @@
 //! session replay, the member IDs prevent redirection to another member, and the direction and sequence
 //! number prevent reflection and reordering.
 //!
+//! A request that has [its own MAC](SealedRequests) is not hashed twice. Its tag covers the length and the first bytes,
+//! which contain that MAC, under a direction code of its own.
+//!
 //! A [`Conversation`] is one endpoint. The caller feeds it at most [`Conversation::wanted`] bytes at a time,
 //! and applies backpressure by not reading. No frame buffer is allocated for an unauthenticated initiator.
 //! Frame lengths are validated first, and the buffer grows only as bytes arrive.
@@ -41,6 +44,10 @@ pub const FRAME_BYTES_MAX: usize = 257 * 1024;
 /// The longest frame body. Only one with a large [item](super::item) exceeds [`FRAME_BYTES_MAX`].
 pub const LARGE_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
 
+/// What [`Conversation::body_buffer`] reserves at first.
+const FIRST_RESERVATION_BYTES: usize = 128 * 1024;
+/// Replaces the code of the sending [`Side`] under the tag of a sealed request.
+const SEALED_REQUEST_CODE: u8 = 2;
 const LENGTH_BYTES: usize = 4;
 const KEY_NAME_BYTES: usize = 4;
 const _: () = assert!(FRAME_HEAD_BYTES <= HELLO_BYTES, "hellos and heads are gathered in one place");
@@ -192,6 +199,17 @@ pub enum Fault {
     TooLarge,
 }
 
+/// Describes the requests that carry a MAC of their own, which their receiver must verify.
+#[derive(Clone, Copy, Debug)]
+pub struct SealedRequests {
+    /// The protocol version that both sides need. Otherwise such a request is treated like any other.
+    pub since: u8,
+    /// What such a request starts with.
+    pub magic: [u8; 4],
+    /// The length of its start, which contains the magic number and the MAC.
+    pub prefix_bytes: usize,
+}
+
 /// One end of a connection.
 #[derive(Debug)]
 pub struct Conversation {
@@ -200,6 +218,7 @@ pub struct Conversation {
     own: Hello,
     /// See [`Conversation::with_alias`].
     alias: Option<MemberId>,
+    sealed_requests: Option<SealedRequests>,
     peer: Option<Hello>,
     session: Session,
     /// The answerer hears nothing but a proof before this is set. (The asker needs none: whatever the
@@ -246,6 +265,12 @@ impl Conversation {
         Self { alias: Some(alias), ..self }
     }
 
+    /// Authenticates only the length and the prefix of these requests. Every endpoint of that protocol version must set this.
+    #[must_use]
+    pub fn with_sealed_requests(self, requests: SealedRequests) -> Self {
+        Self { sealed_requests: Some(requests), ..self }
+    }
+
     fn new(key: BulkKey, side: Side, hello: Hello) -> Self {
         let own = Hello { newest: key.newest, key: name_of(key.own()), ..hello };
         Self {
@@ -253,6 +278,7 @@ impl Conversation {
             side,
             own,
             alias: None,
+            sealed_requests: None,
             peer: None,
             session: Session([0; 32]),
             is_proven: side == Side::Asker,
@@ -282,7 +308,7 @@ impl Conversation {
     pub fn greet(&mut self, out: &mut Vec<u8>) {
         match self.side {
             Side::Answerer => out.extend_from_slice(&self.hello()),
-            Side::Asker => self.append_frame(&[], out),
+            Side::Asker => out.extend_from_slice(&self.next_head(&[])),
         }
     }
 
@@ -291,21 +317,31 @@ impl Conversation {
     /// # Errors
     /// [`Fault::TooLarge`]; `out` is unchanged.
     pub fn seal(&mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), Fault> {
-        if LARGE_FRAME_BYTES_MAX < body.len() {
-            return Err(Fault::TooLarge);
-        }
-        self.append_frame(body, out);
+        let head = self.seal_head(body)?;
+        out.reserve_exact(FRAME_HEAD_BYTES + body.len());
+        out.extend_from_slice(&head);
+        out.extend_from_slice(body);
         Ok(())
     }
 
-    fn append_frame(&mut self, body: &[u8], out: &mut Vec<u8>) {
+    /// Returns the header of an authenticated frame. The caller sends it, and then the body.
+    ///
+    /// # Errors
+    /// [`Fault::TooLarge`].
+    pub fn seal_head(&mut self, body: &[u8]) -> Result<[u8; FRAME_HEAD_BYTES], Fault> {
+        if LARGE_FRAME_BYTES_MAX < body.len() {
+            return Err(Fault::TooLarge);
+        }
+        Ok(self.next_head(body))
+    }
+
+    fn next_head(&mut self, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
         assert!(self.peer.is_some(), "no frame can be sealed before the hellos");
-        let tag = tag(&self.session, self.side, self.sealed, body);
+        let mut head = [0; FRAME_HEAD_BYTES];
+        head[..LENGTH_BYTES].copy_from_slice(&(body.len() as u32).to_le_bytes());
+        head[LENGTH_BYTES..].copy_from_slice(&self.tag(self.side, self.sealed, body));
         self.sealed += 1;
-        out.reserve_exact(FRAME_HEAD_BYTES + body.len());
-        out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-        out.extend_from_slice(&tag);
-        out.extend_from_slice(body);
+        head
     }
 
     /// The number of bytes needed to complete the next hello, header or body; never zero.
@@ -341,6 +377,16 @@ impl Conversation {
             self.announced = Some(self.checked_length()?);
         }
         if self.wanted() == 0 { self.open() } else { Ok(Heard::Part) }
+    }
+
+    /// The body that is being received, for reading into it without a copy. Its spare capacity is not empty, and at most
+    /// [`Conversation::wanted`]. Append to it, and then [feed](Conversation::feed) an empty slice.
+    pub fn body_buffer(&mut self) -> Option<&mut Vec<u8>> {
+        let announced = self.announced?;
+        if self.body.len() == self.body.capacity() {
+            self.body.reserve_exact(self.body.len().max(FIRST_RESERVATION_BYTES).min(self.wanted()));
+        }
+        (self.body.capacity() <= announced).then_some(&mut self.body)
     }
 
     /// Takes the body of the frame just received.
@@ -402,7 +448,7 @@ impl Conversation {
 
     fn open(&mut self) -> Result<Heard, Fault> {
         let claimed = self.head[LENGTH_BYTES..].first_chunk::<TAG_BYTES>().expect("a head has a tag");
-        let tag = tag(&self.session, self.side.other(), self.opened, &self.body);
+        let tag = self.tag(self.side.other(), self.opened, &self.body);
         if !constant_time_eq::constant_time_eq_16(claimed, &tag) {
             return Err(Fault::Forged);
         }
@@ -415,14 +461,25 @@ impl Conversation {
         }
         Ok(Heard::Frame)
     }
-}
 
-fn tag(session: &Session, sender: Side, number: u64, body: &[u8]) -> [u8; TAG_BYTES] {
-    let mut hasher = blake3::Hasher::new_keyed(&session.0);
-    hasher.update(&[sender.code()]);
-    hasher.update(&number.to_le_bytes());
-    hasher.update(body);
-    *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
+    fn tag(&self, sender: Side, number: u64, body: &[u8]) -> [u8; TAG_BYTES] {
+        let prefix = self.sealed_prefix(body).filter(|_| sender == Side::Asker);
+        let mut hasher = blake3::Hasher::new_keyed(&self.session.0);
+        hasher.update(&[prefix.map_or(sender.code(), |_| SEALED_REQUEST_CODE)]);
+        hasher.update(&number.to_le_bytes());
+        match prefix {
+            Some(prefix) => hasher.update(&(body.len() as u64).to_le_bytes()).update(prefix),
+            None => hasher.update(body),
+        };
+        *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
+    /// The prefix of a sealed request. The session key covers both versions, so nobody else can change this decision.
+    fn sealed_prefix<'a>(&self, request: &'a [u8]) -> Option<&'a [u8]> {
+        let version = self.own.newest.min(self.peer?.newest);
+        let sealed = self.sealed_requests.filter(|sealed| sealed.since <= version)?;
+        request.get(..sealed.prefix_bytes).filter(|prefix| prefix.starts_with(&sealed.magic))
+    }
 }
 
 #[cfg(test)]
@@ -533,6 +590,57 @@ mod tests {
             let proof_ends = HELLO_BYTES + FRAME_HEAD_BYTES;
             assert!(proof_ends <= bit / 8 || !heard.contains(&"Proof".to_owned()), "bit {bit}: {heard:?}");
         }
+    }
+
+    const SEALED: SealedRequests = SealedRequests { since: 2, magic: *b"Seal", prefix_bytes: 8 };
+
+    /// The bytes of a request that can change without the responder noticing. Version 1 knows no sealed requests.
+    fn unauthenticated(asker_version: u8, answerer_version: u8, request: &[u8]) -> String {
+        let key = |version| BulkKey::new(version, &[1; 32]);
+        let configure =
+            |end: Conversation| if end.own.newest == 1 { end } else { end.with_sealed_requests(SEALED) };
+        let answerer = || configure(Conversation::answer(key(answerer_version), B, 8, [2; NONCE_BYTES]));
+        let mut asker = configure(Conversation::ask(key(asker_version), hello(1)));
+        let sent = session(&mut asker, &mut answerer(), &[request]);
+        let is_accepted = |bytes: &[u8]| hear(&mut answerer(), bytes, 99).is_ok_and(|heard| heard.len() == 3);
+        assert!(is_accepted(&sent));
+        let replayed = [&sent, &sent[HELLO_BYTES + FRAME_HEAD_BYTES..]].concat();
+        assert_eq!(hear(&mut answerer(), &replayed, 99), Err(Fault::Forged));
+        let may_change = |at: &usize| {
+            let mut damaged = sent.clone();
+            damaged[*at] ^= 1;
+            is_accepted(&damaged)
+        };
+        (0..sent.len()).filter(may_change).map(|at| char::from(sent[at])).collect()
+    }
+
+    #[test]
+    fn only_the_rest_of_a_sealed_request_is_left_to_its_own_mac() {
+        assert_eq!(unauthenticated(2, 2, b"Seal-macvalue"), "value");
+        // One changed bit gives this request the magic number.
+        assert_eq!(unauthenticated(2, 2, b"Real-macvalue"), "");
+        assert_eq!(unauthenticated(2, 2, b"Seal-"), "");
+    }
+
+    #[test]
+    fn a_sealed_request_is_hashed_whole_if_either_side_is_older() {
+        assert_eq!(unauthenticated(1, 2, b"Seal-macvalue"), "");
+        assert_eq!(unauthenticated(2, 1, b"Seal-macvalue"), "");
+    }
+
+    #[test]
+    fn a_body_is_received_in_place_and_its_buffer_grows_as_it_arrives() {
+        let (mut b, body) = (answerer(), vec![7; 3 * FIRST_RESERVATION_BYTES]);
+        let sent = session(&mut asker(), &mut b, &[&body]);
+        assert_eq!(b.body_buffer(), None);
+        hear(&mut b, &sent[HELLO_BYTES..sent.len() - body.len()], 99).expect("authentic");
+        let heard = [(); 3].map(|()| {
+            let buffer = b.body_buffer().expect("a body is announced");
+            buffer.resize(buffer.capacity(), 7);
+            b.feed(&[])
+        });
+        assert_eq!(heard, [Heard::Part, Heard::Part, Heard::Frame].map(Ok));
+        assert!(b.take_frame() == body);
     }
 
     #[test]

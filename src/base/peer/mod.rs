@@ -132,6 +132,10 @@ pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 
+/// A frame that travels as a bulk request. Its envelope contains its tag, so the bulk transport authenticates only that.
+pub const STREAMED_FRAMES: bulk::SealedRequests =
+    bulk::SealedRequests { since: 6, magic: PEER_MAGIC, prefix_bytes: ENVELOPE_BYTES };
+
 /// Splits a peer-lane datagram into frames. Trailing bytes form a last item, which fails verification.
 pub fn frames(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {

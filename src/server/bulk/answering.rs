@@ -16,6 +16,7 @@ use crate::descriptors::Port;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::BulkAsk;
+use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
 use crate::time::{Duration, Instant};
 use mio::Token;
@@ -237,6 +238,15 @@ impl<P: BulkPlane> Answering<P> {
             return Err(End::Unknown);
         }
         let request = inbound.pipe.talk().take_frame();
+        // The connection has authenticated only the start of such a request, so it must never reach `BulkPlane::answer`.
+        if request.starts_with(&STREAMED_FRAMES.magic) {
+            if !self.plane.on_frame(from, request) {
+                return Err(End::Malformed);
+            }
+            inbound.step = Step::Answering;
+            inbound.pipe.deadline = tools.now() + tools.times.transfer;
+            return inbound.pipe.say(&[]);
+        }
         self.response.clear();
         let Self { plane, response, .. } = self;
         let answer = AssertUnwindSafe(|| plane.answer(from, &request, response));

@@ -328,7 +328,7 @@ impl Outbound {
                 (Some(Heard::Hello), _) | (None, Step::Idle) => {
                     let Some(ask) = queue.pop_front() else { return Ok(Turn::Waits) };
                     *queued_bytes -= ask.request.len();
-                    self.ask(&ask, tools)?;
+                    self.ask(ask, tools)?;
                 }
                 (None, _) => return Ok(Turn::Waits),
                 (Some(Heard::Part | Heard::Proof), _) => {}
@@ -336,10 +336,10 @@ impl Outbound {
         }
     }
 
-    fn ask(&mut self, ask: &BulkAsk, tools: &Tools) -> Result<(), End> {
+    fn ask(&mut self, ask: BulkAsk, tools: &Tools) -> Result<(), End> {
         self.ticket = Some(ask.ticket);
         self.take_step(Step::Asking, tools);
-        self.pipe.say(&ask.request)
+        self.pipe.send_request(ask.request)
     }
 
     fn on_heard(&mut self, heard: Heard, outcomes: &mut Outcomes, tools: &Tools) -> Result<(), End> {

@@ -4,11 +4,11 @@ use super::BulkPlane;
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
-use crate::peer::PEER_MAGIC;
 use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
+use crate::server::frame_inlet::FrameInlet;
 use crate::server::free_space::filesystem;
-use crate::server::job::{Job, JobInlet, Shared};
+use crate::server::job::Shared;
 use crate::server::readers::OpenSlots;
 use crossbeam_utils::sync::Unparker;
 use parking_lot::Mutex;
@@ -38,7 +38,7 @@ pub(crate) struct NodePlane {
     /// Wakes the listener, which begins that round.
     pub(crate) data_plane: Arc<Shared>,
     /// Takes streamed frames to the workers.
-    pub(crate) inlet: JobInlet,
+    pub(crate) inlet: FrameInlet,
     pub(crate) clock: Clock,
 }
 
@@ -57,16 +57,14 @@ impl BulkPlane for NodePlane {
         self.node.note_bulk_delivery(from);
     }
 
+    fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool {
+        let view = self.node.view();
+        let Some(sender) = view.index_of(from).map(|index| view.member(index).address) else { return false };
+        self.inlet.submit(sender, self.clock.now(), frame);
+        true
+    }
+
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
-        if request.starts_with(&PEER_MAGIC) {
-            let view = self.node.view();
-            let Some(sender) = view.index_of(from).map(|index| view.member(index).address) else {
-                return false;
-            };
-            // A frame that finds the channel full is lost like a datagram, and its sender retransmits.
-            let _ = self.inlet.submit(Job::Frame(Box::new((sender, self.clock.now(), request.to_vec()))));
-            return true;
-        }
         if let Some(demand) = Demand::decode(request) {
             self.node.room_for(&demand, self.directory.as_deref().and_then(filesystem)).encode(response);
             return true;

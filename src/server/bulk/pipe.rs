@@ -6,11 +6,13 @@
 
 use super::{End, Tools};
 use crate::metrics::Metric;
+use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{Conversation, Fault, Heard};
 use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
-use std::io::{ErrorKind, Read, Write};
+use rustix::buffer::spare_capacity;
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
 impl From<Fault> for End {
     fn from(fault: Fault) -> Self {
@@ -26,6 +28,8 @@ pub(super) struct Pipe {
     stream: TcpStream,
     talk: Conversation,
     out: Vec<u8>,
+    /// The body of a request, which follows `out`.
+    request: Vec<u8>,
     written_bytes: usize,
     /// When what is going on must be over.
     pub(super) deadline: Instant,
@@ -43,7 +47,8 @@ impl Pipe {
         // Requests are small, and a caller waits for each. If the system refuses, they are a bit late.
         let _ = stream.set_nodelay(true);
         tools.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE).ok()?;
-        Some(Self { stream, talk, out: Vec::new(), written_bytes: 0, deadline })
+        let talk = talk.with_sealed_requests(STREAMED_FRAMES);
+        Some(Self { stream, talk, out: Vec::new(), request: Vec::new(), written_bytes: 0, deadline })
     }
 
     /// Whether a connection that was begun is there.
@@ -73,6 +78,13 @@ impl Pipe {
         Ok(self.talk.seal(body, &mut self.out)?)
     }
 
+    /// Queues a request without copying it. Nothing else may be queued until it is written.
+    pub(super) fn send_request(&mut self, request: Vec<u8>) -> Result<(), End> {
+        self.out.extend_from_slice(&self.talk.seal_head(&request)?);
+        self.request = request;
+        Ok(())
+    }
+
     /// The conversation.
     pub(super) fn talk(&mut self) -> &mut Conversation {
         &mut self.talk
@@ -80,8 +92,10 @@ impl Pipe {
 
     /// Writes what was said; returns whether that is all.
     pub(super) fn write(&mut self, tools: &Tools) -> Result<bool, End> {
-        while self.written_bytes < self.out.len() {
-            match self.stream.write(&self.out[self.written_bytes..]) {
+        while self.written_bytes < self.out.len() + self.request.len() {
+            let mut unwritten = &mut [IoSlice::new(&self.out), IoSlice::new(&self.request)][..];
+            IoSlice::advance_slices(&mut unwritten, self.written_bytes);
+            match self.stream.write_vectored(unwritten) {
                 Ok(0) => return Err(End::Closed),
                 Ok(bytes) => {
                     self.written_bytes += bytes;
@@ -92,7 +106,7 @@ impl Pipe {
                 Err(_) => return Err(End::Closed),
             }
         }
-        self.out = Vec::new();
+        (self.out, self.request) = (Vec::new(), Vec::new());
         self.written_bytes = 0;
         Ok(true)
     }
@@ -101,11 +115,21 @@ impl Pipe {
     pub(super) fn read(&mut self, tools: &mut Tools) -> Result<Option<Heard>, End> {
         let wanted = self.talk.wanted().min(tools.scratch.len());
         loop {
-            match self.stream.read(&mut tools.scratch[..wanted]) {
+            let body = self.talk.body_buffer();
+            let is_in_place = body.is_some();
+            let read = match body {
+                Some(body) => rustix::io::read(&self.stream, spare_capacity(body)).map_err(io::Error::from),
+                None => self.stream.read(&mut tools.scratch[..wanted]),
+            };
+            match read {
                 Ok(0) => return Err(End::Closed),
                 Ok(bytes) => {
                     tools.count(Metric::BulkBytesIn, bytes);
-                    return Ok(Some(self.talk.feed(&tools.scratch[..bytes])?));
+                    return Ok(Some(self.talk.feed(if is_in_place {
+                        &[]
+                    } else {
+                        &tools.scratch[..bytes]
+                    })?));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

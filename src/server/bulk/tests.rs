@@ -11,6 +11,7 @@ use super::answering::{INBOUND_MAX, INBOUND_PER_MEMBER_MAX};
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
 use super::*;
 use crate::metrics::Metrics;
+use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::server::tests::{PATIENCE, wait_until};
 use foe::Foe;
@@ -35,11 +36,17 @@ struct Stand {
     /// Each of those responses advances the log's end by one.
     log_end: AtomicU64,
     durable: AtomicU64,
+    frames: Mutex<Vec<Vec<u8>>>,
 }
 
 impl BulkPlane for Stand {
     fn is_member(&self, id: MemberId) -> bool {
         self.members.lock().contains(&id)
+    }
+
+    fn on_frame(&self, _: MemberId, frame: Vec<u8>) -> bool {
+        self.frames.lock().push(frame);
+        true
     }
 
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
@@ -97,7 +104,12 @@ impl Host {
             listener,
             frames: None,
             plane: Arc::clone(&plane),
-            identity: Identity { me, alias: me, generation: 1, key: Box::new(move || BulkKey::new(1, &key)) },
+            identity: Identity {
+                me,
+                alias: me,
+                generation: 1,
+                key: Box::new(move || BulkKey::new(STREAMED_FRAMES.since, &key)),
+            },
             clock: Clock::start(),
             sheet: metrics.sheet(),
             times,
@@ -224,6 +236,14 @@ fn the_largest_frames_pass_and_larger_ones_fail() {
     assert_eq!(b.counts(), "bulk_accepted 1, bulk_too_large 1, bulk_served 3");
     assert_eq!(a.exchange(&b, b"again"), Some(b"niaga".to_vec()));
     assert_eq!(a.counts(), "bulk_asked 6, bulk_failed 2");
+}
+
+#[test]
+fn a_streamed_frame_is_passed_on_whole_and_never_answered_as_a_request() {
+    let (a, b) = pair();
+    let frame: Vec<u8> = STREAMED_FRAMES.magic.into_iter().chain((0..251).cycle().take(1 << 20)).collect();
+    assert_eq!(a.exchange(&b, &frame), Some(vec![]));
+    assert!(*b.plane.frames.lock() == [frame]);
 }
 
 #[test]
