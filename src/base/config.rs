@@ -224,9 +224,10 @@ settings! {
     batch_datagrams "batch-datagrams": usize, "datagrams", "32", range(1, 256),
         "Maximum datagrams received per system call and queued as one job. Each above 32 reserves 132 KiB of \
          memory-mib.";
-    job_batches "job-batches": usize, "batches", "8", range(2, 4_096),
-        "Capacity of the job channel. When it is half full, the listener also processes batches, unless \
-         inline-batch is 0. Values above 8 reserve up to 1/64 of memory-mib.";
+    job_batches "job-batches": OrAuto, "batches", "auto", range(2, 4_096),
+        "Capacity of the job channel. auto is four per worker and at least 8, as far as there are job buffers. When it is \
+         half full, the listener also processes batches, unless inline-batch is 0. Numbers above 8 reserve up to \
+         1/64 of memory-mib.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
         "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
          16 batched operations count as one datagram. auto is 16; with one worker, any number unless more are \

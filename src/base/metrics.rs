@@ -185,6 +185,7 @@ metrics! {
         FramesStreamed "frames_streamed" "frames" "Frames with a large value that were sent over TCP."
         MemcachedAccepted "memcached_accepted" "connections" "Connections accepted on the memcached port."
         MemcachedRefused "memcached_refused" "connections" "Memcached connections refused by allow-clients or memcached-connections."
+        MemcachedJobsQueued "memcached_jobs_queued" "jobs" "Groups of memcached connections handed to the workers."
         MemcachedStalled "memcached_stalled" "connections" "Memcached connections closed because they held buffers without progress while others needed them."
         MemcachedInvalid "memcached_invalid" "commands" "Memcached commands that were unknown, malformed or too large."
         MemcachedHits "memcached_hits" "keys" "Keys that memcached clients of this node have read and found."

@@ -4,7 +4,7 @@
 //! Invariant: no call blocks, and a connection with work left is in the ready list or has a deadline.
 
 use super::job::Shared;
-use super::{Clock, drain};
+use super::{Clock, drain, job_size};
 use crate::config::Config;
 use crate::memcached::room::{self, Holder};
 use crate::memcached::{Connection, Context, Options, Room};
@@ -24,6 +24,10 @@ use violet_cli_support::signals::uninterrupted;
 
 /// The most bytes of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
+/// The rounds of reading, executing and writing in one turn of a connection. A large command or reply needs several.
+const ROUNDS_PER_TURN_MAX: usize = 4;
+/// The value and output buffers that all threads keep between turns. Each may keep [`READ_BYTES_MAX`] in any case.
+const KEPT_BYTES_MAX: usize = 3 << 19;
 /// How often a full socket is tried. The poll reports room only when a third of the send buffer is free, which hides the
 /// progress of a slow reader for many seconds.
 const WRITE_RETRY_EVERY: Duration = Duration::from_millis(200);
@@ -49,6 +53,8 @@ pub(super) struct Connections {
     /// The buffers beyond [`CONNECTION_BYTES`] each, and their limit.
     held_bytes: AtomicUsize,
     held_bytes_max: usize,
+    /// One thread's share of [`KEPT_BYTES_MAX`].
+    kept_bytes_max: usize,
     /// A [drain] was requested, and it has ended.
     is_draining: AtomicBool,
     is_drained: AtomicBool,
@@ -64,6 +70,8 @@ pub(super) struct Entry {
     pub(super) is_queued: AtomicBool,
     deadline: AtomicU64,
     held_bytes: AtomicUsize,
+    /// The [weight](job_size::of_turn) of its last turn with input, which predicts the next.
+    weight: AtomicUsize,
     /// `None` when it is closed.
     socket: Mutex<Option<(TcpStream, Connection)>>,
 }
@@ -73,6 +81,19 @@ pub(super) struct Entry {
 pub(super) struct Scratch {
     input: Vec<u8>,
     value: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl Scratch {
+    /// Frees buffers until the value and the output take at most this much.
+    fn trim(&mut self, bytes_max: usize) {
+        if bytes_max < self.value.capacity() {
+            self.value = Vec::new();
+        }
+        if bytes_max < self.value.capacity() + self.output.capacity() {
+            self.output = Vec::new();
+        }
+    }
 }
 
 impl Entry {
@@ -84,8 +105,45 @@ impl Entry {
             is_queued: false.into(),
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
+            weight: 1.into(),
             socket: Mutex::new(Some((stream, Connection::new(id, now)))),
         }
+    }
+
+    /// The expected work of its next turn, in single requests.
+    pub(super) fn weight(&self) -> usize {
+        self.weight.load(Relaxed)
+    }
+
+    /// Reads at most once, and returns how many bytes.
+    fn read(
+        &self,
+        stream: &mut TcpStream,
+        connection: &mut Connection,
+        room: Room,
+        now: Instant,
+        input: &mut Vec<u8>,
+    ) -> usize {
+        let wanted = connection.wanted_bytes(room).min(READ_BYTES_MAX);
+        if wanted == 0 || !self.is_readable.swap(false, SeqCst) {
+            return 0;
+        }
+        input.resize(wanted.max(input.len()), 0);
+        match uninterrupted(|| stream.read(&mut input[..wanted])) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Ok(0) | Err(_) => connection.end_input(),
+            Ok(bytes) => {
+                connection.receive(now, &input[..bytes]);
+                self.is_readable.fetch_or(bytes == wanted || self.has_hung_up.load(SeqCst), SeqCst);
+                return bytes;
+            }
+        }
+        0
+    }
+
+    /// Whether it has work that needs no further event.
+    fn can_proceed(&self, connection: &Connection, room: Room) -> bool {
+        connection.may_advance() || (self.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(room))
     }
 }
 
@@ -102,6 +160,7 @@ impl Connections {
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
             held_bytes_max: memory::memcached_buffer_bytes(config),
+            kept_bytes_max: (KEPT_BYTES_MAX / (config.workers + 1)).max(READ_BYTES_MAX),
             is_draining: false.into(),
             is_drained: false.into(),
         }
@@ -111,49 +170,57 @@ impl Connections {
         Room::of(self.held_bytes.load(Relaxed), self.held_bytes_max)
     }
 
-    /// Reads once, runs the commands and writes their replies. The caller flushes the outbox.
+    /// Gives a connection one turn: reads, runs the commands and writes their replies. The caller flushes the outbox.
     pub(super) fn serve(&self, entry: &Arc<Entry>, outbox: &mut Outbox, scratch: &mut Scratch) {
         entry.is_queued.store(false, SeqCst);
         let socket = &mut *entry.socket.lock();
         let Some((stream, connection)) = socket else { return };
-        let (now, room) = (self.clock.now(), self.room());
-        write(stream, connection, now);
-        let wanted = connection.wanted_bytes(room).min(READ_BYTES_MAX);
-        if 0 < wanted && entry.is_readable.swap(false, SeqCst) {
-            scratch.input.resize(wanted.max(scratch.input.len()), 0);
-            match uninterrupted(|| stream.read(&mut scratch.input[..wanted])) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Ok(0) | Err(_) => connection.end_input(),
-                Ok(bytes) => {
-                    connection.receive(now, &scratch.input[..bytes]);
-                    entry.is_readable.fetch_or(bytes == wanted || entry.has_hung_up.load(SeqCst), SeqCst);
-                }
+        let (now, connections) = (self.clock.now(), self.count.load(Relaxed));
+        let (mut received, mut sent) = (0, write(stream, connection, now));
+        for _ in 0..ROUNDS_PER_TURN_MAX {
+            let (room, sends) = (self.room(), outbox.sends().len());
+            received += entry.read(stream, connection, room, now, &mut scratch.input);
+            if room == Room::Ample {
+                connection.borrow_buffer(&mut scratch.output);
+            }
+            let context = Context { node: &self.node, options: &self.options, connections, room };
+            connection.advance(&context, now, outbox, &mut scratch.value);
+            sent += write(stream, connection, now);
+            connection.return_buffer(&mut scratch.output);
+            self.account(entry, connection.held_bytes());
+            // Only the caller can keep the outbox small.
+            if sends < outbox.sends().len() || !entry.can_proceed(connection, self.room()) {
+                break;
             }
         }
-        let context =
-            Context { node: &self.node, options: &self.options, connections: self.count.load(Relaxed), room };
-        connection.advance(&context, now, outbox, &mut scratch.value);
-        if READ_BYTES_MAX < scratch.value.capacity() {
-            scratch.value = Vec::new();
+        scratch.trim(self.kept_bytes_max);
+        if 0 < received {
+            entry.weight.store(job_size::of_turn(received, sent), Relaxed);
         }
-        self.settle(entry, socket, now);
+        self.schedule(entry, socket, now);
     }
 
-    /// Passes the node's reply to the connection with this ID. The caller must [send](Self::send) its output.
-    pub(super) fn on_reply(
+    /// Passes replies of the node to the connection with this ID. The caller must [send](Self::send) its output.
+    pub(super) fn on_replies<'a>(
         &self,
         id: u64,
         now: Instant,
-        datagram: &[u8],
-    ) -> Option<(Arc<Entry>, Option<Metric>)> {
+        datagrams: impl Iterator<Item = &'a [u8]>,
+        outbox: &Outbox,
+    ) -> Option<Arc<Entry>> {
         let entry =
             self.table.read().get(id as usize % (1 << INDEX_BITS))?.clone().filter(|entry| entry.id == id)?;
         let mut socket = entry.socket.lock();
         let (_, connection) = socket.as_mut()?;
-        let metric = connection.on_reply(now, datagram, self.room());
+        for datagram in datagrams {
+            connection
+                .on_reply(now, datagram, self.room())
+                .into_iter()
+                .for_each(|metric| outbox.count(metric));
+        }
         self.account(&entry, connection.held_bytes());
         drop(socket);
-        Some((entry, metric))
+        Some(entry)
     }
 
     /// Writes a connection's output.
@@ -165,18 +232,24 @@ impl Connections {
     fn settle(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
         let Some((stream, connection)) = socket else { return };
         write(stream, connection, now);
+        self.account(entry, connection.held_bytes());
+        self.schedule(entry, socket, now);
+    }
+
+    /// Closes the connection or schedules its next turn.
+    fn schedule(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
+        let Some((stream, connection)) = socket else { return };
         if connection.is_finished() && !(self.is_draining() && drain::has_unsent(stream)) {
             return self.close_locked(entry, socket);
         }
-        self.account(entry, connection.held_bytes());
-        let (room, is_readable) = (self.room(), entry.is_readable.load(SeqCst));
         let mut deadline = connection.deadline();
-        if connection.may_advance() || (is_readable && 0 < connection.wanted_bytes(room)) {
+        let room = self.room();
+        if entry.can_proceed(connection, room) {
             if !entry.is_queued.swap(true, SeqCst) {
                 self.ready.lock().push(Arc::clone(entry));
                 self.wake_at(Instant::ZERO);
             }
-        } else if is_readable && 0 < connection.wanted_bytes(Room::Ample) {
+        } else if entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(Room::Ample) {
             deadline = deadline.min(now + STALL_CHECK_EVERY);
         }
         if !connection.output().is_empty() {
@@ -250,8 +323,7 @@ impl Connections {
 
     /// Whether a connection has made no progress, and not because it waits for its turn.
     fn is_stalled(&self, now: Instant, entry: &Entry, connection: &Connection) -> bool {
-        let can_read = entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(self.room());
-        connection.is_stalled(now) && !can_read && !connection.may_advance()
+        connection.is_stalled(now) && !entry.can_proceed(connection, self.room())
     }
 
     /// Closes the stalled connections that [`room::to_close`] selects, and returns their number.
@@ -323,13 +395,31 @@ impl std::fmt::Debug for Connections {
     }
 }
 
-/// Writes until the output is empty or the socket full. The output for a client that is gone is discarded.
-fn write(stream: &mut TcpStream, connection: &mut Connection, now: Instant) {
+/// Writes until the output is empty or the socket full, and returns how many bytes. The output for a client that is gone is discarded.
+fn write(stream: &mut TcpStream, connection: &mut Connection, now: Instant) -> usize {
+    let unsent = connection.output().len();
     while let output @ [_, ..] = connection.output() {
         match uninterrupted(|| stream.write(output)) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Ok(0) | Err(_) => connection.on_sent(now, output.len()),
             Ok(bytes) => connection.on_sent(now, bytes),
         }
+    }
+    unsent - connection.output().len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_keeps_only_its_share_of_buffers() {
+        let kept = |value, output| {
+            let (value, output) = (Vec::with_capacity(value), Vec::with_capacity(output));
+            let mut scratch = Scratch { value, output, ..Scratch::default() };
+            scratch.trim(100);
+            [scratch.value.capacity(), scratch.output.capacity()]
+        };
+        assert_eq!([kept(40, 60), kept(41, 60), kept(101, 60)], [[40, 60], [41, 0], [0, 60]]);
     }
 }

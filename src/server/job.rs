@@ -275,22 +275,25 @@ impl Runner {
     /// Takes what leaves over TCP out of the outbox: replies to memcached connections, and long frames.
     #[inline(never)]
     fn divert(&mut self, first: usize) {
-        let (now, mut answered, mut streamed) = (self.clock.now(), Vec::<Arc<Entry>>::new(), 0);
-        let (Self { outbox, connections, streams, .. }, mut counted) = (&mut *self, Vec::new());
-        outbox.extract(first, is_for_tcp, |send, bytes| match (send.to, &*connections) {
-            (Destination::Connection(id), Some(connections)) => {
-                let (entry, metric) = connections.on_reply(id, now, bytes).unzip();
-                counted.extend(metric.flatten());
-                answered
-                    .extend(entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))));
+        let (now, mut answered) = (self.clock.now(), Vec::<Arc<Entry>>::new());
+        let Self { outbox, connections, streams, .. } = self;
+        for run in outbox.sends()[first..].chunk_by(|one, next| one.to == next.to) {
+            let messages = run.iter().filter(|send| is_for_tcp(send)).map(|send| outbox.bytes(send));
+            match run[0].to {
+                Destination::Connection(id) => {
+                    let entry = connections.as_ref().and_then(|it| it.on_replies(id, now, messages, outbox));
+                    answered.extend(
+                        entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))),
+                    );
+                }
+                Destination::Address(to) => {
+                    let queued =
+                        messages.filter(|frame| streams.as_ref().is_some_and(|it| it.send(to, frame)));
+                    outbox.count_many(Metric::FramesStreamed, queued.count() as u64);
+                }
             }
-            (Destination::Connection(_), None) => {}
-            (Destination::Address(to), _) => {
-                streamed += u64::from(streams.as_ref().is_some_and(|streams| streams.send(to, bytes)))
-            }
-        });
-        counted.into_iter().for_each(|metric| outbox.count(metric));
-        outbox.count_many(Metric::FramesStreamed, streamed);
+        }
+        outbox.extract(first, is_for_tcp, |_, _| {});
         connections
             .iter()
             .for_each(|connections| answered.iter().for_each(|entry| connections.send(entry, now)));

@@ -10,6 +10,31 @@ use violet_client::wire::{MESSAGE_ID_BYTES, batch};
 const OPERATIONS_PER_DATAGRAM: usize = 16;
 /// No batched request or replicated write is shorter.
 const OPERATION_BYTES_MIN: usize = 32;
+/// Reading and sending this much of a value costs about as much as a single request.
+const SENT_BYTES_PER_DATAGRAM: usize = 8 * 1024;
+/// The most connections in one job.
+const CONNECTIONS_PER_JOB_MAX: usize = 32;
+
+/// The work of a connection's turn that has moved these bytes, in single requests.
+pub(super) fn of_turn(received_bytes: usize, sent_bytes: usize) -> usize {
+    1 + received_bytes / (OPERATIONS_PER_DATAGRAM * OPERATION_BYTES_MIN)
+        + sent_bytes / SENT_BYTES_PER_DATAGRAM
+}
+
+/// The weight of each job, if this much work is split evenly among as many of the threads as it is worth waking.
+pub(super) fn even_share(total: usize, inline_batch: usize, threads: usize) -> usize {
+    total.div_ceil(total.div_ceil(inline_batch.max(1)).clamp(1, threads))
+}
+
+/// How many of the connections with these weights make the next job. The last one may exceed the share by half its weight.
+pub(super) fn connections_in_job(weights: impl Iterator<Item = usize>, share: usize) -> usize {
+    let mut sum = 0;
+    let fits = |weight: &usize| {
+        sum += weight;
+        sum - weight / 2 <= share
+    };
+    weights.take(CONNECTIONS_PER_JOB_MAX).take_while(fits).count().max(1)
+}
 
 /// Whether a job is no more work than this many single requests.
 pub(super) fn is_at_most(job: &Batch, datagrams: usize) -> bool {
@@ -42,6 +67,27 @@ fn weight(datagram: &[u8]) -> usize {
 mod tests {
     use super::*;
     use violet_client::MessageId;
+
+    /// The connections in each job.
+    fn jobs(mut weights: &[usize], threads: usize) -> Vec<usize> {
+        let (share, mut jobs) = (even_share(weights.iter().sum(), 16, threads), Vec::new());
+        while !weights.is_empty() {
+            let count = connections_in_job(weights.iter().copied(), share);
+            jobs.push(count);
+            weights = &weights[count..];
+        }
+        jobs
+    }
+
+    #[test]
+    fn connections_are_split_by_their_work_and_not_by_their_number() {
+        let (single, pipelined, large) = (of_turn(38, 150), of_turn(64 * 38, 64 * 150), of_turn(38, 100_000));
+        assert_eq!(jobs(&[single; 16], 4), [16]);
+        assert_eq!(jobs(&[pipelined; 16], 4), [4; 4]);
+        assert_eq!(jobs(&[large; 16], 16), [1; 16]);
+        assert_eq!(jobs(&[100, single, single], 4), [1, 2]);
+        assert_eq!(jobs(&[single; 70], 2), [CONNECTIONS_PER_JOB_MAX, CONNECTIONS_PER_JOB_MAX, 6]);
+    }
 
     #[test]
     fn a_datagram_weighs_by_its_operations_and_not_by_its_length() {

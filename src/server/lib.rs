@@ -499,8 +499,7 @@ fn start_data_plane<P: DataPlane>(
     let shared = Arc::new(Shared::new(Waker::new(poll.registry(), listener::WAKER)?));
     parts.storage.connections.iter().for_each(|it| _ = it.shared.set(Arc::clone(&shared)));
     let buffers = memory::job_buffers(config);
-    // Every job takes at least one buffer.
-    let (jobs, jobs_end) = crossbeam_channel::bounded::<Job>(config.job_batches.min(buffers));
+    let (jobs, jobs_end) = crossbeam_channel::bounded::<Job>(memory::job_channel_capacity(config));
     let listener_senders = parts.senders.pop().expect("the plan counts the listener");
     let pool = BatchPool::new(buffers, 1, parts.slot_bytes)?;
     let inlet = JobInlet { jobs, pool, shared: Arc::clone(&shared) };
@@ -515,6 +514,7 @@ fn start_data_plane<P: DataPlane>(
         clients: Batch::new(config.batch_datagrams, parts.slot_bytes)?,
         inlet: inlet.clone(),
         inline_batch: inline_batch(config.inline_batch),
+        workers: parts.senders.len(),
         hands_off_only_backlog: matches!(config.inline_batch, OrAuto::Auto) && parts.senders.len() == 1,
         shared: Arc::clone(&shared),
         runner: runner(config, clock, metrics, (listener_senders, &parts.storage)),

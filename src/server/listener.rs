@@ -41,9 +41,8 @@ use std::sync::Arc;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// The most events of one poll, and the most connections in one job.
+/// The most events of one poll.
 const EVENTS_MAX: usize = 256;
-const CONNECTIONS_PER_JOB_MAX: usize = 32;
 /// The token of the waker; lanes have their index.
 pub(super) const WAKER: Token = Token(usize::MAX);
 
@@ -93,6 +92,7 @@ pub(super) struct Listener<P> {
     /// What clients have sent, while what members had sent before is worked off; else empty.
     pub(super) clients: Batch,
     pub(super) inline_batch: usize,
+    pub(super) workers: usize,
     /// Larger jobs stay here too, unless the socket has more. Waking the only worker is pointless if the listener then sleeps.
     pub(super) hands_off_only_backlog: bool,
     pub(super) shared: Arc<Shared>,
@@ -178,22 +178,30 @@ impl<P: DataPlane> Listener<P> {
         Ok(())
     }
 
-    /// Serves the memcached connections that have work, or queues them for the workers by the same rule as datagrams.
+    /// Splits the memcached connections that have work into jobs of equal weight. The listener runs the last job, and those
+    /// that would only wait in the channel.
     fn serve_connections(&mut self) {
         let Some(port) = &mut self.memcached else { return };
         port.collect(self.runner.clock.now(), self.poll.registry(), &self.runner.outbox);
-        while self.inline_batch < port.due.len() {
-            let count = port.due.len().div_ceil(2).min(CONNECTIONS_PER_JOB_MAX);
-            if let Err(Job::Connections(entries)) =
-                self.inlet.submit(Job::Connections(port.due.drain(..count).collect()))
-            {
-                port.due.splice(..0, entries);
+        let (due, takes_part) = (&mut port.due, 0 < self.inline_batch);
+        let total = due.iter().map(|entry| entry.weight()).sum();
+        let share = job_size::even_share(total, self.inline_batch, self.workers + usize::from(takes_part));
+        while !due.is_empty() {
+            let count = if total <= self.inline_batch {
+                due.len()
+            } else {
+                job_size::connections_in_job(due.iter().map(|entry| entry.weight()), share)
+            };
+            let hands_off = !takes_part || (count < due.len() && self.inlet.jobs.len() < self.workers);
+            if hands_off && self.inlet.submit(Job::Connections(due[..count].to_vec())).is_ok() {
+                self.runner.outbox.count(Metric::MemcachedJobsQueued);
+                due.drain(..count);
+            } else if takes_part {
+                self.runner.run_connections(&*self.plane, due.drain(..count));
+                self.runner.flush();
+            } else {
                 break;
             }
-        }
-        if 0 < self.inline_batch && !port.due.is_empty() {
-            self.runner.run_connections(&*self.plane, port.due.drain(..));
-            self.runner.flush();
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Nothing here sleeps or measures time: every wait is for a count or a reply, with a generous limit.
 
+mod connections;
 mod floods;
 mod transport;
 
@@ -184,7 +185,7 @@ fn overload_sheds_clients_first_then_members_and_counts_both() {
             workers: 1,
             inline_batch: OrAuto::Number(0),
             batch_datagrams: 1,
-            job_batches: 4,
+            job_batches: OrAuto::Number(4),
             ..Config::default()
         };
         let (entered, has_entered) = crossbeam_channel::unbounded();
@@ -297,7 +298,7 @@ fn the_listener_works_too_when_the_channel_is_half_full() {
         workers: 1,
         inline_batch: OrAuto::Number(2),
         batch_datagrams: 4,
-        job_batches: 2,
+        job_batches: OrAuto::Number(2),
         ..Config::default()
     };
     let (open_listener, listener_gate) = crossbeam_channel::unbounded::<()>();

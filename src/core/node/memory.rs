@@ -5,7 +5,7 @@
 //! docs/internals/storage.md.
 
 use super::{PROCESS_BYTES, RECORDS_SHARE};
-use crate::config::{Config, Values};
+use crate::config::{Config, OrAuto, Values};
 
 const MIB: usize = 1024 * 1024;
 /// The stack, outbox and allocator heap of a worker under load.
@@ -23,6 +23,8 @@ const SLOT_PAIR_BYTES: usize = 2 * 66 * 1024;
 /// The values of `batch-datagrams` and `job-batches` that the fixed overhead covers.
 const BATCH_DATAGRAMS_COVERED: usize = 32;
 const JOB_BATCHES_COVERED: usize = 8;
+/// The default capacity of the job channel. Half of it, two jobs per worker, keeps the workers busy while the listener receives.
+const JOBS_PER_WORKER: usize = 4;
 /// The reader threads of `values=disk`.
 const READERS: usize = 4;
 /// Their stacks and outboxes, the operations that wait for them, and the buffers of compaction.
@@ -49,9 +51,23 @@ pub struct TooLittleMemory {
 #[must_use]
 pub fn job_buffers(config: &Config) -> usize {
     let more_workers = config.workers.saturating_sub(1);
-    let wanted = more_workers * BUFFERS_PER_JOB_MAX + config.job_batches.saturating_sub(JOB_BATCHES_COVERED);
+    let more_jobs = match config.job_batches {
+        OrAuto::Auto => 0,
+        OrAuto::Number(jobs) => jobs.saturating_sub(JOB_BATCHES_COVERED),
+    };
+    let wanted = more_workers * BUFFERS_PER_JOB_MAX + more_jobs;
     let affordable = config.memory_mib as usize * MIB / JOB_BUFFERS_SHARE / JOB_BUFFER_BYTES;
     JOB_BUFFERS_MIN + wanted.min(affordable).max(more_workers)
+}
+
+/// The capacity of the job channel. Every job of datagrams takes at least one buffer.
+#[must_use]
+pub fn job_channel_capacity(config: &Config) -> usize {
+    let wanted = match config.job_batches {
+        OrAuto::Auto => JOB_BATCHES_COVERED.max(JOBS_PER_WORKER * config.workers),
+        OrAuto::Number(jobs) => jobs,
+    };
+    wanted.min(job_buffers(config))
 }
 
 /// The bytes that threads and buffers need beyond the fixed overhead.
@@ -99,7 +115,7 @@ pub fn default_workers(config: &Config, cores: usize) -> usize {
 pub fn without_reservation(config: &Config) -> Config {
     Config {
         workers: 1,
-        job_batches: config.job_batches.min(JOB_BATCHES_COVERED),
+        job_batches: OrAuto::Number(job_channel_capacity(config).min(JOB_BATCHES_COVERED)),
         batch_datagrams: config.batch_datagrams.min(BATCH_DATAGRAMS_COVERED),
         ..config.clone()
     }
@@ -150,7 +166,7 @@ mod tests {
     #[test]
     fn one_worker_with_default_settings_reserves_nothing() {
         assert_eq!([0, 1].map(|workers| reserved_bytes(&config(160, workers))), [0, 0]);
-        let large = Config { job_batches: 4_096, batch_datagrams: 256, ..config(160, 63) };
+        let large = Config { job_batches: OrAuto::Number(4_096), batch_datagrams: 256, ..config(160, 63) };
         assert_eq!(reserved_bytes(&without_reservation(&large)), 0);
     }
 
@@ -158,8 +174,18 @@ mod tests {
     fn the_reservation_grows_with_each_setting() {
         let mib = |config: Config| reserved_bytes(&config).div_ceil(MIB);
         assert_eq!([3, 15, 63].map(|workers| mib(config(160, workers))), [2, 6, 21]);
-        assert_eq!(mib(Config { job_batches: 4_096, ..config(160, 1) }), 3);
+        assert_eq!(mib(Config { job_batches: OrAuto::Number(4_096), ..config(160, 1) }), 3);
         assert_eq!(mib(Config { batch_datagrams: 256, ..config(160, 1) }), 29);
+    }
+
+    #[test]
+    fn the_job_channel_grows_with_the_workers_unless_it_is_set() {
+        assert_eq!(
+            [1, 2, 4, 15].map(|workers| job_channel_capacity(&config(1_024, workers))),
+            [8, 8, 16, 60]
+        );
+        assert_eq!(job_channel_capacity(&config(160, 31)), job_buffers(&config(160, 31)));
+        assert_eq!(job_channel_capacity(&Config { job_batches: OrAuto::Number(8), ..config(1_024, 15) }), 8);
     }
 
     #[test]

@@ -12,14 +12,28 @@ impl Replica {
     ///
     /// # Errors
     /// The value is only on disk.
-    #[inline(always)]
     pub fn read(&self, partition: u16, key: &Key, value: &mut Vec<u8>) -> Result<Option<Meta>, ColdValue> {
+        let (start, mut skipped) = (value.len(), 0);
+        let read = self.read_in_place(partition, key, value, &mut skipped);
+        value.drain(start..start + skipped);
+        read
+    }
+
+    /// The same without moving an item's value: its header and name stay before it, and `skipped` is set to their length.
+    #[inline(always)]
+    pub(crate) fn read_in_place(
+        &self,
+        partition: u16,
+        key: &Key,
+        value: &mut Vec<u8>,
+        skipped: &mut usize,
+    ) -> Result<Option<Meta>, ColdValue> {
         let start = value.len();
         let mut read = self.engine.read(partition, key, value);
         if let Ok(found) = &mut read
             && found.as_ref().is_some_and(|meta| meta.form != Form::Plain || self.is_evicted(meta))
         {
-            self.unwrap(found, value, start);
+            *skipped = self.unwrap(found, value, start);
         }
         read
     }
@@ -86,9 +100,9 @@ impl Replica {
         }
     }
 
-    /// Replaces the stored bytes from `start` on with the value that a client gets.
+    /// Makes the stored bytes from `start` on end with the value that a client gets. Returns how many precede it.
     #[inline(never)]
-    fn unwrap(&self, found: &mut Option<Meta>, value: &mut Vec<u8>, start: usize) {
+    fn unwrap(&self, found: &mut Option<Meta>, value: &mut Vec<u8>, start: usize) -> usize {
         *found = self.visible(*found);
         match found {
             Some(meta) if meta.form == Form::Set => {
@@ -100,9 +114,10 @@ impl Replica {
             Some(meta) if meta.form == Form::Item => {
                 let item = Item::decode(&value[start..]).unwrap_or_default();
                 meta.contents = item.token;
-                value.drain(start..value.len() - item.value.len());
+                return value.len() - item.value.len() - start;
             }
             Some(_) | None => value.truncate(start),
         }
+        0
     }
 }

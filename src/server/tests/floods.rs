@@ -74,7 +74,8 @@ fn the_kernel_reports_a_nearly_full_buffer() {
 #[test]
 fn a_flood_leaves_room_for_others() {
     const ASKED: u8 = 60;
-    let config = Config { workers: 1, batch_datagrams: 8, job_batches: 4, ..Config::default() };
+    let config =
+        Config { workers: 1, batch_datagrams: 8, job_batches: OrAuto::Number(4), ..Config::default() };
     let bench = Bench::start(
         &config,
         Box::new(|_, datagram, outbox| {

@@ -72,9 +72,10 @@ impl Shared {
         bytes: &'a mut Vec<u8>,
     ) -> Lookup<'a> {
         bytes.clear();
+        let mut skipped = 0;
         let found = match want {
             Want::Version => Ok(self.replica.meta(partition, key)),
-            Want::Value => self.replica.read(partition, key, bytes),
+            Want::Value => self.replica.read_in_place(partition, key, bytes, &mut skipped),
             Want::Record => self.replica.read_stored(partition, key, bytes),
         };
         let found = match &found {
@@ -86,7 +87,7 @@ impl Shared {
             None => Lookup::Miss { removed: Version::default() },
             Some(meta) if meta.removed => Lookup::Miss { removed: meta.version },
             Some(meta) => Lookup::Hit(Hit {
-                value: Value { bytes, version: meta.client_version },
+                value: Value { bytes: &bytes[skipped..], version: meta.client_version },
                 version: meta.version,
                 form: meta.form,
                 token: meta.contents,
