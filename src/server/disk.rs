@@ -7,13 +7,13 @@
 //! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
 
 mod inventory;
-mod mending;
 mod progress;
+mod repair;
 mod replay_threads;
 mod scrub;
 mod zero_ahead;
 
-pub(super) use mending::repair;
+pub(super) use repair::repair;
 
 use super::backups::SegmentFiles;
 use super::clock::Clock;

@@ -18,12 +18,12 @@ mod geometry;
 mod integrity;
 mod load;
 mod location;
-mod mend;
 mod parity;
 mod pinned;
 mod pins;
 mod quarantine;
 mod remote;
+mod repair;
 mod salvage;
 mod scrub;
 mod space;
@@ -43,10 +43,10 @@ pub use load::{
     Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, slot_name,
 };
 pub use location::{Location, entries_of};
-pub use mend::{MISSING_MAX, RepairPlan, RepairedSlots};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use quarantine::ScrubTotals;
+pub use repair::{MISSING_MAX, RepairPlan, RepairedSlots};
 pub use salvage::{Salvaged, salvage};
 pub use scrub::{Flaw, SCRUB_PAUSE, ScrubStep, Scrubber};
 pub use space::Space;
