@@ -27,6 +27,17 @@ pub enum ExpiryTime {
     Local(u64),
 }
 
+/// When the expired items of a partition can be deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deletion {
+    /// By this scan.
+    Now,
+    /// By a later one, so they count as a backlog.
+    Later,
+    /// Only when another member orders it.
+    Elsewhere,
+}
+
 /// What a replica knows about expiry.
 #[derive(Debug, Default)]
 pub struct Expiry {
@@ -49,14 +60,14 @@ pub struct Expiry {
 struct Work {
     next: PageId,
     pages: usize,
-    /// The expired items that the scan may delete, and those that it has.
+    /// The expired items that are this node's to delete, and those that it has.
     found: usize,
     deleted: usize,
 }
 
 impl Work {
     fn has_reached(&self, deleted_max: usize) -> bool {
-        PAGES_MAX <= self.pages || deleted_max <= self.deleted
+        PAGES_MAX <= self.pages || deleted_max <= self.found
     }
 }
 
@@ -112,16 +123,16 @@ impl Expiry {
 }
 
 impl Replica {
-    /// One background step in the partitions that `may_scan` accepts. `delete` gets each expired item, and returns whether it
+    /// One background step. `delete` gets each expired item whose `deletion` is due now, and returns whether it
     /// has deleted it; otherwise a later pass finds the item again.
     pub fn find_expired(
         &self,
-        may_scan: impl Fn(u16) -> bool,
+        deletion: impl Fn(u16) -> Deletion,
         mut delete: impl FnMut(u16, &Key, Version) -> bool,
     ) {
         let expiry = &self.expiry;
         let (start, now_ms) = (PageId(expiry.next_page.load(Relaxed)), expiry.certain_ms.load(Relaxed));
-        let work = self.scan_expired(start, now_ms, DELETED_MAX, &may_scan, &mut delete);
+        let work = self.scan_expired(start, now_ms, DELETED_MAX, &deletion, &mut delete);
         expiry.next_page.store(work.next.0, Relaxed);
         let is_unfinished = work.has_reached(DELETED_MAX) || work.deleted < work.found;
         expiry.has_backlog.store(0 < work.found && is_unfinished, Relaxed);
@@ -131,7 +142,7 @@ impl Replica {
     pub fn bury_expired(&self) -> u64 {
         if self.admits_gc() {
             self.find_expired(
-                |_| self.admits_gc(),
+                |_| if self.admits_gc() { Deletion::Now } else { Deletion::Later },
                 |partition, key, version| self.bury(partition, key, version),
             );
         }
@@ -142,7 +153,7 @@ impl Replica {
     pub(super) fn bury_urgently(&self, shard: usize) -> bool {
         let (start, now_ms) = (PageId::new(shard, 0), self.expiry.certain_ms.load(Relaxed));
         let mut bury = |partition, key: &Key, version| self.bury(partition, key, version);
-        0 < self.scan_expired(start, now_ms, DELETED_AT_ONCE, &|_| true, &mut bury).deleted
+        0 < self.scan_expired(start, now_ms, DELETED_AT_ONCE, &|_| Deletion::Now, &mut bury).deleted
     }
 
     /// Drops all items that have expired at this time, without tombstones.
@@ -182,7 +193,7 @@ impl Replica {
         start: PageId,
         now_ms: u64,
         deleted_max: usize,
-        may_scan: &dyn Fn(u16) -> bool,
+        deletion: &dyn Fn(u16) -> Deletion,
         delete: &mut dyn FnMut(u16, &Key, Version) -> bool,
     ) -> Work {
         let (mut work, mut expired) = (Work { next: start, ..Work::default() }, Vec::new());
@@ -195,9 +206,12 @@ impl Replica {
             if distance <= passed {
                 break;
             }
-            expired.retain(|item| may_scan(item.partition));
+            expired.retain(|item| {
+                let deletion = deletion(item.partition);
+                work.found += usize::from(deletion != Deletion::Elsewhere);
+                deletion == Deletion::Now
+            });
             self.prefetch(&expired.iter().map(|item| (item.partition, &item.key)).collect::<Vec<_>>());
-            work.found += expired.len();
             let is_deleted = |item: &Expired| delete(item.partition, &item.key, item.version);
             let deleted = expired.drain(..).filter(is_deleted).count();
             (work.pages, work.deleted) = (work.pages + 1, work.deleted + deleted);
@@ -231,7 +245,7 @@ mod tests {
         replica.expiry.set_now(ExpiryTime::Median(1));
         let mut offered = 0;
         replica.find_expired(
-            |_| true,
+            |_| Deletion::Now,
             |_, _, _| {
                 offered += 1;
                 false
@@ -246,8 +260,21 @@ mod tests {
         let replica = replica_of_items(4 * PAGES_MAX);
         (1..200).for_each(|number| assert!(set(&replica, number, (3, 0), 0)));
         replica.expiry.set_now(ExpiryTime::Median(1));
-        replica.find_expired(|_| true, |partition, key, version| replica.purge(partition, key, version));
+        replica.find_expired(
+            |_| Deletion::Now,
+            |partition, key, version| replica.purge(partition, key, version),
+        );
         assert_eq!(replica.usage().keys, 199);
+    }
+
+    #[test]
+    fn postponed_deletions_are_a_backlog_and_those_of_other_members_are_not() {
+        let replica = replica_of_items(1);
+        replica.expiry.set_now(ExpiryTime::Median(1));
+        for (deletion, is_backlog) in [(Deletion::Later, true), (Deletion::Elsewhere, false)] {
+            replica.find_expired(|_| deletion, |_, _, _| unreachable!("none is due"));
+            assert_eq!(replica.expiry.has_backlog(), is_backlog);
+        }
     }
 
     #[test]

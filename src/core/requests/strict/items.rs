@@ -8,16 +8,21 @@ use super::message::{Effect, Write};
 use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey};
 use crate::metrics::Metric;
+use crate::replica::expiry::Deletion;
 use crate::requests::shared::store::Versioning;
 use violet_client::Status;
+use violet_client::members::import::Outcome;
 
 impl Strict {
     /// Deletes some of the expired items in the chains that this node heads.
     pub fn delete_expired(&self, turn: &mut Turn<'_>) {
         let replica = &self.shared.replica;
-        let may_order =
-            |partition| self.slots.get(partition).is_some_and(|slot| self.import_obstacle(&slot).is_none());
-        replica.find_expired(may_order, |partition, key, expired| {
+        let deletion = |partition| match self.slots.get(partition).map(|slot| self.import_obstacle(&slot)) {
+            Some(None) => Deletion::Now,
+            Some(Some(Outcome::Busy)) => Deletion::Later,
+            Some(Some(_)) | None => Deletion::Elsewhere,
+        };
+        replica.find_expired(deletion, |partition, key, expired| {
             let slot = &mut *self.slots.lock(partition);
             if replica.meta(partition, key).is_none_or(|meta| meta.version != expired) {
                 return true;
