@@ -7,7 +7,7 @@ use super::job::Shared;
 use super::{Clock, drain, job_size};
 use crate::config::Config;
 use crate::memcached::room::{self, Holder};
-use crate::memcached::{Connection, Context, Options, Room};
+use crate::memcached::{Buffers, Connection, Context, Options, Room};
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::{self, CONNECTION_BYTES};
@@ -15,7 +15,7 @@ use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use mio::net::TcpStream;
 use parking_lot::{Mutex, RwLock};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -80,18 +80,17 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Scratch {
     input: Vec<u8>,
-    value: Vec<u8>,
-    output: Vec<u8>,
+    lent: Buffers,
 }
 
 impl Scratch {
     /// Frees buffers until the value and the output take at most this much.
     fn trim(&mut self, bytes_max: usize) {
-        if bytes_max < self.value.capacity() {
-            self.value = Vec::new();
+        if bytes_max < self.lent.value.capacity() {
+            self.lent.value = Vec::new();
         }
-        if bytes_max < self.value.capacity() + self.output.capacity() {
-            self.output = Vec::new();
+        if bytes_max < self.lent.value.capacity() + self.lent.output.capacity() {
+            self.lent.output = Vec::new();
         }
     }
 }
@@ -181,12 +180,12 @@ impl Connections {
             let (room, sends) = (self.room(), outbox.sends().len());
             received += entry.read(stream, connection, room, now, &mut scratch.input);
             if room == Room::Ample {
-                connection.borrow_buffer(&mut scratch.output);
+                connection.borrow_buffer(&mut scratch.lent);
             }
             let context = Context { node: &self.node, options: &self.options, connections, room };
-            connection.advance(&context, now, outbox, &mut scratch.value);
+            connection.advance(&context, now, outbox, &mut scratch.lent.value);
             sent += write(stream, connection, now);
-            connection.return_buffer(&mut scratch.output);
+            connection.return_buffer(&mut scratch.lent);
             self.account(entry, connection.held_bytes());
             // Only the caller can keep the outbox small.
             if sends < outbox.sends().len() || !entry.can_proceed(connection, self.room()) {
@@ -397,15 +396,21 @@ impl std::fmt::Debug for Connections {
 
 /// Writes until the output is empty or the socket full, and returns how many bytes. The output for a client that is gone is discarded.
 fn write(stream: &mut TcpStream, connection: &mut Connection, now: Instant) -> usize {
-    let unsent = connection.output().len();
-    while let output @ [_, ..] = connection.output() {
-        match uninterrupted(|| stream.write(output)) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-            Ok(0) | Err(_) => connection.on_sent(now, output.len()),
-            Ok(bytes) => connection.on_sent(now, bytes),
-        }
+    let mut sent = 0;
+    loop {
+        let written = match connection.output_parts() {
+            [[], [], []] => return sent,
+            [only, [], []] => uninterrupted(|| stream.write(only)),
+            parts => uninterrupted(|| stream.write_vectored(&parts.map(IoSlice::new))),
+        };
+        let bytes = match written {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return sent,
+            Ok(0) | Err(_) => connection.output().len(),
+            Ok(bytes) => bytes,
+        };
+        connection.on_sent(now, bytes);
+        sent += bytes;
     }
-    unsent - connection.output().len()
 }
 
 #[cfg(test)]
@@ -416,9 +421,9 @@ mod tests {
     fn a_thread_keeps_only_its_share_of_buffers() {
         let kept = |value, output| {
             let (value, output) = (Vec::with_capacity(value), Vec::with_capacity(output));
-            let mut scratch = Scratch { value, output, ..Scratch::default() };
+            let mut scratch = Scratch { lent: Buffers { value, output }, ..Scratch::default() };
             scratch.trim(100);
-            [scratch.value.capacity(), scratch.output.capacity()]
+            [scratch.lent.value.capacity(), scratch.lent.output.capacity()]
         };
         assert_eq!([kept(40, 60), kept(41, 60), kept(101, 60)], [[40, 60], [41, 0], [0, 60]]);
     }

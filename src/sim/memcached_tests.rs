@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::log::Geometry;
-use crate::memcached::{Connection, Context, Options, Room};
+use crate::memcached::{Buffers, Connection, Context, Options, Room};
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::sim::Bugs;
@@ -162,6 +162,37 @@ fn the_transfer_of_large_values_does_not_use_up_the_deadline() {
     );
     let (replies, ms) = run(&mut world, &key_line("get", 100));
     assert_eq!((replies.matches("VALUE").count(), 5_000 < ms), (100, true), "{ms} ms");
+}
+
+#[test]
+fn a_large_hit_is_sent_from_its_read_buffer_in_every_protocol() {
+    let (mut world, value) = (cluster(""), "0123456789".repeat(10_000));
+    run(&mut world, &text(&format!("set k 0 0 100000; {value}")));
+    let binary_get = [&[0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 12], b"k"].concat();
+    let process = world.hosts[0].process.as_ref().unwrap();
+    let options = Options::new(world.hosts[0].config(), Instant::ZERO, 0);
+    let context = Context { node: &process.node, options: &options, connections: 1, room: Room::Ample };
+    for input in [text("get k"), text("mg k s; mg k v s"), binary_get] {
+        let copied = unanswered(&world, &input).0.output().to_vec();
+        for sent in [0, 5, 50_000, copied.len() - 1, copied.len()] {
+            let (mut connection, mut buffers) = (Connection::new(0, world.now), Buffers::default());
+            connection.receive(world.now, &input);
+            connection.borrow_buffer(&mut buffers);
+            connection.advance(
+                &context,
+                world.now,
+                &mut Outbox::new(process.metrics.sheet()),
+                &mut buffers.value,
+            );
+            let parts = connection.output_parts();
+            assert!(parts.concat() == copied && parts[1] == value.as_bytes());
+            let attached_end = parts[1].as_ptr_range().end;
+            connection.on_sent(world.now, sent);
+            connection.return_buffer(&mut buffers);
+            assert!(connection.output() == &copied[sent..]);
+            assert_eq!(attached_end, buffers.value.as_ptr_range().end);
+        }
+    }
 }
 
 #[test]

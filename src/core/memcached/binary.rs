@@ -1,5 +1,6 @@
 //! The binary protocol. Memcached has deprecated it, but Dalli, memjs and PHP's session handler use it by default.
 
+use super::output::OUTPUT_BYTES_MAX;
 use super::text::oversized_removal;
 use super::{Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, server_error};
 use violet_client::wire::item::{CONFLICT, Command, NAME_BYTES_MAX, Verb, number_of};
@@ -134,9 +135,19 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
 }
 
 impl Style {
-    fn push(self, (status, token): (u16, u64), [extras, key, value]: [&[u8]; 3], out: &mut Vec<u8>) {
+    fn push(self, header: (u16, u64), parts @ [.., value]: [&[u8]; 3], out: &mut Vec<u8>) {
+        self.push_until_value(header, parts, out);
+        out.extend_from_slice(value);
+    }
+
+    fn push_until_value(
+        self,
+        (status, token): (u16, u64),
+        [extras, key, value]: [&[u8]; 3],
+        out: &mut Vec<u8>,
+    ) {
         let body_bytes = extras.len() + key.len() + value.len();
-        out.reserve(HEADER_BYTES + body_bytes);
+        out.reserve(HEADER_BYTES + body_bytes.min(OUTPUT_BYTES_MAX));
         out.extend([RESPONSE, self.opcode, 0, key.len() as u8, extras.len() as u8, 0]);
         let fields = [
             &status.to_be_bytes()[..],
@@ -144,16 +155,25 @@ impl Style {
             &self.opaque,
             &token.to_be_bytes(),
         ];
-        fields.into_iter().chain([extras, key, value]).for_each(|field| out.extend_from_slice(field));
+        fields.into_iter().chain([extras, key]).for_each(|field| out.extend_from_slice(field));
     }
 }
 
 /// `key` is empty unless the reply repeats it.
-pub(super) fn format(style: Style, key: &[u8], Outcome { status, reply }: &Outcome<'_>, out: &mut Vec<u8>) {
+pub(super) fn format(
+    style: Style,
+    key: &[u8],
+    Outcome { status, reply }: &Outcome<'_>,
+    out: &mut Vec<u8>,
+    push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
+) {
     let ((kind, is_quiet), flags) = (kind_of(style.opcode), reply.value.version.to_be_bytes());
     let mut succeed = |parts: [&[u8]; 3]| style.push((0, reply.token), parts, out);
     let (code, message) = match (kind, *status) {
-        (Kind::Get { .. }, Status::Success) => return succeed([&flags, key, reply.value.bytes]),
+        (Kind::Get { .. }, Status::Success) => {
+            style.push_until_value((0, reply.token), [&flags, key, reply.value.bytes], out);
+            return push_value(out, reply.value.bytes);
+        }
         (Kind::Get { .. }, Status::NoSuchKey) | (_, Status::Success) if is_quiet => return,
         (Kind::Get { with_key: true, .. }, Status::NoSuchKey) => {
             return style.push((1, 0), [&[], key, &[]], out);

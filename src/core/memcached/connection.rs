@@ -3,6 +3,7 @@
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
 
 use super::order::Access;
+use super::output::Buffers;
 use super::pipeline::Pipeline;
 use super::progress::Progress;
 use super::{Action, Options, Outcome, Room, State, Step, flush_refusal, parse, statistics};
@@ -93,7 +94,8 @@ impl Connection {
         self.has_ended = true;
     }
 
-    /// Starts the commands that can start, and retries those that are overdue. `scratch` is only used during the call.
+    /// Starts the commands that can start, and retries those that are overdue. It may keep `scratch` until
+    /// [`Connection::return_buffer`].
     pub fn advance(
         &mut self,
         context: &Context<'_>,
@@ -160,7 +162,12 @@ impl Connection {
             self.pipeline.begin_command();
         }
         let (pipeline, Step { style, echo, .. }) = (&mut self.pipeline, *step);
-        if !pipeline.has_room(context.room) {
+        // The end of a `get` leaves in the same write as its last value.
+        let ends_get = matches!(
+            (self.state, step.action, step.next),
+            (State::Keys(_), Action::Answer(_), State::Command)
+        );
+        if !pipeline.has_room(context.room) && !ends_get {
             return false;
         }
         if let (Action::Item(_), Some(status)) = (&step.action, pipeline.timed_out()) {
@@ -185,6 +192,13 @@ impl Connection {
                     return false;
                 }
                 read_metric(command.verb, outcome.status).into_iter().for_each(|it| turn.outbox.count(it));
+                let value = outcome.reply.value.bytes;
+                if pipeline.prefers_attaching(value.len()) && command.verb == Verb::Get {
+                    if let Some(at) = pipeline.push_without_value(style, echo, &outcome) {
+                        pipeline.output.attach(at, value.as_ptr_range(), scratch);
+                    }
+                    return true;
+                }
                 outcome
             }
             Action::Flush if !context.options.allows_flush => flush_refusal().into(),
@@ -217,21 +231,28 @@ impl Connection {
         read_metric(verb, status)
     }
 
-    /// The bytes to send to the client.
+    /// The bytes to send to the client. There are several parts only while a buffer is borrowed.
+    #[must_use]
+    #[inline]
+    pub fn output_parts(&self) -> [&[u8]; 3] {
+        self.pipeline.output.parts()
+    }
+
+    /// The first of those that is not empty.
     #[must_use]
     pub fn output(&self) -> &[u8] {
         self.pipeline.output.unsent()
     }
 
-    /// Collects the output in this empty buffer until [`Connection::return_buffer`], and allows more of it. The caller must
+    /// Collects the output in one of these buffers until [`Connection::return_buffer`], and allows more of it. The caller must
     /// have [`Room::Ample`], because the connection keeps what its socket does not take.
-    pub fn borrow_buffer(&mut self, spare: &mut Vec<u8>) {
-        self.pipeline.output.borrow_buffer(spare);
+    pub fn borrow_buffer(&mut self, buffers: &mut Buffers) {
+        self.pipeline.output.borrow_buffer(buffers);
     }
 
-    /// Returns the borrowed buffer, if there is one.
-    pub fn return_buffer(&mut self, spare: &mut Vec<u8>) {
-        self.pipeline.output.return_buffer(spare);
+    /// Returns what it has borrowed.
+    pub fn return_buffer(&mut self, buffers: &mut Buffers) {
+        self.pipeline.output.return_buffer(buffers);
     }
 
     /// So many of those were sent.

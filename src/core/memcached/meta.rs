@@ -125,6 +125,7 @@ pub(super) fn format(
     arguments: &[u8],
     Outcome { status, reply }: &Outcome<'_>,
     out: &mut Vec<u8>,
+    push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
 ) {
     let mut flags = words(arguments);
     let key = flags.next().unwrap_or_default();
@@ -170,5 +171,9 @@ pub(super) fn format(
             Err(parts) => parts.iter().for_each(|part| out.extend_from_slice(part)),
         }
     }
-    if code == "VA " { push_line(&[b"\r\n", reply.value.bytes], out) } else { push_line(&[], out) }
+    push_line(&[], out);
+    if code == "VA " {
+        push_value(out, reply.value.bytes);
+        push_line(&[], out);
+    }
 }

@@ -20,6 +20,7 @@ mod text;
 
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
+pub use output::Buffers;
 pub use room::Room;
 
 use crate::config::{Config, MemcachedOrder};
@@ -151,11 +152,27 @@ impl Style {
     /// Appends the reply.
     #[inline]
     fn format(self, echo: &[u8], outcome: &Outcome<'_>, out: &mut Vec<u8>) {
+        self.format_with(echo, outcome, out, |out, value| {
+            // The end of the reply must not double a large buffer.
+            out.reserve(value.len() + "\r\nEND\r\n".len());
+            out.extend_from_slice(value);
+        });
+    }
+
+    /// The same, but `push_value` appends the value of a hit.
+    #[inline]
+    fn format_with(
+        self,
+        echo: &[u8],
+        outcome: &Outcome<'_>,
+        out: &mut Vec<u8>,
+        push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
+    ) {
         match self {
             Self::NoReply | Self::Part => {}
-            Self::Text(style) => text::format(style, echo, outcome, out),
-            Self::Meta(style) => meta::format(style, echo, outcome, out),
-            Self::Binary(style) => binary::format(style, echo, outcome, out),
+            Self::Text(style) => text::format(style, echo, outcome, out, push_value),
+            Self::Meta(style) => meta::format(style, echo, outcome, out, push_value),
+            Self::Binary(style) => binary::format(style, echo, outcome, out, push_value),
         }
     }
 }

@@ -112,6 +112,25 @@ impl Pipeline {
         xxh3_64_with_seed(&self.sequence.to_le_bytes(), self.connection)
     }
 
+    /// Whether a hit with a value of this length is next in line, and should be sent from the buffer that it was read into.
+    #[inline]
+    pub(super) fn prefers_attaching(&self, value_bytes: usize) -> bool {
+        self.output.prefers_attaching(value_bytes) && self.slots.is_empty() && self.failure.is_none()
+    }
+
+    /// Adds such a hit without its value. Returns where to attach that, if the reply includes it.
+    #[inline(never)]
+    pub(super) fn push_without_value(
+        &mut self,
+        style: Style,
+        echo: &[u8],
+        hit: &Outcome<'_>,
+    ) -> Option<usize> {
+        let mut value_at = None;
+        style.format_with(echo, hit, self.output.tail(), |out, _| value_at = Some(out.len()));
+        value_at
+    }
+
     /// Adds a command that has its result.
     #[inline]
     pub(super) fn push_done(&mut self, style: Style, echo: &[u8], outcome: &Outcome<'_>) {

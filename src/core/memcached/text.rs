@@ -1,5 +1,6 @@
 //! The classic text protocol. Lines that begin with a meta command go on to [`super::meta`].
 
+use super::output::OUTPUT_BYTES_MAX;
 use super::{
     Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, meta, server_error,
 };
@@ -289,11 +290,17 @@ pub(super) fn push_error(status: Status, out: &mut Vec<u8>) {
     push_line(&[b"SERVER_ERROR ", server_error(status).as_bytes()], out);
 }
 
-pub(super) fn format(style: Style, name: &[u8], Outcome { status, reply }: &Outcome<'_>, out: &mut Vec<u8>) {
+pub(super) fn format(
+    style: Style,
+    name: &[u8],
+    Outcome { status, reply }: &Outcome<'_>,
+    out: &mut Vec<u8>,
+    push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
+) {
     let line = match (style, *status) {
         (Style::Value { .. }, Status::NoSuchKey) => return,
         (Style::Value { with_token }, Status::Success) => {
-            out.reserve(name.len() + reply.value.bytes.len() + 64);
+            out.reserve(name.len() + reply.value.bytes.len().min(OUTPUT_BYTES_MAX) + 64);
             out.extend_from_slice(b"VALUE ");
             out.extend_from_slice(name);
             let numbers = [(reply.value.version as u32).into(), reply.value.bytes.len() as u64, reply.token];
@@ -301,7 +308,9 @@ pub(super) fn format(style: Style, name: &[u8], Outcome { status, reply }: &Outc
                 out.push(b' ');
                 push_number(*number, out);
             }
-            return push_line(&[b"\r\n", reply.value.bytes], out);
+            out.extend_from_slice(b"\r\n");
+            push_value(out, reply.value.bytes);
+            return out.extend_from_slice(b"\r\n");
         }
         (Style::Counted | Style::Statistics, Status::Success) => return push_line(&[reply.value.bytes], out),
         (Style::Version, _) => return push_line(&[b"VERSION ", VERSION.as_bytes()], out),
