@@ -51,6 +51,22 @@ pub struct ClockHealth {
     pub cluster_ahead_ms: i64,
 }
 
+/// Ascending versions that the clock assigns to no other caller.
+#[derive(Debug, Default)]
+pub struct ReservedVersions {
+    times: std::ops::Range<u64>,
+    writer: u64,
+}
+
+impl ReservedVersions {
+    /// Takes the next one, unless none is left or it would not supersede `replaced`.
+    #[inline]
+    pub fn next_after(&mut self, replaced: Option<Version>) -> Option<Version> {
+        let time = self.times.next().filter(|time| replaced.is_none_or(|replaced| replaced.time < *time))?;
+        Some(Version { time, writer: self.writer })
+    }
+}
+
 impl HybridClock {
     /// The clock of a process that just started; `writer` is new at every start.
     #[must_use]
@@ -85,6 +101,19 @@ impl HybridClock {
             time: step(self.last.update(Ordering::Relaxed, Ordering::Relaxed, step)),
             writer: self.writer,
         }
+    }
+
+    /// Reserves versions for a batch, so that workers contend for the clock once per batch. A writer must check that each is
+    /// later than the record that it replaces.
+    pub fn reserve(&self, now: Instant, count: usize) -> ReservedVersions {
+        if crate::inject::IS_ENABLED && self.reused.get().is_some() {
+            return ReservedVersions::default();
+        }
+        let (now, count) = (self.latest(now).as_nanos(), count as u64);
+        let first_after = |last: u64| (last + 1).max(now);
+        let last =
+            self.last.update(Ordering::Relaxed, Ordering::Relaxed, |last| first_after(last) + count - 1);
+        ReservedVersions { times: first_after(last)..first_after(last) + count, writer: self.writer }
     }
 
     /// Whether a version is one of this process.
@@ -246,6 +275,17 @@ mod tests {
             others.iter().for_each(|seconds| clock.follow(shifted(NOW, seconds * SECOND), NOW));
             assert_eq!(offset_of(clock.latest(NOW), NOW) / SECOND, expected, "{others:?}");
         }
+    }
+
+    #[test]
+    fn a_reserved_version_is_unique_and_never_precedes_the_record_that_it_replaces() {
+        let clock = clock();
+        let (before, mut reserved, after) = (clock.next(NOW), clock.reserve(NOW, 3), clock.next(NOW));
+        let first = reserved.next_after(Some(before)).unwrap();
+        assert_eq!(reserved.next_after(Some(after)), None);
+        let last = reserved.next_after(None).unwrap();
+        assert!(before < first && first < last && last < after);
+        assert_eq!(reserved.next_after(None), None);
     }
 
     #[test]

@@ -244,7 +244,7 @@ settings! {
     receive_segments "receive-segments": Switch, "switch", "on", ANY,
         "Receive bursts of datagrams with UDP GRO. Requires Linux and steered lanes.";
     batch_execution "batch-execution": BatchExecution, "mode", "grouped", ANY,
-        "Whether the requests of a client batch are executed and replicated together or one by one, for \
+        "Whether the requests of a batch or memcached pipeline are executed together or one by one, for \
          profiling experiments; split is much slower.";
     reply_sockets "reply-sockets": ReplySockets, "sockets", "per-worker", ANY,
         "Sockets used to send replies, for profiling experiments. Per-worker sockets require steered \

@@ -34,6 +34,16 @@ pub struct Bugs {
     pub groups_commit_on_first_response: bool,
     /// A grouped write that a replica refused counts as stored.
     pub groups_ignore_refusals: bool,
+    /// A read group reports a miss that only one replica has confirmed.
+    pub groups_trust_one_miss: bool,
+    /// A replica answers a read group although it may not serve the keys.
+    pub groups_read_stale_copies: bool,
+    /// The replicas do not learn the outcome of a grouped request that changed nothing.
+    pub groups_keep_outcomes: bool,
+    /// Writes that were forwarded together skip the completion check, however late they are.
+    pub late_forwards_are_grouped: bool,
+    /// A memcached command is merged into a request that was already sent.
+    pub sent_requests_are_merged: bool,
     /// A grouped request overtakes an earlier one for the same key.
     pub batches_reorder_a_key: bool,
     /// Time in receive queues counts toward the RTT.

@@ -23,7 +23,7 @@ pub enum Draw {
 pub enum Entry {
     /// One datagram each, with a random ID.
     Single,
-    /// Most plain requests are in batches.
+    /// Most requests are in batches.
     Batch,
     /// With session IDs.
     Session,

@@ -161,6 +161,8 @@ impl Op {
 /// Everything that clients asked.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// The kinds of frames with several operations that were sent.
+    pub batch_frames: std::collections::BTreeSet<&'static str>,
     /// The nodes have `consistency=strict`.
     pub is_strict: bool,
     /// The nodes run out of memory, so they collect tombstones early.

@@ -5,6 +5,7 @@
 mod batches;
 mod pacing;
 mod sessions;
+mod slices;
 mod strict;
 
 use super::Bugs;

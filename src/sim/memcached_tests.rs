@@ -21,11 +21,15 @@ fn cluster(settings: &str) -> World {
 }
 
 fn cluster_with_links(settings: &str, links: Settings) -> World {
+    cluster_with_bugs(settings, links, Bugs::default())
+}
+
+fn cluster_with_bugs(settings: &str, links: Settings, bugs: Bugs) -> World {
     let flag = |name: &str| {
         settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };
     let config = Config { format: 2, ..Config::load(None, |_| None, flag).unwrap() };
-    let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+    let plan = Plan { config, skew_nanos: 0, bugs, is_upgraded: false };
     let mut world = World::new(1, vec![plan; 3], 3, links).with_geometry(Geometry::SMALL);
     (0..3).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(10));
@@ -80,7 +84,9 @@ fn only_the_commands_that_the_order_allows_overlap() {
         (text("set a 0 0 1; x; get b; ms c 1 T9; x"), [1, 3, 3]),
         (text("set a 0 0 1; x; get a; get b"), [1, 1, 1]),
         (text("delete a; md b; mn; delete c; incr d 1"), [1, 3, 4]),
-        (text("incr a 1; ma b; incr a 1"), [1, 2, 2]),
+        (text("decr a 1; ma b MD; decr a 1"), [1, 2, 2]),
+        (text("incr a 1; incr a 1; ma b; incr a 1"), [2, 4, 4]),
+        (text("set a 0 0 1; x; set b 0 0 1; x; set a 0 -1 1; x"), [1, 2, 2]),
         (text("cas a 0 0 1 7; x; ms b 1 C7; x; add c 0 0 1; x"), [1, 2, 3]),
         (text("md a; md b C7"), [1, 1, 2]),
         (text("set a 0 0 1; x; stats; set b 0 0 1; x"), [1, 1, 2]),
@@ -107,6 +113,55 @@ fn only_the_commands_that_the_order_allows_overlap() {
         for (input, expected) in &cases {
             assert_eq!(unanswered(&world, input).1, expected[column], "{settings}: {}", input.escape_ascii());
         }
+    }
+}
+
+#[test]
+fn merged_commands_get_the_replies_of_separate_ones() {
+    let input = text(
+        "incr a 1; incr a 1; set a 1 0 1; x; set b 0 0 1; y; set a 2 0 1 noreply; 4; set a 3 0 1; 5; \
+         incr a 1; incr b 1; incr a 18446744073709551615; incr b 1; incr a 10; decr a 99; decr a 1; \
+         ma c v; ma c N0 J7 v; ma c N9 J1 D3 v t; ma d N-1 J7 v; ma d N-1 J7 v; get a b c d",
+    );
+    for (settings, merged) in [("", 7), ("memcached-order=per-key", 7), (STRICT, 3), (BACKUPS, 3)] {
+        let mut world = cluster(settings);
+        let separate = run(&mut cluster(&format!("{settings} batch-execution=split")), &input).0;
+        assert_eq!(run(&mut world, &input).0, separate, "{settings}");
+        assert_eq!(
+            world.hosts[0].process.as_ref().unwrap().metrics.total(Metric::MemcachedMerged),
+            merged,
+            "{settings}"
+        );
+    }
+}
+
+#[test]
+fn only_the_last_merged_set_has_the_items_token() {
+    let mut world = cluster("");
+    let replies = run(&mut world, &text("ms a 1 c; x; ms a 1 c; y")).0;
+    let deletes = replies.lines().map(|line| run(&mut world, &text(&format!("md a C{}", &line[4..]))).0);
+    assert_eq!(deletes.collect::<String>(), "EX\r\nHD\r\n");
+}
+
+#[test]
+fn merged_commands_time_out_together() {
+    let mut world = cluster(STRICT);
+    (1..3).for_each(|node| world.pause(node));
+    let (replies, ms) = run(&mut world, &text("incr a 1; incr a 2; incr a 3"));
+    assert_eq!((replies.matches("timeout").count(), ms / 100), (3, 30));
+}
+
+#[test]
+fn pipelined_increments_stay_exact_and_ordered_under_packet_loss() {
+    let mut links = quiet();
+    links.apply(&Settings::parse_change("loss=2%").unwrap());
+    for sent_requests_are_merged in [false, true] {
+        let mut world = cluster_with_bugs("", links, Bugs { sent_requests_are_merged, ..Bugs::default() });
+        let input: Vec<_> = (0..2_000).flat_map(|it| text(&format!("ma k{} N0 J0 v", it % 20))).collect();
+        let replies = run(&mut world, &input).0;
+        let is_exact =
+            replies.lines().filter_map(|line| line.parse::<u32>().ok()).eq((0..2_000).map(|it| it / 20));
+        assert_eq!(is_exact, !sent_requests_are_merged);
     }
 }
 
@@ -146,7 +201,7 @@ fn slow_round_trips_add_up_to_the_deadline_and_prompt_ones_do_not() {
     {
         let mut links = quiet();
         links.apply(&Settings::parse_change(delay).unwrap());
-        let (replies, ms) = run(&mut cluster_with_links("replicas=1", links), &key_line("get", 5_000));
+        let (replies, ms) = run(&mut cluster_with_links("replicas=1", links), &key_line("get", 20_000));
         assert!(replies.starts_with(reply) && times.contains(&ms), "{delay}: {replies} after {ms} ms");
     }
 }

@@ -108,6 +108,8 @@ pub struct Run {
     pub findings: Findings,
     /// What the network did.
     pub counts: Counts,
+    /// The kinds of frames with several operations that were sent.
+    pub batch_frames: std::collections::BTreeSet<&'static str>,
     /// Datagrams dropped for their size.
     pub oversized: u64,
     /// What happened to the processes.
@@ -169,6 +171,7 @@ pub fn panicked(options: &Options, story: String) -> Run {
         features: Features::of(options, profile),
         findings: Findings { violations, ..Findings::default() },
         counts: Counts::default(),
+        batch_frames: Default::default(),
         oversized: 0,
         tally: Tally::default(),
         datagrams: 0,
@@ -505,6 +508,7 @@ impl Stage {
             features: self.features,
             findings,
             counts: world.network.counts(),
+            batch_frames: world.history.batch_frames.clone(),
             oversized: world.network.oversized,
             tally: self.tally,
             datagrams: world.datagrams,

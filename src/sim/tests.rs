@@ -49,6 +49,22 @@ fn the_same_seed_is_the_same_run_to_the_byte() {
 }
 
 #[test]
+fn every_fault_profile_meets_the_frames_of_batches() {
+    for profile in FaultProfile::ALL {
+        let mut missing = vec!["Forwards", "Replies", "Reads", "ReadResults", "Writes", "Outcomes"];
+        // These seeds send batches.
+        let is_complete = (0..100).step_by(10).any(|seed| {
+            let options = options(seed, Some(profile));
+            let run = swarm::run(&options);
+            assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+            missing.retain(|kind| !run.batch_frames.contains(kind));
+            missing.is_empty()
+        });
+        assert!(is_complete, "{profile:?} lacks {missing:?}");
+    }
+}
+
+#[test]
 fn the_number_of_threads_changes_nothing() {
     let summary = |threads| {
         let mut seeds = Vec::new();

@@ -1,6 +1,7 @@
 //! What a traced run prints: one line for each datagram.
 
 use super::network::Place;
+use crate::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, frames, glance};
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -60,10 +61,10 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
         return Kind::Request;
     }
     match frames(bytes).next().and_then(glance) {
-        Some((_, Message::Forward { .. })) => Kind::Forward,
+        Some((_, Message::Forward { .. } | Message::Forwards { .. })) => Kind::Forward,
         Some((_, Message::Write { .. } | Message::Writes { .. } | Message::Chained { .. })) => Kind::Write,
         Some((_, Message::Stored { .. } | Message::WritesStored { .. })) => Kind::Stored,
-        Some((_, Message::Read { .. })) => Kind::Read,
+        Some((_, Message::Read { .. } | Message::Reads { .. })) => Kind::Read,
         Some((_, Message::ReadHit { .. })) => Kind::ReadHit,
         Some((1.., Message::Pong)) => Kind::Answered,
         _ => Kind::Other,
@@ -126,6 +127,20 @@ fn frame(line: &mut String, bytes: &[u8]) -> std::fmt::Result {
         }
         Some(Message::Writes { token, entries }) => {
             write!(line, "group {token}: {:?}", GroupEntry::decode_all(entries).collect::<Vec<_>>())
+        }
+        Some(Message::Forwards { entries, .. }) => {
+            let requests: Vec<_> = SlotEntry::decode_all(entries).map(|it| request(it.datagram)).collect();
+            write!(line, "forwards: {}", requests.join("; "))
+        }
+        Some(replies @ Message::Replies { .. }) => write!(line, "{} replies", replies.operations()),
+        Some(Message::Reads { token, entries }) => {
+            write!(line, "reads {token}: {:?}", ReadEntry::decode_all(entries).collect::<Vec<_>>())
+        }
+        Some(Message::ReadResults { token, entries }) => {
+            write!(line, "results {token}: {:?}", ReadResult::decode_all(entries).collect::<Vec<_>>())
+        }
+        Some(Message::Outcomes { entries }) => {
+            write!(line, "{:?}", OutcomeEntry::decode_all(entries).collect::<Vec<_>>())
         }
         Some(message) => write!(line, "{message:?}"),
         None => write!(line, "damaged frame"),

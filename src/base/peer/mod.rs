@@ -63,6 +63,8 @@ pub const SCOPED_FLOORS_SINCE: u8 = 6;
 pub const PRUNING_SINCE: u8 = 6;
 /// Since this version members compare their [`progress`].
 pub const PROGRESS_SINCE: u8 = 6;
+/// Since this version one frame carries the forwarded requests, reads or replies of a batch.
+pub const BATCHES_SINCE: u8 = 6;
 /// Since this version backups report their disk space.
 pub const BACKUP_ROOM_SINCE: u8 = 6;
 /// The first version that transfers partitions in log order.
@@ -125,7 +127,7 @@ const TAG_FROM: usize = LENGTH_FROM + size_of::<u16>();
 const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
 /// The limit for coalescing frames. With IPv6 and UDP headers it is 1,280 bytes, which fits every path MTU, even in tunnels.
 pub const JOINED_BYTES_MAX: usize = 1_232;
-/// The same for write groups on loopback, where no MTU applies.
+/// The same for the frames of batches on loopback, where no MTU applies.
 pub const LOOPBACK_BYTES_MAX: usize = 32 * 1024;
 /// A longer frame goes over the bulk transport. Only one with a large item is.
 pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;

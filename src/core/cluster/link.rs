@@ -4,7 +4,7 @@
 
 use super::{ClusterView, Member, Peer, Turn};
 use crate::config::CutFrames;
-use crate::ids::{Generation, MemberId, Token};
+use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
@@ -17,8 +17,8 @@ use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// An empty acknowledgement list, the kind of [`Message::Writes`] and its token.
-const WRITES_HEADER_BYTES: usize = 1 + 1 + size_of::<Token>();
+/// What precedes the entries in the body of a frame: an empty acknowledgement list, the kind and the other fields.
+const LIST_HEADER_BYTES_MAX: usize = 32;
 
 /// This process as a sender of peer frames.
 #[derive(Clone, Debug)]
@@ -82,41 +82,7 @@ impl Link {
         if message.wants_answer() {
             member.peer.note_asked(now);
         }
-        let lane = match message {
-            Message::Forward { .. } | Message::Reply { .. } => Lane::Forwarding,
-            Message::Witness { .. }
-            | Message::Witnessed { .. }
-            | Message::Write { .. }
-            | Message::Chained { .. }
-            | Message::Stored { .. }
-            | Message::Writes { .. }
-            | Message::WritesStored { .. }
-            | Message::Undo { .. }
-            | Message::Undone { .. }
-            | Message::Read { .. }
-            | Message::ReadHit { .. }
-            | Message::ReadMiss { .. }
-            | Message::ReadValue { .. }
-            | Message::ReadRecord { .. }
-            | Message::Hint { .. }
-            | Message::HintStored { .. }
-            | Message::CatchUp { .. }
-            | Message::HintsLeft { .. }
-            | Message::AskCompletion { .. }
-            | Message::Completion { .. }
-            | Message::Finished { .. }
-            | Message::Compare { .. }
-            | Message::Compared { .. }
-            | Message::Covered { .. }
-            | Message::ReadRepair { .. }
-            | Message::Notice(_)
-            | Message::Strict(_)
-            | Message::Ping
-            | Message::Pong
-            | Message::Fragment(_)
-            | Message::Probe { .. }
-            | Message::Echo { .. } => Lane::Replication,
-        };
+        let lane = lane_of(message);
         let answered = member.peer.take_answered(now);
         let mut more_fragments = Vec::new();
         self.seal(now, member, lane, outbox, |out| {
@@ -138,29 +104,31 @@ impl Link {
         }
     }
 
-    /// Sends the encoded entries of a write group in as few frames as the path allows. Frames that are nearly full are
-    /// padded to one length, so that GSO can send them together.
-    pub fn send_writes<'a>(
+    /// Sends encoded entries in as few frames as the path allows. They must be the last field of the message. Frames that are
+    /// nearly full are padded with zeros to one length, so that GSO can send them together.
+    pub fn send_list<'a>(
         &self,
         turn: &mut Turn<'_>,
         to: u16,
-        token: Token,
+        message_of: impl Fn(&'a [u8]) -> Message<'a>,
         entries: impl Iterator<Item = &'a [u8]>,
     ) {
         let member = turn.view.member(to);
         let ignores_mtu = member.address.ip().is_loopback() && !self.cuts(member);
         let frame_bytes = if ignores_mtu { LOOPBACK_BYTES_MAX } else { JOINED_BYTES_MAX };
-        let room = frame_bytes - ENVELOPE_BYTES - WRITES_HEADER_BYTES;
-        member.peer.note_asked(turn.now);
+        let room = frame_bytes - ENVELOPE_BYTES;
+        if message_of(&[]).wants_answer() {
+            member.peer.note_asked(turn.now);
+        }
         let mut entries = entries.peekable();
         while let Some(first) = entries.next() {
-            let message = Message::Writes { token, entries: first };
-            if room < first.len() {
+            let message = message_of(first);
+            if room < LIST_HEADER_BYTES_MAX + first.len() {
                 self.send(turn.now, turn.view, to, &message, turn.outbox);
                 continue;
             }
-            self.seal(turn.now, member, Lane::Replication, turn.outbox, |out| {
-                let end = out.len() + WRITES_HEADER_BYTES + room;
+            self.seal(turn.now, member, lane_of(&message), turn.outbox, |out| {
+                let end = out.len() + room;
                 push_answered(out, [].into_iter());
                 message.encode(out);
                 while let Some(entry) = entries.next_if(|entry| out.len() + entry.len() <= end) {
@@ -218,6 +186,17 @@ impl Link {
         };
         let to = (member.id, member.peer.newest_frames());
         outbox.send(lane, member.address, |out| self.key.seal(to, &envelope, out, body));
+    }
+}
+
+#[inline]
+fn lane_of(message: &Message<'_>) -> Lane {
+    match message {
+        Message::Forward { .. }
+        | Message::Forwards { .. }
+        | Message::Reply { .. }
+        | Message::Replies { .. } => Lane::Forwarding,
+        _ => Lane::Replication,
     }
 }
 

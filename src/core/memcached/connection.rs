@@ -181,7 +181,12 @@ impl Connection {
                 let key = key_of(command.name).expect("the parsers check the length");
                 let access = Access::of(key, command, self.state.follows_touch(), turn.now);
                 if pipeline.conflicts(&access, order) {
-                    return false;
+                    let is_merged = requests.allows_merging(turn)
+                        && pipeline.try_merge(context.node, turn.view, step, &access, command);
+                    if is_merged {
+                        Requests::note_merged(turn);
+                    }
+                    return is_merged;
                 }
                 let local = LocalCommand { key: &key, command, token: token_of(pipeline.next_hash()) };
                 let Some(outcome) = requests.execute_alone(turn, local, scratch) else {

@@ -8,6 +8,7 @@
 mod binary;
 mod connection;
 mod dry_run;
+mod merge;
 mod meta;
 mod order;
 mod output;
@@ -17,6 +18,7 @@ pub mod room;
 mod slot;
 mod statistics;
 mod text;
+mod window;
 
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;

@@ -1,12 +1,13 @@
 //! Which commands of one connection may be in progress together (`memcached-order`).
 //!
 //! Commands start in the order of the stream, so one that waits holds back all later ones. Invariant: under every setting,
-//! a write overlaps no other command for its key.
+//! a write overlaps no other request for its key.
 
 use crate::config::MemcachedOrder;
 use crate::time::Instant;
 use violet_client::Key;
 use violet_client::wire::item::{Command, Expiry, Verb};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// What a request does to which key.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +15,8 @@ pub(super) struct Access {
     pub(super) key: Key,
     pub(super) verb: Verb,
     class: Class,
+    /// A hash of the key. Each command is compared with all those in progress.
+    digest: u32,
 }
 
 /// With [`MemcachedOrder::Barriers`], only requests of one class overlap.
@@ -40,16 +43,23 @@ impl Access {
             Verb::Set if !has_token && !has_expired => Class::Plain,
             _ => Class::Barrier { verb, has_token },
         };
-        Self { key, verb, class }
+        Self { key, verb, class, digest: xxh3_64(key.as_bytes()) as u32 }
+    }
+
+    /// Whether this may share the request of `earlier`. It then overlaps only what that one may overlap.
+    pub(super) fn repeats(&self, earlier: &Self) -> bool {
+        self.class == earlier.class && self.key == earlier.key
     }
 
     /// Whether this may start while `earlier` is in progress.
+    #[inline]
     pub(super) fn may_overlap(&self, earlier: &Self, order: MemcachedOrder) -> bool {
         let is_allowed = match order {
             MemcachedOrder::Full => false,
             MemcachedOrder::Barriers => self.class == earlier.class,
             MemcachedOrder::PerKey => true,
         };
-        (self.verb, earlier.verb) == (Verb::Get, Verb::Get) || (is_allowed && self.key != earlier.key)
+        (self.verb, earlier.verb) == (Verb::Get, Verb::Get)
+            || (is_allowed && (self.digest != earlier.digest || self.key != earlier.key))
     }
 }

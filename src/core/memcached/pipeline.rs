@@ -9,26 +9,28 @@
 //! Invariant: replies leave in the order of their commands, and only the first may hold a large value. A read that is
 //! expected to be large is sent only when its reply has room, so that replicas do not send values that are then dropped.
 
+use super::merge::{Merged, merge};
 use super::order::Access;
 use super::output::{OUTPUT_BYTES_MAX, Output};
 use super::slot::{Budget, Request, Slot, State, Waiting};
+use super::window::Window;
 use super::{Outcome, Room, Step, Style, text};
 use crate::cluster::{ClusterView, Turn};
 use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
+use crate::node::Node;
 use crate::requests::Requests;
-use crate::requests::op::{LocalCommand, Op, OwnedOp, ReplyTo};
-use crate::requests::shared::items::transfer_time;
+use crate::requests::op::{Action, LocalCommand, Op, OwnedOp, ReplyTo};
+use crate::requests::shared::items::{encoded, transfer_time};
 use crate::time::{Duration, Instant};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
-use violet_client::wire::item::{self, CONFLICT, NOT_ACTIVATED, Reply, Verb};
+use violet_client::wire::batch::REQUESTS_MAX;
+use violet_client::wire::item::{self, CONFLICT, Command, NOT_ACTIVATED, Reply, Verb};
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, MessageId, Status, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The most commands in progress.
-pub(super) const WINDOW_MAX: usize = 32;
 /// The interval of the first retries, which doubles every four. A failover takes about 400 ms.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A round trip of up to this long, plus the transfer of its value, uses none of the timeout of the command's later requests.
@@ -45,6 +47,7 @@ pub(super) struct Pipeline {
     /// The requests so far.
     sequence: u64,
     slots: VecDeque<Slot>,
+    window: Window,
     /// The command that new requests belong to.
     budget: Budget,
     /// What that command's timeout is reported as, once it has had one.
@@ -68,7 +71,11 @@ impl Pipeline {
     /// Whether there is room for another command.
     pub(super) fn has_room(&self, room: Room) -> bool {
         let is_serial = room == Room::Tight || self.large_bytes != 0;
-        if is_serial { self.is_empty() } else { self.slots.len() < WINDOW_MAX && self.output.has_room() }
+        if is_serial {
+            self.is_empty()
+        } else {
+            self.slots.len() < self.window.size(room) && self.output.has_room()
+        }
     }
 
     /// Whether a request must wait for an earlier one.
@@ -102,8 +109,9 @@ impl Pipeline {
 
     /// Whether the reply with a value of this length may be kept in the slot with this index, or in a new one.
     pub(super) fn may_hold(&self, index: Option<usize>, bytes: usize, room: Room) -> bool {
-        bytes <= OUTPUT_BYTES_MAX
-            || (index.unwrap_or(self.slots.len()) == 0 && room.allows(bytes) && self.output.has_room())
+        let index = index.unwrap_or(self.slots.len());
+        (bytes <= OUTPUT_BYTES_MAX && Window::may_hold(index, bytes, room))
+            || (index == 0 && room.allows(bytes) && self.output.has_room())
     }
 
     /// A number that is unique to the next request.
@@ -138,12 +146,10 @@ impl Pipeline {
             self.large_bytes = 0;
             return self.emit(style, echo, outcome);
         }
-        let mut reply = Vec::new();
-        outcome.reply.encode(&mut reply);
         self.slots.push_back(Slot {
             style,
             echo: echo.into(),
-            state: State::Done { status: outcome.status, reply: reply.into() },
+            state: State::Done { status: outcome.status, reply: encoded(&outcome.reply) },
         });
     }
 
@@ -160,7 +166,37 @@ impl Pipeline {
         self.push_request(step, id, Request::Item { access, op });
     }
 
-    /// The same for a `flush_all`.
+    /// Adds a command to the request for its key, if that is not sent yet and the two can be [merged](super::merge).
+    pub(super) fn try_merge(
+        &mut self,
+        node: &Node,
+        view: &ClusterView,
+        step: &Step<'_>,
+        access: &Access,
+        command: &Command<'_>,
+    ) -> bool {
+        for (offset, slot) in (1..).zip(self.slots.iter_mut().rev()) {
+            if let Some(Waiting { request: Request::Item { access: earlier, op }, id, tries, merged, .. }) =
+                slot.waiting_mut()
+                && access.repeats(earlier)
+                && (*tries == 0 || inject!(node.replica(), sent_requests_are_merged))
+                && let Action::Item(first) = op.as_op().action
+                && let Some(both) = merge(&first, command)
+            {
+                **op = OwnedOp::of_item(view, ReplyTo::Connection(self.connection), *id, access.key, &both);
+                merged.push(Merged { offset, delta: command.delta });
+                self.slots.push_back(Slot {
+                    style: step.style,
+                    echo: step.echo.into(),
+                    state: State::Merged,
+                });
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Adds a `flush_all`.
     pub(super) fn push_flush(&mut self, step: &Step<'_>) {
         let id = self.next_id();
         self.push_request(step, id, Request::Flush);
@@ -187,6 +223,7 @@ impl Pipeline {
             id,
             sequence: self.sequence,
             request,
+            merged: Vec::new(),
             budget: self.budget,
             tries: 0,
             retry_at: Instant::ZERO,
@@ -218,7 +255,7 @@ impl Pipeline {
 
     fn submit_due(&mut self, requests: &Requests, turn: &mut Turn<'_>, timeout: Duration, room: Room) {
         let is_drained = self.output.has_room();
-        let mut ops = SmallVec::<[Op<'_>; WINDOW_MAX]>::new();
+        let mut ops = SmallVec::<[Op<'_>; REQUESTS_MAX]>::new();
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(waiting) = slot.waiting_mut().filter(|it| it.retry_at <= turn.now) else {
                 continue;
@@ -241,6 +278,10 @@ impl Pipeline {
                 // No other request waits beside it.
                 Request::Flush => requests.flush(turn, self.connection, waiting.id),
             }
+            if ops.len() == REQUESTS_MAX {
+                requests.submit(turn, &ops);
+                ops.clear();
+            }
         }
         if !ops.is_empty() {
             requests.submit(turn, &ops);
@@ -257,9 +298,9 @@ impl Pipeline {
             let Some(&Waiting { budget, refusal, .. }) = self.waiting().find(is_overdue) else {
                 return commands;
             };
-            for slot in &mut self.slots {
-                if slot.waiting().is_some_and(|it| it.budget.command == budget.command) {
-                    slot.finish(refusal, &[]);
+            for index in 0..self.slots.len() {
+                if self.slots[index].waiting().is_some_and(|it| it.budget.command == budget.command) {
+                    self.finish(index, refusal, &[]);
                 }
             }
             if self.budget.command == budget.command {
@@ -285,8 +326,8 @@ impl Pipeline {
         let index = self.slots.iter().position(is_it)?;
         let reply = response.value.unwrap_or_default().bytes;
         let may_hold = self.may_hold(Some(index), reply.len(), room);
-        let slot = &mut self.slots[index];
-        let waiting = slot.waiting_mut()?;
+        let waiting = self.slots[index].waiting_mut()?;
+        self.window.on_exchange(waiting.request.op().map_or(0, OwnedOp::datagram_bytes) + reply.len());
         let verb = waiting.request.verb();
         let prompt = PROMPT_MAX + PROMPT_PER_BYTE * reply.len() as u32;
         let delay = waiting.started.map_or(Duration::ZERO, |at| now.since(at).saturating_sub(prompt));
@@ -301,15 +342,27 @@ impl Pipeline {
                 (waiting.started, waiting.tries, waiting.large_bytes) = (None, 0, reply.len());
                 waiting.retry_at = Instant::ZERO;
             }
-            Status::Success if is_lost => slot.finish(Status::InternalFailure, &[]),
-            status => slot.finish(status, reply),
+            Status::Success if is_lost => self.finish(index, Status::InternalFailure, &[]),
+            status => self.finish(index, status, reply),
         }
-        let has_ended = slot.waiting().is_none();
+        let has_ended = self.slots[index].waiting().is_none();
         if !delay.is_zero() {
             self.charge(used);
         }
         self.emit_done();
         has_ended.then_some((verb, response.status))
+    }
+
+    /// Ends the request of a slot, and the commands that were merged into it.
+    fn finish(&mut self, index: usize, status: Status, reply: &[u8]) {
+        let merged = self.slots[index].waiting_mut().map(|waiting| std::mem::take(&mut waiting.merged));
+        let mut reply = Box::from(reply);
+        for command in merged.unwrap_or_default().iter().rev() {
+            let before = command.reply_before(&reply);
+            self.slots[index + command.offset].state = State::Done { status, reply };
+            reply = before;
+        }
+        self.slots[index].state = State::Done { status, reply };
     }
 
     fn emit_done(&mut self) {

@@ -1,6 +1,7 @@
 //! One command in a connection's pipeline.
 
 use super::Style;
+use super::merge::Merged;
 use super::order::Access;
 use crate::requests::op::OwnedOp;
 use crate::time::{Duration, Instant};
@@ -27,6 +28,8 @@ pub(super) struct Waiting {
     pub(super) id: MessageId,
     pub(super) sequence: u64,
     pub(super) request: Request,
+    /// The later commands that the request includes.
+    pub(super) merged: Vec<Merged>,
     /// That of its command before `started`.
     pub(super) budget: Budget,
     pub(super) tries: u32,
@@ -42,6 +45,8 @@ pub(super) struct Waiting {
 #[derive(Debug)]
 pub(super) enum State {
     Waiting(Waiting),
+    /// An earlier slot's request includes it.
+    Merged,
     /// It has its status and encoded reply, and waits for earlier commands.
     Done {
         status: Status,
@@ -60,24 +65,21 @@ impl Slot {
     pub(super) fn waiting(&self) -> Option<&Waiting> {
         match &self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Done { .. } => None,
+            State::Merged | State::Done { .. } => None,
         }
     }
 
     pub(super) fn waiting_mut(&mut self) -> Option<&mut Waiting> {
         match &mut self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Done { .. } => None,
+            State::Merged | State::Done { .. } => None,
         }
-    }
-
-    pub(super) fn finish(&mut self, status: Status, reply: &[u8]) {
-        self.state = State::Done { status, reply: reply.into() };
     }
 
     /// Its memory, including that of an expected large reply.
     pub(super) fn held_bytes(&self) -> usize {
         let state_bytes = match &self.state {
+            State::Merged => size_of::<Merged>(),
             State::Done { reply, .. } => reply.len(),
             State::Waiting(waiting) => {
                 waiting.request.op().map_or(0, OwnedOp::held_bytes)

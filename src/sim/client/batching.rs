@@ -15,13 +15,13 @@ const FILLER_KEYS: usize = 8;
 const REQUESTS_MAX: usize = 5;
 
 #[derive(Debug)]
-pub(super) struct Batching {
+pub(crate) struct Batching {
     rng: Rng,
     filler_keys: [Key; FILLER_KEYS],
 }
 
 impl Batching {
-    pub(super) fn new(seed: u64, client: usize) -> Self {
+    pub(crate) fn new(seed: u64, client: usize) -> Self {
         Self {
             rng: Rng::of_part(seed, "batches", client as u64),
             filler_keys: std::array::from_fn(|number| key_of(&format!("filler {client}.{number}"))),
@@ -29,12 +29,12 @@ impl Batching {
     }
 
     /// Usually the key's coordinator according to `node`, as a routing client would choose.
-    pub(super) fn route(&mut self, key: &Key, node: usize, hosts: &[Host]) -> usize {
+    pub(crate) fn route(&mut self, key: &Key, node: usize, hosts: &[Host]) -> usize {
         coordinator(hosts, node, key).filter(|_| self.rng.chance(700_000)).unwrap_or(node)
     }
 
     /// The datagram for `node`: usually a batch, with fillers that can share a write group with the request.
-    pub(super) fn wrap(&mut self, format: Format, request: Vec<u8>, node: usize, hosts: &[Host]) -> Vec<u8> {
+    pub(crate) fn wrap(&mut self, format: Format, request: Vec<u8>, node: usize, hosts: &[Host]) -> Vec<u8> {
         let rng = &mut self.rng;
         if rng.chance(200_000) {
             return request;
@@ -58,7 +58,7 @@ impl Batching {
 }
 
 /// The value of a reply to a batch; `None` for any other reply.
-pub(super) fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
+pub(crate) fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
     let response = wire::decode_response(format, batch::COMMAND, bytes).ok()?;
     let is_batch =
         response.id.0.starts_with(&BATCH_MARK) || batch::reply_datagram_bytes(response.id).is_some();

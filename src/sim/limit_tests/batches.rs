@@ -12,17 +12,17 @@ fn batch_of(format: Format, id: MessageId, requests: impl IntoIterator<Item = Ve
     bytes
 }
 
-fn batch(requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
+pub(super) fn batch(requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     batch_of(Format::Protobuf, MessageId([1; 16]), requests)
 }
 
-fn puts(first: u128, keys: &[Key], value_bytes: usize) -> Vec<u8> {
+pub(super) fn puts(first: u128, keys: &[Key], value_bytes: usize) -> Vec<u8> {
     let value = Value { bytes: &vec![7; value_bytes], version: 0 };
     batch((first..).zip(keys).map(|(number, key)| request(number, Operation::Put { key: *key, value })))
 }
 
 /// The statuses in batch replies, in request order. Omitted ones are left out.
-fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
+pub(super) fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
     let values = sent
         .iter()
         .map(|(_, bytes)| wire::decode_response(format, batch::COMMAND, bytes).unwrap().value.unwrap());
@@ -35,11 +35,11 @@ fn statuses_in(format: Format, sent: &Sent) -> Vec<Status> {
 }
 
 impl Cluster {
-    fn run_batch(&mut self, datagram: Vec<u8>) -> Vec<Status> {
+    pub(super) fn run_batch(&mut self, datagram: Vec<u8>) -> Vec<Status> {
         statuses_in(Format::Protobuf, &self.ask(0, datagram))
     }
 
-    fn key_counts(&self) -> Vec<usize> {
+    pub(super) fn key_counts(&self) -> Vec<usize> {
         (0..self.0.hosts.len()).map(|node| self.node(node).replica().usage().keys).collect()
     }
 }
@@ -96,7 +96,7 @@ fn a_write_that_a_replica_refuses_continues_alone() {
 #[test]
 fn requests_for_one_key_run_in_batch_order() {
     for batches_reorder_a_key in [false, true] {
-        let mut cluster = Cluster::with_bugs(3, &[], Bugs { batches_reorder_a_key, ..Bugs::default() });
+        let mut cluster = Cluster::with_bugs(1, &[], Bugs { batches_reorder_a_key, ..Bugs::default() });
         let key = cluster.key_coordinated_by(0);
         let statuses = cluster.run_batch(batch([request(1, Operation::Remove { key }), put(2, key)]));
         assert_eq!(statuses == [Status::NoSuchKey, Status::Success], !batches_reorder_a_key);

@@ -2,12 +2,13 @@
 
 use super::history::{Answer, Command, KeyHistory, Kind};
 use super::pick;
+use crate::sim::client::batching::{Batching, batch_reply};
 use crate::sim::features::Entry;
 use crate::sim::world::{BEGIN, World};
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
 use violet_client::wire::session::SessionId;
-use violet_client::wire::{Context, Siblings};
+use violet_client::wire::{Context, Siblings, batch};
 use violet_client::{
     Exchange, Format, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value,
 };
@@ -26,6 +27,7 @@ pub(super) struct Caller {
     entry: Entry,
     rng: Rng,
     last_id: SessionId,
+    batching: Option<Batching>,
     /// The call in progress.
     open: Option<(usize, Channel)>,
 }
@@ -44,7 +46,8 @@ impl Caller {
     pub(super) fn new(world: &World, client: usize, number: usize, entry: Entry) -> Self {
         let mut rng = world.rng("caller", number as u64);
         let last_id = SessionId { session: rng.roll(), sequence: 0, lag: 0 };
-        Self { client, port: PORT + number as u16, entry, rng, last_id, open: None }
+        let batching = entry.has_batches().then(|| Batching::new(world.seed, usize::from(PORT) + number));
+        Self { client, port: PORT + number as u16, entry, rng, last_id, batching, open: None }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -62,7 +65,8 @@ impl Caller {
                 &policy,
             ))
         } else if self.entry == Entry::Memcached {
-            let text = memcached_command(&item_command(key, call, value));
+            let command = item_command(key, call, value);
+            let text = memcached_command(&command) + if call % 2 == 1 { filler(&command) } else { "" };
             Channel::Memcached {
                 session: world.send_memcached(key.calls[call].node, text.as_bytes()),
                 touches: false,
@@ -90,7 +94,11 @@ impl Caller {
 
     pub(super) fn on_datagram(&mut self, now: Instant, port: u16, bytes: &[u8]) {
         if let Some((_, Channel::Native(exchange))) = self.open.as_mut().filter(|_| port == self.port) {
-            exchange.on_datagram(now.since(BEGIN), bytes);
+            let mut take = |reply| _ = exchange.on_datagram(now.since(BEGIN), reply);
+            match batch_reply(Format::Protobuf, bytes) {
+                Some(value) => batch::replies(value).filter_map(|(_, reply)| reply).for_each(take),
+                None => take(bytes),
+            }
         }
     }
 
@@ -105,7 +113,11 @@ impl Caller {
                     } else {
                         pick(&mut self.rng, world)
                     };
-                    return world.send_by_hand(self.client, self.port, node, exchange.datagram().to_vec());
+                    let mut datagram = exchange.datagram().to_vec();
+                    if let Some(batching) = self.batching.as_mut().filter(|_| key.kind != Kind::Siblings) {
+                        datagram = batching.wrap(Format::Protobuf, datagram, node, &world.hosts);
+                    }
+                    return world.send_by_hand(self.client, self.port, node, datagram);
                 }
                 Step::WaitUntil(_) => return,
                 Step::Done => native_answer(exchange.outcome(), key.kind, key.calls[*call].command),
@@ -181,12 +193,25 @@ fn memcached_command(command: &item::Command<'_>) -> String {
     }
 }
 
+/// A command that may overlap this one, so that the two are submitted as one slice.
+fn filler(command: &item::Command<'_>) -> &'static str {
+    match command.verb {
+        Verb::Get => "get absent\r\n",
+        Verb::Touch => "touch absent 1 noreply\r\n",
+        Verb::Remove => "delete absent noreply\r\n",
+        Verb::Increment => "incr absent 1 noreply\r\n",
+        Verb::Add => "add filler 0 0 1 noreply\r\nx\r\n",
+        _ if command.token != 0 => "cas absent 0 0 1 7 noreply\r\nx\r\n",
+        _ => "set filler 0 0 1 noreply\r\nx\r\n",
+    }
+}
+
 fn memcached_answer(reply: &str) -> Answer {
     match reply.split_whitespace().collect::<Vec<_>>()[..] {
         ["VALUE", _, _, _, token, value, ..] => found(value.as_bytes(), token.parse().unwrap_or_default()),
         ["VA", _, value] => found(value.as_bytes(), 0),
         ["STORED" | "TOUCHED" | "DELETED"] => Answer::Done,
-        ["END" | "NOT_FOUND"] => Answer::Missing,
+        ["END", ..] | ["NOT_FOUND"] => Answer::Missing,
         ["EXISTS" | "NOT_STORED"] => Answer::Conflict,
         [] | ["SERVER_ERROR", ..] => Answer::Unknown,
         _ => panic!("unexpected memcached reply {reply:?}"),

@@ -6,6 +6,7 @@ use super::BEGIN;
 use crate::ids::MemberId;
 use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{Reassembled, Reassembly};
+use crate::peer::message::batched::SlotEntry;
 use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
 use crate::sim::history::History;
 use crate::sim::host::Host;
@@ -65,8 +66,14 @@ fn note_message(history: &mut History, message: &Message<'_>) {
             history.note_write(write)
         }
         Message::Writes { entries, .. } => {
+            history.batch_frames.insert("Writes");
             GroupEntry::decode_all(entries).for_each(|entry| history.note_write(&entry.write))
         }
+        Message::Forwards { .. } => _ = history.batch_frames.insert("Forwards"),
+        Message::Replies { .. } => _ = history.batch_frames.insert("Replies"),
+        Message::Reads { .. } => _ = history.batch_frames.insert("Reads"),
+        Message::ReadResults { .. } => _ = history.batch_frames.insert("ReadResults"),
+        Message::Outcomes { .. } => _ = history.batch_frames.insert("Outcomes"),
         _ => {}
     }
 }
@@ -75,8 +82,12 @@ fn note_message(history: &mut History, message: &Message<'_>) {
 pub(super) fn note_duplicate(history: &mut History, bytes: &[u8]) {
     if bytes.starts_with(&PEER_MAGIC) {
         for (_, message) in frames(bytes).filter_map(glance) {
-            if let Message::Forward { datagram, .. } = message {
-                history.note_duplicate(datagram);
+            match message {
+                Message::Forward { datagram, .. } => history.note_duplicate(datagram),
+                Message::Forwards { entries, .. } => {
+                    SlotEntry::decode_all(entries).for_each(|entry| history.note_duplicate(entry.datagram))
+                }
+                _ => {}
             }
         }
     }

@@ -73,9 +73,10 @@ pub fn refusal_of_protocol(protocol: Protocol, step: &Step) -> Option<Status> {
         (Put(""), _) if format == Format::Raw => Some(Status::InvalidValue),
         (Put(value), _) if format.value_bytes_max() < value.len() => Some(Status::InvalidValue),
         (Put(_) | PutVersion(_) | Get | GetVersion | Remove, _) => None,
-        _ if delivery == Delivery::Batched => Some(Status::UnknownCommand),
         (Item(command), _) if is_large(command.value.bytes) => Some(Status::InvalidValue),
         (Item(_), FoundItem { value, .. }) if is_large(value.as_bytes()) => Some(Status::InvalidValue),
+        (Item(_), _) => None,
+        _ if delivery == Delivery::Batched => Some(Status::UnknownCommand),
         _ => None,
     }
 }

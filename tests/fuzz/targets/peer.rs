@@ -7,6 +7,7 @@ use violet::ids::MemberId;
 use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
 use violet::peer::greeting::{Accord, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
+use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use violet::peer::notice::Notice;
 use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
 use violet::requests::strict::chains::Chains;
@@ -103,6 +104,26 @@ fn check_body(body: &[u8]) -> Option<()> {
         Message::Writes { entries, .. } => {
             let again = encoded(|out| GroupEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
             assert!(GroupEntry::decode_all(&again).eq(GroupEntry::decode_all(entries)));
+        }
+        Message::Forwards { entries, .. } | Message::Replies { entries, .. } => {
+            let again = encoded(|out| {
+                for SlotEntry { place, datagram } in SlotEntry::decode_all(entries) {
+                    SlotEntry::encode_with(place, out, |out| out.extend(datagram));
+                }
+            });
+            assert!(entries.starts_with(&again));
+        }
+        Message::Reads { entries, .. } => {
+            let again = encoded(|out| ReadEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
+            assert!(ReadEntry::decode_all(&again).eq(ReadEntry::decode_all(entries)));
+        }
+        Message::ReadResults { entries, .. } => {
+            let again = encoded(|out| ReadResult::decode_all(entries).for_each(|entry| entry.encode(out)));
+            assert!(ReadResult::decode_all(&again).eq(ReadResult::decode_all(entries)));
+        }
+        Message::Outcomes { entries } => {
+            let again = encoded(|out| OutcomeEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
+            assert!(OutcomeEntry::decode_all(&again).eq(OutcomeEntry::decode_all(entries)));
         }
         Message::HintsLeft { layouts, .. } => {
             assert!(layouts.to_vecs().iter().skip(1).all(|list| list.is_sorted()))

@@ -105,6 +105,13 @@ impl<'a> Message<'a> {
                     failed: reader.u64()?,
                 },
             },
+            61 => {
+                Self::Forwards { client: reader.address()?, waited_ms: reader.u32()?, entries: reader.rest() }
+            }
+            62 => Self::Replies { client: reader.address()?, entries: reader.rest() },
+            63 => Self::Reads { token: reader.u64()?, entries: reader.rest() },
+            64 => Self::ReadResults { token: reader.u64()?, entries: reader.rest() },
+            65 => Self::Outcomes { entries: reader.rest() },
             6 => Self::Undone { token: reader.u64()? },
             7 => Self::Read {
                 token: reader.u64()?,

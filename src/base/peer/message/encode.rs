@@ -98,6 +98,31 @@ impl Message<'_> {
                     push_u64(out, number);
                 }
             }
+            Self::Forwards { client, waited_ms, entries } => {
+                out.push(61);
+                push_address(out, *client);
+                out.extend_from_slice(&waited_ms.to_le_bytes());
+                out.extend_from_slice(entries);
+            }
+            Self::Replies { client, entries } => {
+                out.push(62);
+                push_address(out, *client);
+                out.extend_from_slice(entries);
+            }
+            Self::Reads { token, entries } => {
+                out.push(63);
+                push_u64(out, *token);
+                out.extend_from_slice(entries);
+            }
+            Self::ReadResults { token, entries } => {
+                out.push(64);
+                push_u64(out, *token);
+                out.extend_from_slice(entries);
+            }
+            Self::Outcomes { entries } => {
+                out.push(65);
+                out.extend_from_slice(entries);
+            }
             Self::Undone { token } => {
                 out.push(6);
                 push_u64(out, *token);

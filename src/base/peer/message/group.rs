@@ -16,7 +16,7 @@ const HAS_SESSION: u8 = 4;
 /// One write of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupEntry<'a> {
-    /// Its index in the client's batch, and its bit in the response.
+    /// Its index in the group, and its bit in the response.
     pub place: u8,
     /// It replaces or removes a value, and so may use reserved memory.
     pub replaces: bool,

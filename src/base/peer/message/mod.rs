@@ -5,6 +5,7 @@
 //! mirror each other: a new message needs a number that neither has.
 
 pub mod answered;
+pub mod batched;
 mod decode;
 mod encode;
 mod group;
@@ -206,6 +207,41 @@ pub enum Message<'a> {
         token: Token,
         /// The result of each write.
         outcome: GroupOutcome,
+    },
+    /// Since version 6: mutations of one batch or memcached connection, from its front end to their coordinator.
+    Forwards {
+        /// The batch or connection.
+        client: SocketAddr,
+        /// How long they have waited, in milliseconds.
+        waited_ms: u32,
+        /// Encoded [`SlotEntry`](batched::SlotEntry)s.
+        entries: &'a [u8],
+    },
+    /// Since version 6: replies for one batch or memcached connection of the receiver.
+    Replies {
+        /// The batch or connection.
+        client: SocketAddr,
+        /// Encoded [`SlotEntry`](batched::SlotEntry)s.
+        entries: &'a [u8],
+    },
+    /// Since version 6: look these keys up, as one of their replicas.
+    Reads {
+        /// The front end's read group.
+        token: Token,
+        /// Encoded [`ReadEntry`](batched::ReadEntry)s.
+        entries: &'a [u8],
+    },
+    /// The response to [`Message::Reads`].
+    ReadResults {
+        /// The front end's read group.
+        token: Token,
+        /// Encoded [`ReadResult`](batched::ReadResult)s.
+        entries: &'a [u8],
+    },
+    /// Since version 6: [`Message::Finished`] for several requests.
+    Outcomes {
+        /// Encoded [`OutcomeEntry`](batched::OutcomeEntry)s.
+        entries: &'a [u8],
     },
     /// Take back a write that another replica had no space for.
     Undo {
@@ -417,6 +453,21 @@ pub enum Message<'a> {
 }
 
 impl Message<'_> {
+    /// The number of requests, writes or reads that it carries.
+    #[must_use]
+    pub fn operations(&self) -> usize {
+        match self {
+            Self::Writes { entries, .. } => GroupEntry::decode_all(entries).count(),
+            Self::Forwards { entries, .. } | Self::Replies { entries, .. } => {
+                batched::SlotEntry::decode_all(entries).count()
+            }
+            Self::Reads { entries, .. } => batched::ReadEntry::decode_all(entries).count(),
+            Self::ReadResults { entries, .. } => batched::ReadResult::decode_all(entries).count(),
+            Self::Outcomes { entries } => batched::OutcomeEntry::decode_all(entries).count(),
+            _ => 1,
+        }
+    }
+
     /// Whether it shows that the sender receives the receiver's frames.
     #[must_use]
     #[inline]
@@ -426,6 +477,7 @@ impl Message<'_> {
             Self::Pong
                 | Self::Echo { .. }
                 | Self::WritesStored { .. }
+                | Self::ReadResults { .. }
                 | Self::Stored { .. }
                 | Self::HintStored { .. }
                 | Self::ReadHit { .. }
@@ -443,7 +495,10 @@ impl Message<'_> {
     pub fn wants_answer(&self) -> bool {
         match self {
             Self::Forward { .. }
-            | Self::Write { .. } | Self::Writes { .. }
+            | Self::Forwards { .. }
+            | Self::Write { .. }
+            | Self::Writes { .. }
+            | Self::Reads { .. }
             | Self::Undo { .. }
             | Self::Read { .. }
             | Self::Hint { .. }
@@ -458,6 +513,9 @@ impl Message<'_> {
             | Self::Witness { .. }
             | Self::Witnessed { .. }
             | Self::Reply { .. }
+            | Self::Replies { .. }
+            | Self::ReadResults { .. }
+            | Self::Outcomes { .. }
             | Self::Stored { .. }
             | Self::WritesStored { .. }
             | Self::Undone { .. }

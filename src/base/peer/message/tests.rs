@@ -240,6 +240,49 @@ fn samples_5() -> Vec<Message<'static>> {
     samples
 }
 
+fn samples_6() -> Vec<Message<'static>> {
+    use batched::{Finding, OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
+    fn padded<T>(entries: &[T], encode: impl Fn(&T, &mut Vec<u8>)) -> &'static [u8] {
+        let mut bytes = Vec::new();
+        entries.iter().for_each(|entry| encode(entry, &mut bytes));
+        bytes.extend([0; 40]);
+        bytes.leak()
+    }
+    let (key, client) = (Key::parse(b"a key").unwrap(), "[100::7]:65".parse().unwrap());
+    let (version, value) = (Version { time: 7, writer: 9 }, Value { bytes: b"value", version: 3 });
+    let slots = [SlotEntry { place: 0, datagram: b"one" }, SlotEntry { place: 63, datagram: b"" }];
+    let reads = [false, true].map(|wants_value| ReadEntry { place: 63, wants_value, key });
+    let [plain, item] = [None, Some((4, 5))].map(|item| Finding::Value { version, item, value });
+    let results =
+        [Finding::Miss, Finding::Undecided, plain, item].map(|finding| ReadResult { place: 0, finding });
+    let session = Some(SessionId { session: 1, sequence: 2, lag: 3 });
+    let outcomes = [(Status::NoSuchKey, None), (Status::Success, session), (Status::Other(0x40), None)]
+        .map(|(status, session)| OutcomeEntry { status, session, request: RequestKey(5) });
+    let slot_bytes =
+        padded(&slots, |it, out| SlotEntry::encode_with(it.place, out, |out| out.extend(it.datagram)));
+    let (read_bytes, result_bytes) =
+        (padded(&reads, ReadEntry::encode), padded(&results, ReadResult::encode));
+    let outcome_bytes = padded(&outcomes, OutcomeEntry::encode);
+    assert!(SlotEntry::decode_all(slot_bytes).eq(slots) && ReadEntry::decode_all(read_bytes).eq(reads));
+    assert!(
+        ReadResult::decode_all(result_bytes).eq(results)
+            && OutcomeEntry::decode_all(outcome_bytes).eq(outcomes)
+    );
+    vec![
+        Message::Forwards { client, waited_ms: 2, entries: slot_bytes },
+        Message::Replies { client, entries: slot_bytes },
+        Message::Reads { token: 1, entries: read_bytes },
+        Message::ReadResults { token: 1, entries: result_bytes },
+        Message::Outcomes { entries: outcome_bytes },
+    ]
+}
+
+#[test]
+fn a_list_ends_at_an_invalid_place_or_after_64_entries() {
+    let count = |entries: &[u8]| Message::ReadResults { token: 1, entries }.operations();
+    assert_eq!([count(&[64, 0, 65, 0, 1, 0]), count(&[1, 0].repeat(65))], [1, 64]);
+}
+
 #[test]
 fn member_lists_survive_the_wire_and_differences_are_short() {
     let list = |ids: &[u64]| ids.iter().map(|id| MemberId(*id)).collect::<Vec<_>>();
@@ -257,7 +300,9 @@ fn member_lists_survive_the_wire_and_differences_are_short() {
 
 #[test]
 fn messages_survive_the_wire_and_cut_ones_do_not() {
-    for message in [samples(), samples_2(), samples_3(), samples_5(), vec![Message::Strict(b"body")]].concat()
+    for message in
+        [samples(), samples_2(), samples_3(), samples_5(), samples_6(), vec![Message::Strict(b"body")]]
+            .concat()
     {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
@@ -271,6 +316,11 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Compared { .. }
                 | Message::Covered { .. }
                 | Message::Writes { .. }
+                | Message::Forwards { .. }
+                | Message::Replies { .. }
+                | Message::Reads { .. }
+                | Message::ReadResults { .. }
+                | Message::Outcomes { .. }
                 | Message::Notice(_)
                 | Message::Strict(_)
                 | Message::Fragment(_)
@@ -303,4 +353,5 @@ fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-2.txt"].assert_eq(&recorded(samples_2()));
     expect_test::expect_file!["recorded/frames-3.txt"].assert_eq(&recorded(samples_3()));
     expect_test::expect_file!["recorded/frames-5.txt"].assert_eq(&recorded(samples_5()));
+    expect_test::expect_file!["recorded/frames-6.txt"].assert_eq(&recorded(samples_6()));
 }

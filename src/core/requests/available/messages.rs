@@ -52,15 +52,15 @@ impl Available {
                 front_end.on_read_miss(turn, from, token, unknown, removed);
             }
             Message::ReadValue { token, version, value, item } => {
-                let form = if item.is_some() { Form::Item } else { Form::Plain };
-                let (item_token, expires_at) = item.unwrap_or_default();
-                front_end.on_read_value(
-                    turn,
-                    from,
-                    token,
-                    &Hit { value, version, form, token: item_token, expires_at },
-                );
+                front_end.on_read_value(turn, from, token, &Hit::from_wire(value, version, item));
             }
+            Message::Forwards { client, waited_ms, entries } => {
+                coordinator.on_forwards(turn, sender, ReplyTo::from_wire(client), waited_ms, entries)
+            }
+            Message::Replies { client, entries } => shared.relay_all(turn, client, entries),
+            Message::Reads { token, entries } => holder.on_reads(turn, from, token, entries),
+            Message::ReadResults { token, entries } => front_end.on_read_results(turn, from, token, entries),
+            Message::Outcomes { entries } => holder.on_outcomes(turn, entries),
             Message::ReadRecord { .. } => front_end.on_record(turn, from, message),
             Message::Hint { write } => holder.on_hint(turn, from, &write),
             Message::ReadRepair { key, to } => holder.on_read_repair(turn, sender, key, to),

@@ -19,6 +19,7 @@ mod mutation;
 mod peers;
 pub mod read_op;
 pub mod reply_cache;
+mod staging;
 mod waiter;
 
 use crate::cluster::Turn;

@@ -6,7 +6,8 @@ use super::arrival::Arrival;
 use crate::cluster::{HolderInfo, Holders, REPLICAS_MAX, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::peer::{ClientAddress, Message, SESSIONS_SINCE};
+use crate::peer::{BATCHES_SINCE, ClientAddress, Message, SESSIONS_SINCE};
+use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::op::Client;
 use crate::requests::shared::Shared;
 use crate::time::Instant;
@@ -56,6 +57,19 @@ impl Shared {
     pub(super) fn is_full(&self, turn: &Turn<'_>, member: u16) -> bool {
         self.settings.peer_pending_max <= turn.view.member(member).peer.in_flight()
             && !inject!(self.replica, no_bound_per_peer)
+    }
+
+    /// Whether a member can be sent the reads or forwarded writes of a slice together. Only single requests bypass a member that
+    /// has begun to fail.
+    pub(super) fn takes_batches(&self, turn: &Turn<'_>, member: u16) -> bool {
+        let peer = &turn.view.member(member).peer;
+        let status = peer.member_status();
+        turn.view.is_settled()
+            && status.joined
+            && status.layout == turn.view.layout()
+            && turn.view.is_available(member, turn.now, turn.suspect_after)
+            && !peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR)
+            && self.link.speaks(peer, BATCHES_SINCE)
     }
 
     /// The session of a request, if the member can decode it.

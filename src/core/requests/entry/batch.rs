@@ -7,7 +7,7 @@ use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
-use crate::requests::op::{Client, Decoded, ReplyRoute, ReplyShape, ReplyTo, decode_into};
+use crate::requests::op::{Client, Decoded, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
 use violet_client::{Status, wire};
@@ -50,13 +50,8 @@ impl Requests {
             );
             match decoded {
                 Decoded::Op(Ok(())) => {}
-                Decoded::Invalid(client, status) if client.shape == ReplyShape::Plain => {
-                    refused.push((client, status))
-                }
-                Decoded::Op(Err(client))
-                | Decoded::Invalid(client, _)
-                | Decoded::Batch(client)
-                | Decoded::Command(client, _) => {
+                Decoded::Invalid(client, status) => refused.push((client, status)),
+                Decoded::Op(Err(client)) | Decoded::Batch(client) | Decoded::Command(client, _) => {
                     turn.outbox.take_up(received_at).count(Metric::RequestsOther);
                     refused.push((client, Status::UnknownCommand));
                 }

@@ -116,6 +116,18 @@ impl ReplyTo {
         !matches!(self, Self::Datagram(_))
     }
 
+    /// Its index in a batch, or 0.
+    #[inline]
+    pub(crate) fn place(self) -> u8 {
+        if let Self::BatchSlot { place, .. } = self { place } else { 0 }
+    }
+
+    /// Another slot of the same batch. Other destinations have no slots.
+    #[inline]
+    pub(crate) fn at(self, place: u8) -> Self {
+        if let Self::BatchSlot { batch, .. } = self { Self::BatchSlot { batch, place } } else { self }
+    }
+
     /// Its encoding in a frame.
     #[inline]
     pub(crate) fn to_wire(self) -> SocketAddr {

@@ -82,8 +82,8 @@ impl Action<'_> {
     /// Whether a batch may contain it.
     pub(crate) fn is_batchable(&self) -> bool {
         match self {
-            Self::Get | Self::Put(_) | Self::Remove => true,
-            Self::GetSiblings | Self::Locate | Self::PutWithContext { .. } | Self::Item(_) => false,
+            Self::Get | Self::Put(_) | Self::Remove | Self::Item(_) => true,
+            Self::GetSiblings | Self::Locate | Self::PutWithContext { .. } => false,
         }
     }
 

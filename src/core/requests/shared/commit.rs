@@ -4,10 +4,11 @@
 //! presents its [`Evidence`] to [`Shared::commit`] and gets a [`Committed`] token, which no other code can construct.
 //!
 //! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through [`Shared::acknowledge`] or
-//! [`Batch::acknowledge`], which consume a token. All other reply functions assert this.
+//! [`Shared::acknowledge_into`], which consume a token. All other reply functions assert this.
 
 use super::Shared;
-use super::batch::Batch;
+use super::batch::places_in;
+use super::replies::Replies;
 use super::targets::{GroupTarget, Target, TargetState};
 use crate::cluster::Turn;
 use crate::config::WriteRule;
@@ -16,9 +17,9 @@ use crate::metrics::Metric;
 use crate::peer::{Message, WriteOutcome};
 use crate::requests::op::{Client, ReplyTo};
 use violet_client::wire::item::CONFLICT;
-use violet_client::{Format, Key, MessageId, Response, Status, Value, wire};
+use violet_client::{Key, Response, Status, Value, wire};
 
-/// Permission to acknowledge one mutation, or those of one write group.
+/// Permission to acknowledge one mutation.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct Committed(Status);
@@ -26,6 +27,24 @@ pub(crate) struct Committed(Status);
 impl Committed {
     pub(crate) fn status(&self) -> Status {
         self.0
+    }
+
+    #[inline]
+    fn into_response<'a>(self, client: &Client, payload: Option<&'a [u8]>) -> Response<'a> {
+        let value = payload.filter(|_| self.0 == Status::Success).map(|bytes| Value { bytes, version: 0 });
+        Response { value, ..Response::of_status(client.id, self.0) }
+    }
+}
+
+/// Permission to acknowledge the mutations of one write group.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct GroupCommitted(());
+
+impl GroupCommitted {
+    /// The permission for one of them.
+    pub(crate) fn one(&self, status: Status) -> Committed {
+        Committed(status)
     }
 }
 
@@ -65,16 +84,18 @@ fn is_acknowledgement(status: Status) -> bool {
     matches!(status, Status::Success | Status::NoSuchKey | CONFLICT)
 }
 
+#[inline]
+fn assert_no_acknowledgement(client: &Client, response: &Response<'_>) {
+    assert!(!(client.mutates && is_acknowledgement(response.status)), "a mutation bypasses the commit point");
+}
+
 impl Shared {
     /// Issues the token if the evidence satisfies the write rule. In sync mode the handler's replies then wait for an fsync.
     #[inline]
     pub(crate) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {
         let (is_committed, status) = match evidence {
             Evidence::Replicated(copies) => (self.satisfies_rule(turn, copies), copies.status),
-            Evidence::Grouped { targets, .. } => {
-                let is_complete = targets.iter().all(|target| target.waiting == 0);
-                (is_complete || inject!(self.replica, groups_commit_on_first_response), Status::Success)
-            }
+            Evidence::Grouped { targets, .. } => (self.group_satisfies_rule(turn, targets), Status::Success),
             Evidence::Chained { outcome, next } => {
                 (outcome == WriteOutcome::Applied && next.is_none(), Status::Success)
             }
@@ -86,6 +107,35 @@ impl Shared {
             self.require_for_commit(turn, evidence);
         }
         is_committed.then_some(Committed(status))
+    }
+
+    /// The same for [`Evidence::Grouped`].
+    #[inline]
+    pub(crate) fn commit_group(
+        &self,
+        turn: &Turn<'_>,
+        targets: &[GroupTarget],
+        logged_until: u64,
+    ) -> Option<GroupCommitted> {
+        self.commit(turn, Evidence::Grouped { targets, logged_until }).map(|_| GroupCommitted(()))
+    }
+
+    #[inline]
+    fn group_satisfies_rule(&self, turn: &Turn<'_>, targets: &[GroupTarget]) -> bool {
+        let incomplete = targets.iter().fold(0, |mask, target| mask | target.waiting);
+        let has_majority = |place: usize| {
+            let stored = targets.iter().filter(|target| (target.sent & !target.waiting) >> place & 1 == 1);
+            self.majority(turn, turn.view.members().len()) <= 1 + stored.count()
+        };
+        match self.settings.write_rule {
+            _ if incomplete == 0 => true,
+            _ if inject!(self.replica, groups_commit_on_first_response) => {
+                targets.iter().any(|target| target.waiting != target.sent)
+            }
+            WriteRule::AllLive => false,
+            WriteRule::Quorum => places_in(incomplete).all(has_majority),
+            WriteRule::One => true,
+        }
     }
 
     #[inline]
@@ -112,25 +162,47 @@ impl Shared {
         &self,
         turn: &mut Turn<'_>,
         client: &Client,
-        Committed(status): Committed,
+        committed: Committed,
         payload: Option<&[u8]>,
     ) {
-        let value = payload.filter(|_| status == Status::Success).map(|bytes| Value { bytes, version: 0 });
-        self.route_reply(turn, client, &Response { value, ..Response::of_status(client.id, status) });
+        self.route_reply(turn, client, &committed.into_response(client, payload));
+    }
+
+    /// The same for one of several replies.
+    #[inline(always)]
+    pub(crate) fn acknowledge_into(
+        &self,
+        turn: &mut Turn<'_>,
+        replies: &mut Replies,
+        client: &Client,
+        committed: Committed,
+        payload: Option<&[u8]>,
+    ) {
+        self.add_reply(turn, replies, client, &committed.into_response(client, payload));
     }
 
     /// Sends any other reply.
     #[inline]
     pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
-        assert!(
-            !(client.mutates && is_acknowledgement(response.status)),
-            "a mutation bypasses the commit point"
-        );
+        assert_no_acknowledgement(client, response);
         self.route_reply(turn, client, response);
     }
 
+    /// The same for one of several replies.
+    #[inline(always)]
+    pub(crate) fn reply_into(
+        &self,
+        turn: &mut Turn<'_>,
+        replies: &mut Replies,
+        client: &Client,
+        response: &Response<'_>,
+    ) {
+        assert_no_acknowledgement(client, response);
+        self.add_reply(turn, replies, client, response);
+    }
+
     /// Sends a reply directly, or through the front end if the client needs that.
-    fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+    pub(super) fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
         let Client { reply_to: to, asked, front_end, needs_proxy, fast_path, .. } = *client;
         let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
         let Some(front_end) = front_end else { return self.deliver(turn, &client.reply_to, asked, write) };
@@ -147,22 +219,6 @@ impl Shared {
         } else if !needs_proxy && let ReplyTo::Datagram(address) = to {
             // A node that is not the front end was not asked at any address of its own.
             turn.outbox.reply(OwnAddress::default(), address, write);
-        }
-    }
-}
-
-impl Batch {
-    /// Adds the replies to the writes of a committed group, given by place, format and ID.
-    #[inline]
-    pub(crate) fn acknowledge(
-        &mut self,
-        Committed(status): Committed,
-        writes: impl Iterator<Item = (u8, Format, MessageId)>,
-    ) {
-        for (place, format, id) in writes {
-            self.take(place.into(), |out| {
-                wire::encode_response(format, &Response::of_status(id, status), out)
-            });
         }
     }
 }

@@ -79,6 +79,11 @@ impl Shared {
     pub(crate) fn send_in_sync_mode(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         let first = turn.outbox.sends().len();
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
+        self.mark_if_dependent(turn, first, message);
+    }
+
+    /// The same for a message whose frames are in the outbox from index `first` on.
+    pub(super) fn mark_if_dependent(&self, turn: &mut Turn<'_>, first: usize, message: &Message<'_>) {
         match message {
             Message::Stored { .. } | Message::WritesStored { .. }
                 if inject!(self.replica, replicas_skip_fsync) =>
@@ -95,14 +100,19 @@ impl Shared {
             | Message::WritesStored { .. }
             | Message::Undone { .. }
             | Message::Completion { .. }
+            | Message::Outcomes { .. }
             | Message::Finished { .. } => self.require_log(turn),
             Message::Reply { .. }
+            | Message::Replies { .. }
+            | Message::ReadResults { .. }
             | Message::ReadHit { .. }
             | Message::ReadMiss { .. }
             | Message::ReadValue { .. }
             | Message::ReadRecord { .. } => {}
             // Requests and liveness reveal nothing, the receiver of a write logs it itself, and handoffs have their own queue.
             Message::Forward { .. }
+            | Message::Forwards { .. }
+            | Message::Reads { .. }
             | Message::Witness { .. }
             | Message::Witnessed { .. }
             | Message::Write { .. }

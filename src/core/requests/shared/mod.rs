@@ -7,7 +7,7 @@
 //! | Read the local copy | [`read`] |
 //! | Wait for a value on disk | [`cold`] |
 //! | Decide that a write may be acknowledged | [`commit`], `durability` |
-//! | Reply | [`answer`], [`batch`], [`items`] |
+//! | Reply | [`answer`], [`replies`], [`batch`], [`items`] |
 
 pub mod answer;
 pub mod batch;
@@ -15,6 +15,7 @@ pub mod clients;
 pub mod cold;
 pub mod commit;
 mod durability;
+pub mod entries;
 pub mod evaluate;
 pub mod items;
 pub mod pacer;
@@ -23,6 +24,7 @@ pub mod placement_queries;
 pub mod progress;
 pub mod read;
 pub mod replayed;
+pub mod replies;
 mod settings;
 pub mod store;
 pub mod targets;

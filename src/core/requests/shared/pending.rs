@@ -79,9 +79,14 @@ impl<Op> Pending<Op> {
 
     /// Counts matching operations by scanning the table.
     pub fn count(&self, predicate: impl Fn(&Op) -> bool) -> usize {
+        self.sum(|op| predicate(op).into())
+    }
+
+    /// Adds up a number per operation by scanning the table.
+    pub fn sum(&self, number: impl Fn(&Op) -> usize) -> usize {
         self.shards
             .iter()
-            .map(|shard| shard.lock().entries.values().filter(|entry| predicate(&entry.op)).count())
+            .map(|shard| shard.lock().entries.values().map(|entry| number(&entry.op)).sum::<usize>())
             .sum()
     }
 

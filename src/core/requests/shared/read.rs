@@ -47,6 +47,22 @@ pub(crate) struct Hit<'a> {
     pub(crate) expires_at: u64,
 }
 
+impl<'a> Hit<'a> {
+    /// The value in another member's response.
+    #[inline]
+    pub(crate) fn from_wire(value: Value<'a>, version: Version, item: Option<(u64, u64)>) -> Self {
+        let form = if item.is_some() { Form::Item } else { Form::Plain };
+        let (token, expires_at) = item.unwrap_or_default();
+        Self { value, version, form, token, expires_at }
+    }
+
+    /// The token and expiry of an item, as a response carries them.
+    #[inline]
+    pub(crate) fn item_to_wire(&self) -> Option<(u64, u64)> {
+        (self.form == Form::Item).then_some((self.token, self.expires_at))
+    }
+}
+
 impl<'a> Lookup<'a> {
     /// The result of [`Want::Record`].
     pub(crate) fn into_record(self) -> Result<Record<'a>, ColdValue> {

@@ -37,7 +37,7 @@ impl TargetState {
     }
 }
 
-/// One replica of a write group. The masks have a bit per write.
+/// One replica of a write or read group. The masks have a bit per operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupTarget {
     pub(crate) member: MemberId,

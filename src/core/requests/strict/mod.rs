@@ -157,6 +157,7 @@ impl Strict {
     pub(super) fn on_message(&self, turn: &mut Turn<'_>, from: Sender, message: &Message<'_>) {
         match *message {
             Message::Strict(bytes) => self.on_frame(turn, from, bytes),
+            Message::Replies { client, entries } => self.shared.relay_all(turn, client, entries),
             Message::Reply { client, asked, datagram, .. } => {
                 self.shared.relay(turn, ReplyTo::from_wire(client), asked, datagram)
             }

@@ -1,93 +1,136 @@
-//! Write groups: the writes of one client batch, replicated with one pending entry and one frame per replica and MTU.
+//! Write groups: the writes of one slice, replicated with one pending entry and one frame per replica and MTU.
 //!
 //! A group covers only the healthy case; [`super::grouping`] decides what joins one. At the first refusal or timeout it
 //! is split into ordinary [`WriteOp`]s, which retransmit, store hints and roll back.
 //!
-//! Invariant: a group commits only when every replica has applied every write that it was sent.
+//! Invariant: a group commits when each of its writes satisfies the write rule, and stays until every replica has them all.
 
 use super::Coordinator;
+use super::group_replies::{Finished, GroupReplies};
 use super::replicate::count_write;
-use super::write_op::{Ack, Found, Kind, Phase, Route, WriteOp};
+use super::write_op::{Ack, Counted, Found, Kind, Phase, Route, WriteOp};
 use crate::cluster::Turn;
-use crate::config::WriteRule;
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
-use crate::peer::GroupOutcome;
-use crate::requests::op::{Client, ReplyRoute, ReplyTo};
-use crate::requests::shared::batch::Batch;
-use crate::requests::shared::commit::{Committed, Evidence};
+use crate::peer::{GroupOutcome, Message};
+use crate::requests::op::Client;
+use crate::requests::shared::commit::GroupCommitted;
+use crate::requests::shared::entries::Scatter;
+use crate::requests::shared::items::transfer_time;
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::progress::Progress;
+use crate::requests::shared::replies::Replies;
 use crate::requests::shared::targets::{GroupTarget, Target, TargetState};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use violet_client::{Format, Key, MessageId};
+use violet_client::Key;
 
-/// Writes that are stored here and wait for their other replicas. Masks have a bit per place in the batch.
-#[derive(Debug)]
+/// Writes that are stored here and wait for their other replicas. Masks have a bit per write.
+#[derive(Clone, Debug)]
 pub(crate) struct WriteGroup {
-    pub(super) batch: Token,
-    pub(super) received_at: Instant,
-    pub(super) sent_at: Instant,
-    pub(super) writes: Vec<GroupedWrite>,
-    pub(super) targets: Vec<GroupTarget>,
-    /// The keys that had a value at any replica.
-    pub(super) existed: u64,
+    writes: Arc<GroupedWrites>,
+    sent_at: Instant,
+    /// What its size adds to the timeouts.
+    transfer: Duration,
+    targets: Vec<GroupTarget>,
+    /// The keys that had a value at another replica, or must not be rolled back.
+    existed: u64,
     /// In sync mode, the log offset after its writes.
-    pub(super) logged_until: u64,
+    logged_until: u64,
+    ack: Ack,
 }
 
-#[derive(Clone, Copy, Debug)]
+/// The part of a group that never changes.
+#[derive(Debug, Default)]
+pub(super) struct GroupedWrites {
+    pub(super) received_at: Instant,
+    pub(super) all: Vec<GroupedWrite>,
+    /// What their ranges refer to.
+    pub(super) buffer: Vec<u8>,
+}
+
+#[derive(Debug)]
 pub(super) struct GroupedWrite {
-    pub(super) place: u8,
-    pub(super) format: Format,
-    pub(super) id: MessageId,
+    pub(super) client: Client,
     pub(super) request: RequestKey,
     pub(super) key: Key,
     pub(super) partition: u16,
     pub(super) kind: Kind,
+    pub(super) had_value: bool,
     pub(super) version: Version,
     pub(super) replaced_tombstone: Option<Version>,
+    /// The value of its reply.
+    pub(super) payload: Range<u32>,
+    /// The two fields of [`Counted`].
+    pub(super) counted_item: Range<u32>,
+    pub(super) client_version: i32,
 }
 
 impl Coordinator {
-    /// Registers a group and counts its writes as in flight.
-    pub(super) fn insert_group(&self, turn: &Turn<'_>, token: Token, group: WriteGroup) {
+    /// Sends a group to its replicas, and counts its writes as in flight.
+    #[inline(never)]
+    pub(super) fn start_group(&self, turn: &mut Turn<'_>, writes: GroupedWrites, scatter: &Scatter) {
+        // Unlike a counter, a version does not repeat after a restart, so a late response cannot match another group.
+        let token = self.shared.clock.next(turn.now).time;
+        scatter.send(&self.shared, turn, |entries| Message::Writes { token, entries });
+        let mut group = WriteGroup {
+            writes: Arc::new(writes),
+            sent_at: turn.now,
+            transfer: transfer_time(scatter.entries.as_bytes().len()),
+            targets: scatter.targets(turn),
+            existed: 0,
+            logged_until: self.shared.log_end(),
+            ack: Ack::Pending,
+        };
+        if let Some(committed) = self.try_commit_group(turn, &mut group) {
+            self.finish_group(turn, &group, &committed);
+        }
         let count =
             |target: &GroupTarget| count_write(turn, target.member, target.waiting.count_ones().into());
         let farthest = group.targets.iter().map(count).max().unwrap_or_default();
-        self.grouped_writes.fetch_add(group.writes.len(), Ordering::Relaxed);
-        self.groups.insert(token, turn.now + self.ack_timeout() + farthest, group);
+        self.grouped_writes.fetch_add(group.writes.all.len(), Ordering::Relaxed);
+        self.groups.insert(token, turn.now + self.ack_timeout() + farthest + group.transfer, group);
+    }
+
+    /// Commits a group at most once.
+    fn try_commit_group(&self, turn: &Turn<'_>, group: &mut WriteGroup) -> Option<GroupCommitted> {
+        let committed = self.shared.commit_group(turn, &group.targets, group.logged_until)?;
+        (std::mem::replace(&mut group.ack, Ack::Sent) != Ack::Sent).then_some(committed)
     }
 
     /// Handles a replica's response to one frame of a group.
+    #[inline(never)]
     pub fn on_group_stored(&self, turn: &mut Turn<'_>, from: u16, token: Token, mut outcome: GroupOutcome) {
         let member = turn.view.member(from);
         if inject!(self.shared.replica, groups_ignore_refusals) {
             outcome.applied |= std::mem::take(&mut outcome.failed);
         }
+        // The copy is of a committed group that stays in the table, where another worker may end it.
+        let (mut committed, mut copy) = (None, None);
         let changed = self.groups.update(token, |group| {
             if let Some(target) = group.targets.iter_mut().find(|target| target.member == member.id) {
                 member.peer.count_writes(-i64::from((target.waiting & outcome.applied).count_ones()));
                 target.waiting &= !outcome.applied;
                 group.existed |= outcome.existed;
             }
-            let committed = self.shared.commit(
-                turn,
-                Evidence::Grouped { targets: &group.targets, logged_until: group.logged_until },
-            );
-            let next = if committed.is_some() || outcome.failed != 0 { Next::Remove } else { Next::Keep };
-            (next, (committed, group.sent_at))
+            committed = self.try_commit_group(turn, group);
+            let stays = outcome.failed == 0 && !group.is_complete();
+            copy = (stays && committed.is_some()).then(|| group.clone());
+            (if stays { Next::Keep } else { Next::Remove }, group.sent_at)
         });
-        let Some(((committed, sent_at), removed)) = changed else {
-            return turn.outbox.count(Metric::PeerUnexpected);
-        };
+        let Some((sent_at, removed)) = changed else { return turn.outbox.count(Metric::PeerUnexpected) };
         self.usual_ack.note(turn.now.since(sent_at).saturating_sub(member.peer.round_trip()));
         member.peer.lateness.note(turn.now, false);
-        match (removed, committed) {
-            (Some(group), Some(committed)) => self.finish_group(turn, &group, committed),
-            (Some(group), None) => self.split_group(turn, &group),
-            (None, _) => {}
+        if let (Some(committed), Some(group)) = (committed, removed.as_ref().or(copy.as_ref())) {
+            self.finish_group(turn, group, &committed);
+        }
+        match removed {
+            Some(group) if group.is_complete() => {
+                self.grouped_writes.fetch_sub(group.writes.all.len(), Ordering::Relaxed);
+            }
+            Some(group) => self.split_group(turn, &group),
+            None => {}
         }
     }
 
@@ -97,17 +140,15 @@ impl Coordinator {
         }
     }
 
-    fn finish_group(&self, turn: &mut Turn<'_>, group: &WriteGroup, committed: Committed) {
-        group.writes.iter().for_each(|write| self.complete_grouped(turn, write.request, &committed));
-        self.grouped_writes.fetch_sub(group.writes.len(), Ordering::Relaxed);
-        let writes = group.writes.iter().map(|write| (write.place, write.format, write.id));
-        self.shared.gather(turn, group.batch, |batch: &mut Batch| batch.acknowledge(committed, writes));
-    }
-
-    #[inline]
-    pub(super) fn complete_grouped(&self, turn: &Turn<'_>, request: RequestKey, committed: &Committed) {
-        self.reply_cache.record_or_count(turn, request, Progress::Done(committed.status()));
-        turn.outbox.count(Metric::Answered);
+    fn finish_group(&self, turn: &mut Turn<'_>, group: &WriteGroup, committed: &GroupCommitted) {
+        let (mut replies, view) = (GroupReplies::new(Replies::default()), turn.view);
+        for (place, write) in group.writes.all.iter().enumerate() {
+            let GroupedWrite { ref client, request, kind, .. } = *write;
+            let finished = Finished { client, request, kind, payload: group.writes.bytes(&write.payload) };
+            let replicas = group.targets_of(place).filter_map(|target| view.index_of(target.member));
+            replies.add(self, turn, &finished, committed.one(kind.status(group.existed(place))), replicas);
+        }
+        replies.send(&self.shared, turn);
     }
 
     #[cold]
@@ -116,46 +157,103 @@ impl Coordinator {
         for target in &group.targets {
             count_write(turn, target.member, -i64::from(target.waiting.count_ones()));
         }
-        let tokens: Vec<Token> = group.writes.iter().map(|_| self.writes.token()).collect();
+        let tokens: Vec<Token> = group.writes.all.iter().map(|_| self.writes.token()).collect();
         // Insert all before retransmitting any, so that a write sees later ones of its key as in flight.
-        for (write, token) in group.writes.iter().zip(&tokens) {
-            self.wait_or_finish(turn, *token, group.op_of(write));
+        for (place, token) in tokens.iter().enumerate() {
+            self.wait_or_finish(turn, *token, self.op_of(group, place));
         }
-        self.grouped_writes.fetch_sub(group.writes.len(), Ordering::Relaxed);
+        self.grouped_writes.fetch_sub(tokens.len(), Ordering::Relaxed);
         tokens.into_iter().for_each(|token| self.write_to_rest(turn, token));
     }
-}
 
-impl WriteGroup {
-    fn op_of(&self, write: &GroupedWrite) -> WriteOp {
-        let is_in = |mask: u64| mask >> write.place & 1 == 1;
-        let targets = self.targets.iter().filter(|target| is_in(target.sent)).map(|target| Target {
+    fn op_of(&self, group: &WriteGroup, place: usize) -> WriteOp {
+        let (writes, write) = (&group.writes, &group.writes.all[place]);
+        let targets = group.targets_of(place).map(|target| Target {
             member: target.member,
             hint_for: None,
-            state: if is_in(target.waiting) { TargetState::Waiting } else { TargetState::Acknowledged },
-            sent_at: self.sent_at,
+            state: if target.waiting >> place & 1 == 1 {
+                TargetState::Waiting
+            } else {
+                TargetState::Acknowledged
+            },
+            sent_at: group.sent_at,
         });
-        let route = ReplyRoute::proxied(ReplyTo::BatchSlot { batch: self.batch, place: write.place });
+        let counted =
+            |item: &[u8]| Box::new(Counted { item: item.into(), client_version: write.client_version });
         WriteOp {
-            began: self.received_at,
+            began: writes.received_at,
             request: write.request,
-            client: Client::of_mutation(route, write.format, write.id),
+            client: write.client,
             key: write.key,
             partition: write.partition,
             version: write.version,
             kind: write.kind,
-            rule: WriteRule::AllLive,
+            rule: self.shared.settings.write_rule,
             phase: Phase::Writing,
-            found: Found::at_coordinator(is_in(self.existed)),
-            ack: Ack::Pending,
+            found: Found::at_coordinator(group.existed(place)),
+            ack: group.ack,
             route: Route::FanOut,
             restarts: 0,
             waits_for: None,
             replaced_tombstone: write.replaced_tombstone,
-            payload: None,
-            counted: None,
-            transfer_ms: 0,
+            payload: writes.bytes(&write.payload).map(Box::from),
+            counted: writes.bytes(&write.counted_item).map(counted),
+            transfer_ms: u8::try_from(group.transfer.as_millis()).unwrap_or(u8::MAX),
             targets: targets.collect(),
         }
+    }
+
+    /// Rules out the rollback of a grouped write. Returns `false` if it is in no group.
+    pub(super) fn keep_grouped(&self, key: &Key, version: Version) -> bool {
+        let place_in = |group: &WriteGroup| group.position(|other, at| at == version && other == key);
+        let keep = |group: &mut WriteGroup| {
+            if let Some(place) = place_in(group).filter(|place| group.writes.all[*place].kind == Kind::Put) {
+                group.existed |= 1 << place;
+            }
+            (Next::Keep, ())
+        };
+        self.groups
+            .find(|group| place_in(group).is_some())
+            .and_then(|token| self.groups.update(token, keep))
+            .is_some()
+    }
+}
+
+impl WriteGroup {
+    pub(super) fn position(&self, is_it: impl Fn(&Key, Version) -> bool) -> Option<usize> {
+        self.writes.all.iter().position(|write| is_it(&write.key, write.version))
+    }
+
+    /// The writes whose clients still wait.
+    pub(super) fn unanswered(&self) -> usize {
+        if self.ack == Ack::Sent { 0 } else { self.writes.all.len() }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.targets.iter().all(|target| target.waiting == 0)
+    }
+
+    fn existed(&self, place: usize) -> bool {
+        self.writes.all[place].had_value || self.existed >> place & 1 == 1
+    }
+
+    fn targets_of(&self, place: usize) -> impl Iterator<Item = &GroupTarget> {
+        self.targets.iter().filter(move |target| target.sent >> place & 1 == 1)
+    }
+}
+
+impl GroupedWrites {
+    /// Keeps the bytes that `write` appends.
+    #[inline]
+    pub(super) fn keep(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Range<u32> {
+        let start = self.buffer.len() as u32;
+        write(&mut self.buffer);
+        start..self.buffer.len() as u32
+    }
+
+    /// Those bytes, if there were any.
+    #[inline]
+    pub(super) fn bytes(&self, range: &Range<u32>) -> Option<&[u8]> {
+        (!range.is_empty()).then(|| &self.buffer[range.start as usize..range.end as usize])
     }
 }

@@ -1,57 +1,71 @@
-//! Builds a [write group](super::group) from a client batch, checking the node and each replica once per batch.
+//! Builds a [write group](super::group) from a slice of operations, checking the node and each replica once per slice.
 //!
 //! Invariant: a write joins only if the single-request path would store it here and send it to exactly its replicas,
 //! without a completion check or memory reservation. Any other write is left untouched.
 
 use super::Coordinator;
-use super::group::{GroupedWrite, WriteGroup};
+use super::group::{GroupedWrite, GroupedWrites};
+use super::group_replies::{Finished, GroupReplies};
+use super::plan::SPACE_PAUSE;
 use super::write_op::Kind;
+use crate::clock::ReservedVersions;
 use crate::cluster::Turn;
 use crate::config::WriteRule;
-use crate::ids::{RequestKey, Token};
+use crate::ids::{Form, RequestKey, Version};
 use crate::metrics::Metric;
-use crate::peer::{GroupEntry, SESSIONS_SINCE};
+use crate::peer::message::batched::ENTRY_BYTES_MAX;
+use crate::peer::{GroupEntry, SESSIONS_SINCE, Write};
 use crate::replica::state::ReplicaState;
 use crate::requests::available::execute::Executed;
 use crate::requests::available::reply_cache::{Admission, Cost, RequestId};
-use crate::requests::op::{Change, Client, Op};
-use crate::requests::shared::batch::{Batch, places_in};
-use crate::requests::shared::commit::Evidence;
+use crate::requests::op::{Change, Op};
+use crate::requests::shared::Shared;
+use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::evaluate::Decision;
-use crate::requests::shared::store::{Update, Versioning};
-use crate::requests::shared::targets::GroupTarget;
-use crate::requests::shared::{PerRequest, Shared};
-use crate::time::Instant;
-use smallvec::SmallVec;
+use crate::requests::shared::replies::Replies;
+use crate::requests::shared::store::{Decided, Update, Versioning};
+use crate::storage::Meta;
+use crate::time::{Duration, Instant};
+
+/// No write joins a group of this size. Only appends to large items reach it.
+pub const GROUP_BYTES_MAX: usize = 256 * 1024;
 
 /// A write group in the making.
 pub(crate) struct Grouping<'a> {
     coordinator: &'a Coordinator,
-    group: WriteGroup,
+    /// The operations in the slice.
+    count: usize,
     /// How many more writes may join; 0 if the node is not healthy.
     room: usize,
-    peers: SmallVec<[Candidate; 16]>,
-    /// The encoded entries, and where each one starts.
-    entries: Vec<u8>,
-    starts: PerRequest<u32>,
-    /// The whole batch, which bounds those buffers.
-    ops: &'a [Op<'a>],
+    /// The REMOVE of an absent key may join. Its status depends on all replicas, which would delay the others under a weaker rule.
+    takes_absent_keys: bool,
+    versions: Option<ReservedVersions>,
+    writes: GroupedWrites,
+    scatter: Scatter,
+    /// The replies of the whole slice that need no other member.
+    finished: GroupReplies,
+    /// The item of the current write.
+    item: Vec<u8>,
 }
 
-struct Candidate {
-    index: u16,
-    /// The same for one replica.
-    room: i64,
-    places: u64,
+/// What a change has done at the coordinator.
+#[derive(Clone, Copy)]
+struct Effect {
+    kind: Kind,
+    had_value: bool,
+    replaced_tombstone: Option<Version>,
 }
 
 impl<'a> Grouping<'a> {
+    /// For `count` operations that have `waited` since their front end received them.
+    #[inline]
     pub(crate) fn new(
         coordinator: &'a Coordinator,
         turn: &Turn<'_>,
-        batch: Token,
-        ops: &'a [Op<'a>],
-        received_at: Instant,
+        count: usize,
+        waited: Duration,
+        hops: u8,
+        replies: Replies,
     ) -> Self {
         let shared = &coordinator.shared;
         let is_healthy = turn.view.is_settled()
@@ -60,82 +74,98 @@ impl<'a> Grouping<'a> {
             && !shared.replica.is_behind()
             && !shared.replica.is_read_only()
             && !coordinator.holder.may_lack_completions(turn.now)
-            && !coordinator.has_waited_long(turn.now.since(received_at), 0);
+            && !coordinator.has_waited_long(waited, hops);
         Self {
             coordinator,
-            group: WriteGroup {
-                batch,
-                received_at,
-                sent_at: turn.now,
-                writes: Vec::new(),
-                targets: Vec::new(),
-                existed: 0,
-                logged_until: 0,
-            },
+            count,
             room: if is_healthy { coordinator.room_for_writes() } else { 0 },
-            peers: SmallVec::new(),
-            entries: Vec::new(),
-            starts: PerRequest::new(),
-            ops,
+            takes_absent_keys: shared.settings.write_rule == WriteRule::AllLive,
+            versions: None,
+            writes: GroupedWrites { received_at: turn.now - waited, ..GroupedWrites::default() },
+            scatter: Scatter::default(),
+            finished: GroupReplies::new(replies),
+            item: Vec::new(),
         }
     }
 
-    /// Executes a PUT or REMOVE if it is eligible, and returns whether it did. A write without other replicas is
-    /// acknowledged at once.
+    pub(crate) fn replies(&mut self) -> &mut Replies {
+        &mut self.finished.replies
+    }
+
+    /// Executes a mutation if it is eligible, and returns whether it did. One that needs no replication is acknowledged at once.
     #[inline]
-    pub(crate) fn try_add(
-        &mut self,
-        turn: &Turn<'_>,
-        op: &Op<'_>,
-        change: &Change<'_>,
-        place: u8,
-        batch: &mut Batch,
-    ) -> bool {
-        let Op { client: Client { format, id, .. }, ref key, partition, .. } = *op;
-        let (shared, reply_cache) = (&*self.coordinator.shared, &*self.coordinator.reply_cache);
+    pub(crate) fn try_add(&mut self, turn: &mut Turn<'_>, op: &Op<'_>, change: &Change<'_>) -> bool {
         let Some(others) = self.other_replicas(turn, op) else { return false };
-        let identity = RequestId::new(RequestKey::of(op.datagram), id);
-        let update = Update { partition, key, change, request: identity.key, token: 0 };
-        let mut scratch = Vec::new();
+        let Self { coordinator, count, versions, writes, item, .. } = self;
+        let (shared, reply_cache) = (&*coordinator.shared, &*coordinator.reply_cache);
+        let identity = RequestId::new(RequestKey::of(op.datagram), op.client.id);
+        let update = coordinator.update_of(op, change, identity.key);
+        let may_be_absent =
+            change.is_removal() && self.takes_absent_keys && shared.rules.needs_tombstone(turn, false);
         // Pacing would charge a write that is declined below twice, so look first where that is likely or costly.
         if (change.is_removal() || reply_cache.is_nearly_full())
-            && !shared.decide(turn.now, &update, &mut scratch).is_ok_and(|it| is_groupable(it.decision))
+            && !may_be_absent
+            && !coordinator.would_group(turn.now, &update)
         {
             return false;
         }
-        if reply_cache.begin(turn.now, identity, Cost::of_write(turn, 1 + others.len())) != Admission::New {
+        let cost = Cost { has_result: change.counts(), ..Cost::of_write(turn, 1 + others.len()) };
+        if reply_cache.begin(turn.now, identity, cost) != Admission::New {
             return false;
         }
-        let (mut write, mut replaces, mut replaced_tombstone) = (update.plain_write(), false, None);
-        let executed = shared.execute(turn.now, &update, &mut write, &mut scratch, |decision, held| {
-            replaces = held.is_some_and(|meta| !meta.removed);
-            replaced_tombstone = held.filter(|meta| meta.removed).map(|meta| meta.version);
-            is_groupable(decision).then_some(Versioning::Next)
+        let versions = versions.get_or_insert_with(|| shared.clock.reserve(turn.now, *count));
+        let (mut write, mut effect) = (update.plain_write(), Effect::over(Kind::Put, None));
+        let executed = shared.execute(turn.now, &update, &mut write, item, |decision, held| {
+            effect = Effect::over(kind_of(decision, held, may_be_absent)?, held);
+            Some(
+                versions
+                    .next_after(held.map(|meta| meta.version))
+                    .map_or(Versioning::Next, Versioning::Given),
+            )
         });
-        if !matches!(executed, Executed::Stored) {
-            reply_cache.forget(identity.key);
-            return false;
-        }
+        let kind = match executed {
+            Executed::Stored => effect.kind,
+            Executed::Failed { status, seen } if coordinator.is_replicated(turn.now, seen) => {
+                Kind::of_failure(status)
+            }
+            _ => {
+                reply_cache.forget(identity.key);
+                return false;
+            }
+        };
         turn.outbox.count(Metric::WritesCoordinated);
-        if others.is_empty()
-            && let Some(committed) = shared.commit(turn, Evidence::Grouped { targets: &[], logged_until: 0 })
+        let payload = writes.keep(|out| encode_payload(shared, turn.now, &write, out));
+        if (others.is_empty() || kind.has_failed())
+            && let Some(committed) = shared.commit_group(turn, &[], 0)
         {
-            self.coordinator.complete_grouped(turn, identity.key, &committed);
-            batch.acknowledge(committed, [(place, format, id)].into_iter());
+            let finished =
+                Finished { client: &op.client, request: identity.key, kind, payload: writes.bytes(&payload) };
+            let committed = committed.one(kind.status(effect.had_value));
+            self.finished.add(coordinator, turn, &finished, committed, others.iter().copied());
             return true;
         }
-        self.push(others, &GroupEntry { place, replaces, session: identity.session, write });
-        self.group.writes.push(GroupedWrite {
-            place,
-            format,
-            id,
-            request: identity.key,
-            key: *key,
-            partition,
-            kind: if write.value.is_some() { Kind::Put } else { Kind::Remove },
-            version: write.version,
-            replaced_tombstone,
+        write.request = if kind.carries_request() { identity.key } else { RequestKey(0) };
+        let replaces = effect.had_value || kind != Kind::Put;
+        self.scatter.push(others.iter().copied(), |place, out| {
+            GroupEntry { place, replaces, session: identity.session, write }.encode(out);
         });
+        let counted = write.value.filter(|_| change.counts()).unwrap_or_default();
+        let counted_item = writes.keep(|out| out.extend_from_slice(counted.bytes));
+        writes.all.reserve_exact(*count - writes.all.len());
+        writes.all.push(GroupedWrite {
+            client: op.client,
+            request: identity.key,
+            key: op.key,
+            partition: op.partition,
+            kind,
+            had_value: effect.had_value,
+            version: write.version,
+            replaced_tombstone: effect.replaced_tombstone,
+            payload,
+            counted_item,
+            client_version: counted.version,
+        });
+        self.room = if self.scatter.entries.as_bytes().len() < GROUP_BYTES_MAX { self.room - 1 } else { 0 };
         true
     }
 
@@ -146,72 +176,80 @@ impl<'a> Grouping<'a> {
         let (first, others) = turn.view.replicas_of(partition).split_first()?;
         let is_eligible = 0 < self.room
             && *first == turn.view.me()
+            && op.datagram.len() <= ENTRY_BYTES_MAX
             && shared.rules.state(turn.view, partition) == ReplicaState::InSync
             && !turn.view.is_new_replica(partition)
             && !shared.replica.witnesses.awaits(&op.key)
-            && others.iter().all(|other| self.has_room_at(turn, *other));
+            && others.iter().all(|&other| self.scatter.has_room_at(other, || room_at(shared, turn, other)));
         is_eligible.then_some(others)
     }
 
-    fn has_room_at(&mut self, turn: &Turn<'_>, index: u16) -> bool {
-        if let Some(known) = self.peers.iter().find(|peer| peer.index == index) {
-            return 0 < known.room;
-        }
-        let (Shared { settings, link, .. }, peer) =
-            (&*self.coordinator.shared, &turn.view.member(index).peer);
-        let is_healthy = settings.write_rule == WriteRule::AllLive
-            && turn.view.is_available(index, turn.now, turn.suspect_after)
-            && link.speaks(peer, SESSIONS_SINCE)
-            && !peer.member_status().short
-            && !peer.refused_space_within(turn.now, super::plan::SPACE_PAUSE)
-            && !peer.was_unreachable(turn.now, settings.reply_window);
-        let room = if is_healthy { settings.peer_pending_max - peer.in_flight() } else { 0 };
-        self.peers.push(Candidate { index, room, places: 0 });
-        0 < room
-    }
-
-    fn push(&mut self, others: &[u16], entry: &GroupEntry<'_>) {
-        if self.starts.is_empty() {
-            self.entries.reserve(self.ops.iter().map(|op| op.datagram.len()).sum::<usize>() * 3 / 2);
-            self.group.writes.reserve(self.ops.len());
-        }
-        self.starts.push(self.entries.len() as u32);
-        entry.encode(&mut self.entries);
-        self.room -= 1;
-        self.group.existed |= u64::from(entry.replaces) << entry.place;
-        for other in others {
-            let peer =
-                self.peers.iter_mut().find(|peer| peer.index == *other).expect("`has_room_at` has added it");
-            peer.room -= 1;
-            peer.places |= 1 << entry.place;
-        }
-    }
-
-    /// Sends the group to its replicas.
+    /// Sends the replies so far, and the group to its replicas.
+    #[inline]
     pub(crate) fn replicate(self, turn: &mut Turn<'_>) {
-        let Self { coordinator, mut group, peers, entries, starts, .. } = self;
-        // Unlike a counter, a version does not repeat after a restart, so a late response cannot match another group.
-        let Some(token) = group.writes.first().map(|write| write.version.time) else { return };
-        let all = peers.iter().fold(0, |all, peer| all | peer.places);
-        let entry_at = |place: usize| {
-            let rank = (all & ((1 << place) - 1)).count_ones() as usize;
-            &entries[starts[rank] as usize..starts.get(rank + 1).map_or(entries.len(), |end| *end as usize)]
-        };
-        group.targets.reserve(peers.len());
-        for &Candidate { index, places, .. } in peers.iter().filter(|peer| peer.places != 0) {
-            coordinator.shared.link.send_writes(turn, index, token, places_in(places).map(entry_at));
-            group.targets.push(GroupTarget {
-                member: turn.view.member(index).id,
-                sent: places,
-                waiting: places,
-            });
+        self.finished.send(&self.coordinator.shared, turn);
+        if !self.writes.all.is_empty() {
+            self.coordinator.start_group(turn, self.writes, &self.scatter);
         }
-        group.logged_until = coordinator.shared.log_end();
-        coordinator.insert_group(turn, token, group);
     }
 }
 
-/// Whether a write is neither a PUT over siblings nor a REMOVE that finds no value.
-fn is_groupable(decision: Decision) -> bool {
-    matches!(decision, Decision::Store { .. } | Decision::Remove)
+impl Effect {
+    #[inline]
+    fn over(kind: Kind, held: Option<&Meta>) -> Self {
+        Self {
+            kind,
+            had_value: held.is_some_and(|meta| !meta.removed),
+            replaced_tombstone: held.filter(|meta| meta.removed).map(|meta| meta.version),
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether a change would join a group that takes no REMOVE of an absent key.
+    #[inline(never)]
+    fn would_group(&self, now: Instant, update: &Update<'_>) -> bool {
+        match self.shared.decide(now, update, &mut Vec::new()) {
+            Ok(Decided { decision: Decision::Unchanged(_), seen }) if !update.change.is_removal() => {
+                seen.is_none_or(|meta| self.is_replicated(now, meta.version))
+            }
+            Ok(Decided { decision, .. }) => kind_of(decision, None, false).is_some(),
+            Err(_) => false,
+        }
+    }
+}
+
+/// What the replicas are asked to do, if a group can carry that. Only the REMOVE of an absent key arrives as `Unchanged`.
+#[inline]
+fn kind_of(decision: Decision, held: Option<&Meta>, may_be_absent: bool) -> Option<Kind> {
+    match decision {
+        Decision::Store { .. } => Some(Kind::Put),
+        Decision::Remove => Some(Kind::Remove),
+        Decision::Unchanged(_) if may_be_absent => {
+            Some(if held.is_some() { Kind::RemoveAgain } else { Kind::RemoveAbsent })
+        }
+        Decision::Unchanged(_) | Decision::UpdateSiblings => None,
+    }
+}
+
+/// Appends the value of the reply to a write. Only that of an item has one.
+#[inline]
+fn encode_payload(shared: &Shared, now: Instant, write: &Write<'_>, out: &mut Vec<u8>) {
+    if write.form == Form::Item
+        && let Some(reply) = shared.reply_to_write(now, write.value)
+    {
+        reply.encode(out);
+    }
+}
+
+/// How many grouped writes a replica can take; 0 if it is not healthy.
+#[inline(never)]
+fn room_at(shared: &Shared, turn: &Turn<'_>, member: u16) -> i64 {
+    let peer = &turn.view.member(member).peer;
+    let is_healthy = turn.view.is_available(member, turn.now, turn.suspect_after)
+        && shared.link.speaks(peer, SESSIONS_SINCE)
+        && !peer.member_status().short
+        && !peer.refused_space_within(turn.now, SPACE_PAUSE)
+        && !peer.was_unreachable(turn.now, shared.settings.reply_window);
+    if is_healthy { shared.settings.peer_pending_max - peer.in_flight() } else { 0 }
 }

@@ -8,7 +8,9 @@
 pub mod chain;
 pub mod completion;
 mod fast_path;
+mod forwarded;
 pub mod group;
+mod group_replies;
 pub mod grouping;
 pub mod items;
 mod plan;
@@ -28,19 +30,17 @@ use super::waiter::Waiter;
 use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
-use crate::peer::Message;
 use crate::replica::state::Candidacy;
-use crate::requests::op::{Change, Client, Decoded, Op, ReplyRoute, ReplyTo, decode};
+use crate::requests::op::{Change, Client, Op};
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Pending;
 use crate::requests::shared::progress::Progress;
-use crate::time::{Duration, Instant, UsualDuration};
+use crate::time::{Instant, UsualDuration};
 use completion::CompletionCheck;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use violet_client::wire::Accept;
 use violet_client::{Format, Status};
 use write_op::WriteOp;
 
@@ -91,73 +91,6 @@ impl Coordinator {
             chains: chain::ChainIndex::default(),
             usual_ack: UsualDuration::default(),
         }
-    }
-
-    /// Handles a mutation that another member forwarded.
-    pub fn on_forward(&self, turn: &mut Turn<'_>, message: &Message<'_>, late_by: Duration) {
-        let Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } = *message else {
-            return;
-        };
-        turn.outbox.count(Metric::ForwardsReceived);
-        if !self.shared.states.condition().has_joined() {
-            return turn.outbox.count(Metric::DroppedFenced);
-        }
-        // Excess network delay counts as queueing delay.
-        let waited = Duration::from_millis(waited_ms.into()) + late_by;
-        if self.shared.settings.patience < waited {
-            return turn.outbox.count(Metric::DroppedOld);
-        }
-        // A holder that may not coordinate can pass a write back to its front end, which then replies itself.
-        let is_own = front_end == turn.view.member(turn.view.me()).id
-            && !inject!(self.shared.replica, replies_to_self_are_sent);
-        let route = ReplyRoute {
-            to: ReplyTo::from_wire(client.address),
-            asked: client.asked,
-            front_end: (!is_own).then_some(front_end),
-            needs_proxy: client.needs_proxy,
-            fast_path: fast_path.map_or(0, |fast_path| fast_path.token),
-        };
-        let decoded = decode(turn.view, datagram, Accept::Auto, route);
-        let op = match &decoded {
-            Decoded::Op(op) => op,
-            Decoded::Invalid(..) | Decoded::Dropped(_) => return turn.outbox.count(Metric::DroppedTooShort),
-            Decoded::Batch(_) | Decoded::Command(..) => return turn.outbox.count(Metric::PeerUnexpected),
-        };
-        let Some(change) = op.action.change() else { return turn.outbox.count(Metric::PeerUnexpected) };
-        if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
-            return self.shared.answer_status(turn, &op.client, Status::Malformed);
-        }
-        self.take_forwarded(
-            turn,
-            &Arrival { op, request: RequestKey::of(datagram), waited, hops, fast_path },
-            change,
-        );
-    }
-
-    /// Any holder accepts a forwarded mutation: views may briefly disagree, and selecting again could cause a routing
-    /// loop. A holder that may not coordinate forwards it to the next one.
-    fn take_forwarded(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, change: Change<'_>) {
-        let Op { key, partition, .. } = *arrival.op;
-        let holders = self.shared.holders(turn, partition);
-        let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
-        let my_place = mutation.place_of(turn.view.me());
-        let went_round = mutation.holders.len() <= usize::from(arrival.hops)
-            && self.shared.rules.may_coordinate(turn, partition, Candidacy::LastResort);
-        if my_place.is_some() && (went_round || self.accepts(turn, arrival, partition)) {
-            return self.start_write(turn, arrival, &mutation);
-        }
-        let next = match my_place {
-            Some(place) => (place + 1) % mutation.holders.len(),
-            None => mutation.leading_place(turn, false),
-        };
-        let Some(to) = mutation.other_at(next, turn.view.me()) else {
-            return self.start_alone(turn, arrival, &mutation);
-        };
-        let from = &arrival.op.client.reply_to;
-        self.shared.clients.note_forwarded(turn.now, arrival.request, from, arrival.op.client.needs_proxy);
-        // If this node is no holder, the layouts differ and the front end may have chosen the wrong witnesses.
-        let fast_path = arrival.fast_path.filter(|_| my_place.is_some());
-        self.shared.forward(turn, to, &Arrival { fast_path, ..*arrival });
     }
 
     /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
@@ -270,7 +203,7 @@ impl Coordinator {
     /// Requests whose client waits for other members.
     pub(super) fn unanswered(&self) -> usize {
         self.writes.count(|op| op.ack != write_op::Ack::Sent)
-            + self.grouped_writes.load(Ordering::Relaxed)
+            + self.groups.sum(group::WriteGroup::unanswered)
             + self.completion_checks.len()
     }
 

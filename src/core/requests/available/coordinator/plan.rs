@@ -113,7 +113,7 @@ impl Coordinator {
 
     /// The plan for an item command whose condition has failed against the record with version `seen`.
     pub(super) fn plan_failure(&self, now: Instant, status: Status, seen: Version, op: &mut WriteOp) -> Plan {
-        op.kind = if status == Status::NoSuchKey { Kind::Absent } else { Kind::Conflict };
+        op.kind = Kind::of_failure(status);
         op.version = seen;
         if inject!(self.shared.replica, failed_conditions_do_not_wait) {
             return Plan::Nothing;
@@ -133,8 +133,12 @@ impl Coordinator {
 
     /// The plan for a mutation whose reply depends on the existing record with this version.
     fn plan_unchanged(&self, now: Instant, version: Version) -> Plan {
-        let age = self.shared.clock.latest(now).since(Instant::from_nanos(version.time));
-        if REMOVAL_KNOWN_AFTER < age { Plan::Nothing } else { Plan::RepeatRecord }
+        if self.is_replicated(now, version) { Plan::Nothing } else { Plan::RepeatRecord }
+    }
+
+    /// Whether a record is so old that every replica has it.
+    pub(super) fn is_replicated(&self, now: Instant, version: Version) -> bool {
+        REMOVAL_KNOWN_AFTER < self.shared.clock.latest(now).since(Instant::from_nanos(version.time))
     }
 
     /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.

@@ -18,7 +18,7 @@ use crate::requests::available::arrival::Arrival;
 use crate::requests::available::execute::Executed;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::available::reply_cache::Cost;
-use crate::requests::op::{Change, Client};
+use crate::requests::op::{Change, Client, Op};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Committed;
 use crate::requests::shared::progress::Progress;
@@ -115,7 +115,7 @@ impl Coordinator {
             return self.drop_unexecuted(turn, op.request);
         }
         let Mutation { ref change, holders, .. } = *mutation;
-        let (update, mut scratch) = (self.update_of(mutation, op.request), Vec::new());
+        let (update, mut scratch) = (self.update_of(arrival.op, change, op.request), Vec::new());
         let (mut write, mut plan) = (update.plain_write(), Plan::Refuse);
         let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
         let executed =
@@ -174,8 +174,13 @@ impl Coordinator {
     }
 
     #[inline]
-    fn update_of<'a>(&self, mutation: &'a Mutation<'_>, request: RequestKey) -> Update<'a> {
-        let Mutation { partition, ref key, ref change, .. } = *mutation;
+    pub(super) fn update_of<'a>(
+        &self,
+        op: &'a Op<'_>,
+        change: &'a Change<'a>,
+        request: RequestKey,
+    ) -> Update<'a> {
+        let Op { partition, ref key, .. } = *op;
         // After a restart, a request in the log counts as a success. `finish` logs the actual outcome of such a REMOVE.
         let may_fail =
             change.is_removal() && self.shared.replica.meta(partition, key).is_none_or(|meta| meta.removed);

@@ -474,7 +474,7 @@ impl Coordinator {
     }
 
     pub(super) fn has_write(&self, is_it: impl Fn(&Key, Version) -> bool) -> bool {
-        0 < self.groups.count(|group| group.writes.iter().any(|write| is_it(&write.key, write.version)))
+        0 < self.groups.count(|group| group.position(&is_it).is_some())
             || 0 < self.writes.count(|op| is_it(&op.key, op.version))
     }
 }

@@ -45,15 +45,14 @@ impl Coordinator {
             }
     }
 
-    /// Rules out the rollback of a write, so that another coordinator may commit it. Returns `false` if that is impossible:
-    /// the rollback has begun, or the write is still in a group.
+    /// Rules out the rollback of a write, so that another coordinator may commit it. Returns `false` if the rollback has begun.
     #[cold]
     pub fn forgo_rollback(&self, key: &Key, version: Version) -> bool {
-        if inject!(self.shared.replica, resumed_writes_are_rolled_back) {
+        if inject!(self.shared.replica, resumed_writes_are_rolled_back) || self.keep_grouped(key, version) {
             return true;
         }
         let Some(token) = self.writes.find(|op| op.version == version && op.key == *key) else {
-            return !self.has_write(|other, at| at == version && other == key);
+            return true;
         };
         let changed = self.writes.update(token, |op| {
             if op.kind == Kind::Put {

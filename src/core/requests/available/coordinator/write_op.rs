@@ -108,6 +108,31 @@ pub(crate) enum Phase {
 }
 
 impl Kind {
+    /// The reply, given whether any holder had a value.
+    #[inline]
+    pub(super) fn status(self, existed: bool) -> Status {
+        match self {
+            Self::Put => Status::Success,
+            Self::Conflict => violet_client::wire::item::CONFLICT,
+            Self::Remove | Self::RemoveAbsent | Self::RemoveIfPresent if existed => Status::Success,
+            Self::Remove | Self::RemoveAbsent | Self::RemoveIfPresent | Self::RemoveAgain | Self::Absent => {
+                Status::NoSuchKey
+            }
+        }
+    }
+
+    /// The kind of an item command that has failed with this status.
+    pub(super) fn of_failure(status: Status) -> Self {
+        if status == Status::NoSuchKey { Self::Absent } else { Self::Conflict }
+    }
+
+    /// Whether holders record the request with its write. A retry of a recorded request succeeds after a failover, so a
+    /// mutation that found nothing leaves its record only when it is finished.
+    #[inline]
+    pub(super) fn carries_request(self) -> bool {
+        !matches!(self, Self::RemoveAbsent | Self::RemoveAgain) && !self.has_failed()
+    }
+
     /// Whether it is an item command that has changed nothing.
     pub(crate) fn has_failed(self) -> bool {
         matches!(self, Self::Absent | Self::Conflict)
@@ -137,14 +162,7 @@ impl Found {
 impl WriteOp {
     /// The reply if the write commits now.
     pub(crate) fn status(&self) -> Status {
-        match self.kind {
-            Kind::Put => Status::Success,
-            Kind::Conflict => violet_client::wire::item::CONFLICT,
-            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent if self.existed() => Status::Success,
-            Kind::Remove | Kind::RemoveAbsent | Kind::RemoveIfPresent | Kind::RemoveAgain | Kind::Absent => {
-                Status::NoSuchKey
-            }
-        }
+        self.kind.status(self.existed())
     }
 
     /// The evidence for the commit point, unless the write is being rolled back.
@@ -180,14 +198,9 @@ impl WriteOp {
         self.targets.iter().enumerate().fold(0, |mask, (place, target)| mask | bit(target) << place)
     }
 
-    /// The request that holders record with the write. A retry of a recorded request succeeds after a failover, so a
-    /// REMOVE that found nothing leaves its record only when it is finished.
+    /// The request that holders record with the write, or 0.
     pub(super) fn recorded_request(&self) -> RequestKey {
-        if matches!(self.kind, Kind::RemoveAbsent | Kind::RemoveAgain) || self.kind.has_failed() {
-            RequestKey(0)
-        } else {
-            self.request
-        }
+        if self.kind.carries_request() { self.request } else { RequestKey(0) }
     }
 
     /// A tombstone with this write's version.

@@ -8,7 +8,6 @@
 //! the fastest, so its miss must not reach the client directly.
 
 use super::FrontEnd;
-use super::local::is_replica;
 use crate::cluster::{HolderInfo, Peer, Turn};
 use crate::config::{FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, Token, Version};
@@ -16,6 +15,7 @@ use crate::metrics::Metric;
 use crate::peer::{Answered, Message, ReadRole};
 use crate::replica::state::Reader;
 use crate::requests::available::read_op::{Asked, AskedState, Decision, ReadOp};
+use crate::requests::available::staging::is_replica;
 use crate::requests::available::waiter::Waiter;
 use crate::requests::op::{Client, Op, ReplyShape};
 use crate::requests::shared::cold::NotParked;
@@ -36,7 +36,7 @@ const IDLE_AFTER: Duration = Duration::from_millis(10);
 /// Latency differences below this are noise.
 const QUICK: Duration = Duration::from_millis(4);
 /// One in this many reads ignores latency history, to discover replicas that have recovered.
-const EXPLORE_ONE_IN: u64 = 16;
+pub(super) const EXPLORE_ONE_IN: u64 = 16;
 
 /// The granularity at which RTTs are compared.
 const RTT_STEP: Duration = Duration::from_millis(2);
@@ -50,7 +50,7 @@ pub(super) fn rough_rtt(rtt: Duration) -> u64 {
 /// A replica's expected latency in microseconds: RTT plus service time times queue length (C3, Suresh et al. 2015). The
 /// product is rounded to a power of two, so that only clearly slower replicas are avoided. Reads in transit are not
 /// queued, so those in flight are scaled by the service time's share of the latency (Little's law).
-fn rough_wait(peer: &Peer, explores: bool) -> u64 {
+pub(super) fn rough_wait(peer: &Peer, explores: bool) -> u64 {
     let rtt = rough_rtt(peer.min_rtt.get());
     let own = if explores { Duration::ZERO } else { peer.usual_read.get() };
     let own = (own.as_micros() as u64).saturating_sub(rtt).max(QUICK.as_micros() as u64);
@@ -104,7 +104,7 @@ impl FrontEnd {
             removed = meta.filter(|meta| meta.removed).map_or(removed, |meta| meta.version);
             mine = local_state(serves, meta);
         }
-        if self.reads.is_full() {
+        if self.room_for_reads() == 0 {
             return self.shared.shed(turn, &request.client, Metric::ShedPending);
         }
         let token = self.reads.token();

@@ -143,7 +143,7 @@ impl FrontEnd {
         let _ = self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, earn);
     }
 
-    fn spend_hedge(&self) -> bool {
+    pub(super) fn spend_hedge(&self) -> bool {
         let spend = |credit: u64| credit.checked_sub(HEDGE_COST);
         inject!(self.shared.replica, hedges_without_budget)
             || self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()

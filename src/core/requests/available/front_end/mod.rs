@@ -1,7 +1,7 @@
 //! The front end role: routes operations by preference list (Dynamo, 4.5).
 //!
 //! A mutation goes to its coordinator, the first usable holder of its key. A read is served locally or by other holders
-//! ([`get`], [`siblings`]). Batches and memcached connections first try to do without routing (`local`).
+//! ([`get`], [`siblings`]). Batches and memcached connections first try to run as a unit (`slice`, `local`).
 //!
 //! Invariant: no operation is routed before the node has joined and knows the layout.
 
@@ -11,9 +11,12 @@ mod flush;
 pub mod get;
 pub mod hedge;
 mod local;
+mod read_group;
+mod read_grouping;
 pub mod read_repair;
 mod refresh;
 pub mod siblings;
+mod slice;
 
 use super::arrival::{Arrival, WaitingOp};
 use super::coordinator::Coordinator;
@@ -27,13 +30,14 @@ use crate::cluster::Turn;
 use crate::config::ReplyMode;
 use crate::metrics::Metric;
 use crate::requests::op::{Action, Change, Op};
-use crate::requests::shared::batch::{Batch, places_in};
+use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::pending::{Next, Pending};
 use crate::requests::shared::{Shared, placement_queries};
 use crate::time::{Duration, Instant};
 use deferral::{DEFERRED_MAX, Deferred};
 use fast_path::FastWrite;
+use read_group::ReadGroups;
 use siblings::SiblingsRead;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -52,6 +56,7 @@ pub struct FrontEnd {
     pub(super) fast_path: Pending<FastWrite>,
     pub(super) reads: Pending<ReadOp>,
     pub(super) siblings_reads: Pending<SiblingsRead>,
+    read_groups: ReadGroups,
     deferred: Pending<Deferred>,
     flushes: Pending<flush::Flush>,
     /// The token of the last flush that was logged.
@@ -78,6 +83,7 @@ impl FrontEnd {
             fast_path: Pending::new(pending_max, seed),
             reads: Pending::new(pending_max, seed),
             siblings_reads: Pending::new(siblings::READS_MAX.min(pending_max), seed),
+            read_groups: ReadGroups::new(pending_max, seed),
             deferred: Pending::new(DEFERRED_MAX.min(pending_max), seed),
             flushes: Pending::new(flush::FLUSHES_MAX, seed),
             logged_flush: 0.into(),
@@ -96,17 +102,21 @@ impl FrontEnd {
         received_at: Instant,
         batch: Option<Batch>,
     ) {
-        let executed = batch.map_or(0, |batch| self.execute_batch(turn, ops, received_at, batch));
-        let all = u64::MAX.unbounded_shr(u64::BITS - ops.len() as u32);
         let waited = turn.now.since(received_at);
-        for op in places_in(all & !executed).map(|index| &ops[index]) {
-            if !self.shared.states.condition().has_joined() {
-                self.refuse_before_join(turn, op);
-            } else if let Some(time) = self.shared.states.holds_requests_for() {
-                self.defer(turn, op, waited, time);
-            } else {
-                self.route(turn, op, waited, 0);
-            }
+        match (ops, batch) {
+            ([op], None) => self.start(turn, op, waited),
+            (_, batch) => self.start_slice(turn, ops, waited, batch),
+        }
+    }
+
+    #[inline]
+    fn start(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
+        if !self.shared.states.condition().has_joined() {
+            self.refuse_before_join(turn, op);
+        } else if let Some(time) = self.shared.states.holds_requests_for() {
+            self.defer(turn, op, waited, time);
+        } else {
+            self.route(turn, op, waited, 0);
         }
     }
 
@@ -184,6 +194,7 @@ impl FrontEnd {
     pub(super) fn tick(&self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.reads.each_due(now, |token| self.on_read_timeout(turn, token));
+        self.read_groups.table.each_due(now, |token| self.on_read_group_timeout(turn, token));
         self.siblings_reads.each_due(now, |token| self.on_siblings_timeout(turn, token));
         self.shared.expire_batches(turn);
         self.flushes.each_due(now, |token| self.on_flush_timeout(turn, token));
@@ -193,13 +204,19 @@ impl FrontEnd {
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        let reads = self.reads.earliest().min(self.siblings_reads.earliest());
+        let reads =
+            self.reads.earliest().min(self.read_groups.table.earliest()).min(self.siblings_reads.earliest());
         reads.min(self.deferred.earliest()).min(self.fast_path.earliest()).min(self.flushes.earliest())
+    }
+
+    fn room_for_reads(&self) -> usize {
+        self.shared.settings.pending_max.saturating_sub(self.reads.len() + self.read_groups.open())
     }
 
     /// Requests that wait for other members or the disk.
     pub(super) fn in_progress(&self) -> usize {
         self.reads.len()
+            + self.read_groups.open()
             + self.siblings_reads.len()
             + self.deferred.len()
             + self.flushes.len()
@@ -212,6 +229,7 @@ impl FrontEnd {
             self.release(turn, &op);
             turn.outbox.count(Metric::DroppedFenced);
         }
+        self.read_groups.abandon(turn);
         let others = self.siblings_reads.drain().len() + self.deferred.drain().len();
         turn.outbox.count_many(Metric::DroppedFenced, others as u64);
     }

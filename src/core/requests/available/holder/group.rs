@@ -1,11 +1,18 @@
-//! Applies one frame of a [write group](crate::requests::available::coordinator::group), with one response for all its writes.
+//! Handles the frames of [write groups](crate::requests::available::coordinator::group) and read groups, with one response
+//! for all entries of a frame.
 //!
-//! Invariant: each write has the same effect as if it had arrived alone.
+//! Invariant: each entry is checked and applied as if it had arrived alone.
 
 use super::Holder;
 use crate::cluster::Turn;
 use crate::ids::Token;
+use crate::metrics::Metric;
+use crate::peer::message::batched::{ENTRY_BYTES_MAX, Finding, OutcomeEntry, ReadEntry, ReadResult};
 use crate::peer::{GroupEntry, GroupOutcome, Message, WriteOutcome};
+use crate::replica::state::Reader;
+use crate::requests::available::reply_cache::RequestId;
+use crate::requests::shared::entries::Entries;
+use crate::requests::shared::read::{Lookup, Want};
 use crate::requests::shared::{PerRequest, Shared};
 
 impl Holder {
@@ -29,5 +36,44 @@ impl Holder {
             }
         }
         self.shared.send(turn, from, &Message::WritesStored { token, outcome });
+    }
+
+    /// Handles [`Message::Outcomes`].
+    #[inline(never)]
+    pub fn on_outcomes(&self, turn: &mut Turn<'_>, encoded: &[u8]) {
+        for OutcomeEntry { status, session, request } in OutcomeEntry::decode_all(encoded) {
+            self.on_finished(turn, RequestId { key: request, session }, status);
+        }
+    }
+
+    /// Handles [`Message::Reads`].
+    #[inline(never)]
+    pub fn on_reads(&self, turn: &mut Turn<'_>, from: u16, token: Token, encoded: &[u8]) {
+        let shared = &*self.shared;
+        let (mut entries, mut keys) = (PerRequest::new(), PerRequest::new());
+        entries.extend(ReadEntry::decode_all(encoded));
+        keys.extend(entries.iter().map(|entry| (Shared::partition_of(turn, &entry.key), &entry.key)));
+        shared.replica.prefetch(&keys);
+        // Only single reads are traced.
+        let is_traced = shared.watch.is_on(turn.now);
+        let (mut results, mut bytes) = (Entries::default(), turn.outbox.lend());
+        for (entry, &(partition, key)) in entries.iter().zip(&keys) {
+            let serves =
+                shared.rules.may_read(turn, partition, key, Reader::Peer { member: from, as_replica: true })
+                    || inject!(shared.replica, groups_read_stale_copies);
+            let want = if entry.wants_value { Want::Value } else { Want::Version };
+            let finding = match shared.read(turn, partition, key, want, &mut bytes) {
+                _ if !serves || is_traced => Finding::Undecided,
+                Lookup::Miss { .. } => Finding::Miss,
+                Lookup::Hit(hit) if entry.wants_value && hit.value.bytes.len() <= ENTRY_BYTES_MAX => {
+                    Finding::Value { version: hit.version, item: hit.item_to_wire(), value: hit.value }
+                }
+                Lookup::Hit(_) | Lookup::Cold(_) => Finding::Undecided,
+            };
+            results.push(|out| ReadResult { place: entry.place, finding }.encode(out));
+        }
+        turn.outbox.give_back(bytes);
+        turn.outbox.count_many(Metric::ReadsServed, entries.len() as u64);
+        shared.send_list(turn, from, &|entries| Message::ReadResults { token, entries }, results.iter());
     }
 }

@@ -73,7 +73,7 @@ impl Holder {
                 self.queue_read_ack(turn, from, token, version);
             }
             ReadRole::Return => {
-                let item = (hit.form == Form::Item).then_some((hit.token, hit.expires_at));
+                let item = hit.item_to_wire();
                 let message = Message::ReadValue { token, version, value, item };
                 self.shared.send(turn, from, &message);
             }

@@ -1,0 +1,87 @@
+//! Ends the committed mutations of a group: records their outcomes and replies to them together.
+//!
+//! Invariant: an outcome that no replicated write carries is logged and sent to the key's other replicas, because one of them
+//! may coordinate a retry.
+
+use super::Coordinator;
+use super::write_op::Kind;
+use crate::cluster::Turn;
+use crate::ids::RequestKey;
+use crate::metrics::Metric;
+use crate::peer::message::batched::OutcomeEntry;
+use crate::peer::{BATCHES_SINCE, Message};
+use crate::requests::op::Client;
+use crate::requests::shared::commit::Committed;
+use crate::requests::shared::entries::Scatter;
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::replies::Replies;
+use crate::requests::shared::{InlineVec, Shared};
+use violet_client::Format;
+use violet_client::wire::session::SessionId;
+
+/// What one handler sends for the mutations that it has ended.
+pub(super) struct GroupReplies {
+    pub(super) replies: Replies,
+    outcomes: Option<Box<Scatter>>,
+}
+
+/// One of them.
+pub(super) struct Finished<'a> {
+    pub(super) client: &'a Client,
+    pub(super) request: RequestKey,
+    pub(super) kind: Kind,
+    pub(super) payload: Option<&'a [u8]>,
+}
+
+impl GroupReplies {
+    pub(super) fn new(replies: Replies) -> Self {
+        Self { replies, outcomes: None }
+    }
+
+    #[inline(always)]
+    pub(super) fn add(
+        &mut self,
+        coordinator: &Coordinator,
+        turn: &mut Turn<'_>,
+        finished: &Finished<'_>,
+        committed: Committed,
+        other_replicas: impl Iterator<Item = u16>,
+    ) {
+        let (Finished { client, request, kind, payload }, status) = (finished, committed.status());
+        coordinator.reply_cache.record_or_count(turn, *request, Progress::Done(status));
+        if !kind.carries_request() {
+            let outcome = OutcomeEntry { status, session: SessionId::of(client.id), request: *request };
+            self.add_outcome(&coordinator.shared, turn, outcome, other_replicas.collect());
+        }
+        turn.outbox.count(Metric::Answered);
+        coordinator.shared.acknowledge_into(turn, &mut self.replies, client, committed, *payload);
+    }
+
+    #[inline(never)]
+    fn add_outcome(
+        &mut self,
+        shared: &Shared,
+        turn: &mut Turn<'_>,
+        outcome: OutcomeEntry,
+        replicas: InlineVec<u16>,
+    ) {
+        let OutcomeEntry { status, session, request } = outcome;
+        shared.replica.note_done(shared.clock.latest(turn.now), request, status.code(Format::Protobuf));
+        shared.require_log(turn);
+        let (current, older): (InlineVec<_>, InlineVec<_>) = replicas
+            .into_iter()
+            .partition(|to| shared.link.speaks(&turn.view.member(*to).peer, BATCHES_SINCE));
+        self.outcomes.get_or_insert_default().push(current, |_, out| outcome.encode(out));
+        for to in older {
+            shared.send(turn, to, &Message::Finished { request, session, status });
+        }
+    }
+
+    #[inline]
+    pub(super) fn send(self, shared: &Shared, turn: &mut Turn<'_>) {
+        if let Some(outcomes) = self.outcomes.filter(|_| !inject!(shared.replica, groups_keep_outcomes)) {
+            outcomes.send(shared, turn, |entries| Message::Outcomes { entries });
+        }
+        shared.send_replies(turn, self.replies);
+    }
+}

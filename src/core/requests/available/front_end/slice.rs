@@ -1,0 +1,140 @@
+//! Runs the operations of a batch or a memcached pipeline as a unit.
+//!
+//! | Operation | Goes to |
+//! |---|---|
+//! | A read that the local copy answers | The replies, at once |
+//! | Any other read | A [read group](super::read_group) |
+//! | A write that this node coordinates | A [write group](Grouping) |
+//! | Any other write | One frame per coordinator |
+//!
+//! Each of these covers the healthy case. Invariant: an operation that they decline has had no effect, and is routed alone.
+
+use super::FrontEnd;
+use super::read_grouping::{GroupedRead, ReadGrouping};
+use crate::cluster::Turn;
+use crate::config::BatchExecution;
+use crate::metrics::Metric;
+use crate::peer::Message;
+use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
+use crate::requests::available::coordinator::grouping::Grouping;
+use crate::requests::available::staging::is_replica;
+use crate::requests::op::{Action, Client, Op};
+use crate::requests::shared::batch::{Batch, places_in};
+use crate::requests::shared::entries::Scatter;
+use crate::requests::shared::read::{Hit, Lookup, Want};
+use crate::requests::shared::replies::Replies;
+use crate::time::Duration;
+use violet_client::{Key, Response, Status};
+
+impl FrontEnd {
+    /// Starts the operations of one batch or connection.
+    #[inline(never)]
+    pub(super) fn start_slice(
+        &self,
+        turn: &mut Turn<'_>,
+        ops: &[Op<'_>],
+        waited: Duration,
+        batch: Option<Batch>,
+    ) {
+        let (shared, replies) = (&*self.shared, Replies::of(batch));
+        if shared.settings.batch_execution == BatchExecution::Split || !self.may_skip_routing(turn) {
+            shared.send_replies(turn, replies);
+            return ops.iter().for_each(|op| self.start(turn, op, waited));
+        }
+        self.reply_cache.expire(turn.now);
+        let mut writes = Grouping::new(&self.coordinator, turn, ops.len(), waited, 0, replies);
+        let mut reads = ReadGrouping::new(self, ops.len(), turn.now - waited);
+        let (mut forwards, mut value, has_items) =
+            (Scatter::default(), turn.outbox.lend(), shared.has_items());
+        let declined = shared.start_in_stages(turn, ops, |turn, op| match &op.action.change() {
+            _ if !has_items && matches!(op.action, Action::Item(_)) => false,
+            None => self.try_read(turn, op, &mut value, &mut reads, writes.replies()),
+            Some(change) => writes.try_add(turn, op, change) || self.try_forward(turn, op, &mut forwards),
+        });
+        turn.outbox.give_back(value);
+        let grouped = ops.len() - forwards.entries.len() - declined.count_ones() as usize;
+        turn.outbox.count_many(Metric::GroupedRequests, grouped as u64);
+        // Reads leave first, so that a replica does not show them a later write of the slice.
+        reads.send(turn);
+        writes.replicate(turn);
+        if let count @ 1.. = forwards.entries.len() as u64 {
+            turn.outbox.count_many(Metric::Forwarded, count);
+            turn.outbox.count_many(Metric::GroupedForwards, count);
+            let client = ops[0].client.reply_to.to_wire();
+            let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+            forwards.send(shared, turn, |entries| Message::Forwards { client, waited_ms, entries });
+        }
+        places_in(declined).for_each(|index| self.start(turn, &ops[index], waited));
+    }
+
+    #[inline]
+    fn try_read(
+        &self,
+        turn: &mut Turn<'_>,
+        op: &Op<'_>,
+        value: &mut Vec<u8>,
+        reads: &mut ReadGrouping<'_>,
+        replies: &mut Replies,
+    ) -> bool {
+        if !is_replica(turn, op.partition) {
+            return reads.try_fetch(turn, &GroupedRead::of(op));
+        }
+        if !self.trusts_local_hit(turn, op) {
+            return false;
+        }
+        match self.shared.read(turn, op.partition, &op.key, Want::Value, value) {
+            Lookup::Hit(hit) => self.add_hit(turn, replies, &op.client, &op.key, &hit),
+            Lookup::Miss { .. } if self.is_only_holder(turn, op.partition) => {
+                self.add_miss(turn, replies, &op.client)
+            }
+            Lookup::Miss { .. } => return reads.try_confirm(turn, &GroupedRead::of(op), turn.view.me()),
+            Lookup::Cold(_) => return false,
+        }
+        true
+    }
+
+    #[inline(always)]
+    pub(super) fn add_hit(
+        &self,
+        turn: &mut Turn<'_>,
+        replies: &mut Replies,
+        client: &Client,
+        key: &Key,
+        hit: &Hit<'_>,
+    ) {
+        turn.outbox.count(Metric::Answered);
+        self.shared.respond_with(turn.now, client, hit, |response| {
+            self.shared.reply_into(turn, replies, client, response)
+        });
+        self.note_hit(turn, key, hit.version);
+    }
+
+    pub(super) fn add_miss(&self, turn: &mut Turn<'_>, replies: &mut Replies, client: &Client) {
+        turn.outbox.count(Metric::Answered);
+        self.shared.reply_into(turn, replies, client, &Response::of_status(client.id, Status::NoSuchKey));
+    }
+
+    /// Adds a write to the frame for its coordinator, if that is another member and healthy.
+    #[inline(never)]
+    fn try_forward(&self, turn: &Turn<'_>, op: &Op<'_>, forwards: &mut Scatter) -> bool {
+        let shared = &*self.shared;
+        let Some(&to) = turn.view.replicas_of(op.partition).first() else { return false };
+        // Witnesses save a distant PUT a wide-area round trip, which is worth more than a frame.
+        let needs_witnesses = matches!(op.action, Action::Put(_)) && turn.view.member(to).peer.is_far();
+        let is_eligible = to != turn.view.me()
+            && !needs_witnesses
+            && op.datagram.len() <= ENTRY_BYTES_MAX
+            && forwards.has_room_at(to, || if shared.takes_batches(turn, to) { i64::MAX } else { 0 });
+        if !is_eligible {
+            return false;
+        }
+        // This lets a retry bypass a silent coordinator, which an item command never does.
+        if !matches!(op.action, Action::Item(_)) {
+            shared.clients.note_forwarded(turn.now, shared.request_key(op), &op.client.reply_to, true);
+        }
+        forwards.push([to], |_, out| {
+            SlotEntry::encode_with(op.client.reply_to.place(), out, |out| out.extend_from_slice(op.datagram));
+        });
+        true
+    }
+}

@@ -1,0 +1,50 @@
+//! Walks through a slice of operations, prefetching the keys of each stage.
+//!
+//! Invariant: the operations for one key start in order. Once one is declined, so are the rest.
+
+use crate::cluster::Turn;
+use crate::requests::op::Op;
+use crate::requests::shared::{PerRequest, Shared};
+use violet_client::Key;
+
+/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
+const STAGE_REQUESTS: usize = 16;
+
+/// Whether this node is a replica of the partition.
+#[inline]
+pub(super) fn is_replica(turn: &Turn<'_>, partition: u16) -> bool {
+    turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me())
+}
+
+impl Shared {
+    /// Offers each operation to `try_start`. Returns a bit for each one that was declined, and must take the single-request path.
+    #[inline(always)]
+    pub(super) fn start_in_stages(
+        &self,
+        turn: &mut Turn<'_>,
+        ops: &[Op<'_>],
+        mut try_start: impl FnMut(&mut Turn<'_>, &Op<'_>) -> bool,
+    ) -> u64 {
+        let (mut declined, mut declined_keys) = (0, PerRequest::<(u16, &Key)>::new());
+        for (index, op) in ops.iter().enumerate() {
+            if index % STAGE_REQUESTS == 0 {
+                self.prefetch_stage(turn, &ops[index..]);
+            }
+            let is_next = declined == 0
+                || !declined_keys.contains(&(op.partition, &op.key))
+                || inject!(self.replica, batches_reorder_a_key);
+            if !is_next || !try_start(turn, op) {
+                declined |= 1 << index;
+                declined_keys.push((op.partition, &op.key));
+            }
+        }
+        declined
+    }
+
+    fn prefetch_stage(&self, turn: &Turn<'_>, ops: &[Op<'_>]) {
+        let local = ops.iter().take(STAGE_REQUESTS).filter(|op| is_replica(turn, op.partition));
+        let mut keys = PerRequest::new();
+        keys.extend(local.map(|op| (op.partition, &op.key)));
+        self.replica.prefetch(&keys);
+    }
+}

@@ -1,0 +1,157 @@
+//! Joins the replies that one handler has for a batch or memcached connection.
+//!
+//! They reach another front end in one frame, and a local batch under one lock.
+//!
+//! Invariant: the handler calls [`Shared::send_replies`] before it returns.
+
+use super::Shared;
+use super::batch::Batch;
+use super::entries::Entries;
+use crate::cluster::Turn;
+use crate::ids::{MemberId, OwnAddress};
+use crate::metrics::Metric;
+use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
+use crate::peer::{BATCHES_SINCE, Message};
+use crate::requests::op::{Client, ReplyTo};
+use std::net::SocketAddr;
+use violet_client::wire::batch::REQUESTS_MAX;
+use violet_client::{Response, wire};
+
+/// Replies that have not left the handler yet.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Replies {
+    /// The batch that the handler has just received. It is in no table yet, and takes its replies directly.
+    batch: Option<Batch>,
+    recipient: Option<Recipient>,
+    entries: Entries,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Recipient {
+    front_end: Option<MemberId>,
+    to: ReplyTo,
+}
+
+impl Replies {
+    /// For a slice that has just entered at this node.
+    pub(crate) fn of(batch: Option<Batch>) -> Self {
+        Self { batch, ..Self::default() }
+    }
+}
+
+impl Shared {
+    #[inline(always)]
+    pub(super) fn add_reply(
+        &self,
+        turn: &mut Turn<'_>,
+        replies: &mut Replies,
+        client: &Client,
+        response: &Response<'_>,
+    ) {
+        match (&mut replies.batch, &client.reply_to) {
+            (Some(own), &ReplyTo::BatchSlot { batch, place })
+                if own.token == batch && client.front_end.is_none() =>
+            {
+                own.take(place.into(), |out| wire::encode_response(client.format, response, out));
+            }
+            _ => self.add_entry(turn, replies, client, response),
+        }
+    }
+
+    fn add_entry(
+        &self,
+        turn: &mut Turn<'_>,
+        replies: &mut Replies,
+        client: &Client,
+        response: &Response<'_>,
+    ) {
+        let gains = match client.reply_to {
+            ReplyTo::BatchSlot { .. } => true,
+            ReplyTo::Connection(_) => client.front_end.is_some(),
+            ReplyTo::Datagram(_) | ReplyTo::Discard => false,
+        };
+        if !gains || response.value.is_some_and(|value| ENTRY_BYTES_MAX < value.bytes.len()) {
+            return self.route_reply(turn, client, response);
+        }
+        let recipient = Some(Recipient { front_end: client.front_end, to: client.reply_to.at(0) });
+        if replies.recipient != recipient || replies.entries.len() == REQUESTS_MAX {
+            self.send_entries(turn, replies);
+            replies.entries.clear();
+            replies.recipient = recipient;
+        }
+        replies.entries.push(|out| {
+            SlotEntry::encode_with(client.reply_to.place(), out, |out| {
+                wire::encode_response(client.format, response, out)
+            });
+        });
+    }
+
+    /// Sends the replies. A new batch that lacks some then waits for those.
+    #[inline]
+    pub(crate) fn send_replies(&self, turn: &mut Turn<'_>, replies: Replies) {
+        self.send_entries(turn, &replies);
+        if let Some(batch) = replies.batch {
+            self.await_replies(turn, batch);
+        }
+    }
+
+    fn send_entries(&self, turn: &mut Turn<'_>, replies: &Replies) {
+        let Replies { recipient: Some(Recipient { front_end, to }), entries, .. } = replies else { return };
+        let Some(front_end) = front_end else {
+            return self.deliver_all(turn, *to, SlotEntry::decode_all(entries.as_bytes()));
+        };
+        let Some(member) = turn.view.index_of(*front_end) else { return };
+        turn.outbox.count_many(Metric::RepliesProxied, entries.len() as u64);
+        if self.link.speaks(&turn.view.member(member).peer, BATCHES_SINCE) {
+            let client = to.to_wire();
+            return self.send_list(
+                turn,
+                member,
+                &|entries| Message::Replies { client, entries },
+                entries.iter(),
+            );
+        }
+        for SlotEntry { place, datagram } in SlotEntry::decode_all(entries.as_bytes()) {
+            let client = to.at(place).to_wire();
+            self.send(
+                turn,
+                member,
+                &Message::Reply { client, asked: OwnAddress::default(), token: 0, datagram },
+            );
+        }
+    }
+
+    /// Handles [`Message::Replies`].
+    #[inline(never)]
+    pub(crate) fn relay_all(&self, turn: &mut Turn<'_>, client: SocketAddr, entries: &[u8]) {
+        let mut count = 0;
+        self.deliver_all(
+            turn,
+            ReplyTo::from_wire(client),
+            SlotEntry::decode_all(entries).inspect(|_| count += 1),
+        );
+        turn.outbox.count_many(Metric::RepliesForeign, count);
+    }
+
+    fn deliver_all<'a>(
+        &self,
+        turn: &mut Turn<'_>,
+        to: ReplyTo,
+        entries: impl Iterator<Item = SlotEntry<'a>>,
+    ) {
+        match to {
+            ReplyTo::BatchSlot { batch, .. } => self.gather(turn, batch, |batch| {
+                for SlotEntry { place, datagram } in entries {
+                    batch.take(place.into(), |out| out.extend_from_slice(datagram));
+                }
+            }),
+            ReplyTo::Connection(id) => {
+                for entry in entries {
+                    turn.outbox.reply_to_connection(id, |out| out.extend_from_slice(entry.datagram));
+                }
+            }
+            ReplyTo::Datagram(_) | ReplyTo::Discard => turn.outbox.count(Metric::PeerUnexpected),
+        }
+    }
+}
