@@ -86,6 +86,7 @@ const QUIET: chain::Bounds = chain::Bounds {
     targets: &[],
     writes: 2,
     has_reads: true,
+    has_grouped_reads: false,
     changes: 2,
     detections: 0,
     trusted: &[],
@@ -95,6 +96,9 @@ const QUIET: chain::Bounds = chain::Bounds {
     has_operator: false,
     stalls: 0,
 };
+
+const GROUPED: chain::Bounds =
+    chain::Bounds { has_reads: false, has_grouped_reads: true, writes: 1, ..QUIET };
 
 pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
     Search {
@@ -282,6 +286,46 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
         bounds: chain::Bounds { nodes: 4, replicas: 2, targets: &[&[3, 2], &[3, 4]], freezes: 2, ..QUIET },
         goals: &[REPLACED],
         mutations: &[],
+    },
+    Search {
+        name: "chain/grouped-shrink",
+        bounds: chain::Bounds { writes: 2, detections: 2, ..GROUPED },
+        goals: &[SHRUNK, CHECK_OUTLIVES_EPOCH],
+        mutations: &[GroupedReadSeesUnconfirmedWrite, CheckIgnoresEpoch],
+    },
+    Search {
+        name: "chain/grouped-shrink-and-grow",
+        bounds: chain::Bounds {
+            nodes: 4,
+            targets: &[&[3, 4]],
+            detections: 1,
+            trusted: &[3, 4],
+            freezes: 1,
+            ..GROUPED
+        },
+        goals: &[NEWCOMER_SERVES],
+        mutations: &[CheckSkipsMembers],
+    },
+    Search {
+        name: "chain/grouped-take-over",
+        bounds: chain::Bounds {
+            nodes: 2,
+            replicas: 2,
+            targets: &[&[1, 2], &[2, 1]],
+            changes: 3,
+            detections: 2,
+            freezes: 1,
+            restarts: 1,
+            ..GROUPED
+        },
+        goals: &[TAKEN_OVER, REJOINED],
+        mutations: &[],
+    },
+    Search {
+        name: "chain/grouped-replace",
+        bounds: chain::Bounds { nodes: 4, replicas: 2, targets: &[&[3, 2], &[3, 4]], freezes: 2, ..GROUPED },
+        goals: &[REPLACED, CHECK_OUTLIVES_EPOCH],
+        mutations: &[CheckIgnoresSeal],
     },
 ];
 

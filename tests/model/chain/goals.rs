@@ -15,6 +15,12 @@ pub const OLD_EPOCH_ANSWERS: Goal = ("a member answers a read after its epoch ha
     answering(model, state).any(|node| node.link.epoch() < state.chain().epoch)
 });
 
+pub const CHECK_OUTLIVES_EPOCH: Goal =
+    ("a grouped read shows a write after its epoch has ended", |_, state| {
+        let read = state.grouped_read.as_ref();
+        read.is_some_and(|it| it.waiting.is_empty() && !it.data.is_empty() && it.epoch < state.chain().epoch)
+    });
+
 pub const SHRUNK: Goal = ("a shorter chain serves", |model, state| {
     serves(model, state) && state.chain().members.len() < model.bounds.replicas
 });

@@ -11,6 +11,7 @@
 pub mod goals;
 mod growth;
 mod members;
+mod read_groups;
 mod requests;
 mod restarts;
 
@@ -21,6 +22,7 @@ use crate::strict::chains::{Chain, Chains, Epoch, Id, Process, Proposal, Update}
 use crate::strict::compare::{Label, LogHistory, Trust};
 use crate::strict::link::{FreezeId, Link, Sequence};
 use growth::Batch;
+use read_groups::GroupedRead;
 use requests::Read;
 use smallvec::SmallVec;
 use stateright::{Model, Property};
@@ -38,6 +40,8 @@ pub struct Bounds {
     pub writes: u8,
     /// Any number of reads, one after another.
     pub has_reads: bool,
+    /// The same for the reads of batches.
+    pub has_grouped_reads: bool,
     /// Changes of the register in all.
     pub changes: u64,
     /// How many of them may deactivate or activate members.
@@ -61,6 +65,10 @@ pub enum Mutation {
     ReadSkipsMembers,
     ReadKeepsVouchesOfEarlierEpoch,
     UndrainedMemberAnswers,
+    GroupedReadSeesUnconfirmedWrite,
+    CheckSkipsMembers,
+    CheckIgnoresEpoch,
+    CheckIgnoresSeal,
     WriteIgnoresEpoch,
     WriteAppliesOutOfOrder,
     ConfirmationIgnoresEpoch,
@@ -108,6 +116,7 @@ pub struct State {
     values: SmallVec<[Shared<Chains>; 4]>,
     network: Network<Message>,
     read: Option<Read>,
+    grouped_read: Option<GroupedRead>,
     /// The longest history that a reply has shown.
     shown: History,
     /// A reply has contradicted an earlier one.
@@ -166,6 +175,10 @@ pub enum Action {
     /// A read reaches its first member.
     BeginRead(Id),
     ForwardRead,
+    /// A member executes a read of a batch.
+    BeginGroupedRead(Id),
+    Vouch(Id),
+    EndCheck,
     /// A message arrives. The receiver of an offer believes in this target.
     Deliver(Message, Option<&'static [Id]>),
     /// The leader changes the members.
@@ -209,6 +222,7 @@ impl Model for ChainModel {
             values: [Shared::new(chains)].into_iter().collect(),
             network: Network::new(),
             read: None,
+            grouped_read: None,
             shown: History::new(),
             has_anomaly: false,
             has_corruption: false,
@@ -235,6 +249,7 @@ impl Model for ChainModel {
             }
         }
         self.request_actions(state, actions);
+        self.group_actions(state, actions);
         self.member_actions(state, actions);
         self.growth_actions(state, actions);
     }
@@ -244,6 +259,9 @@ impl Model for ChainModel {
             Action::Order(id, request) => self.order(state, id, request),
             Action::BeginRead(id) => self.read(state, Read::begin(state, id)),
             Action::ForwardRead => self.read(state, state.read?),
+            Action::BeginGroupedRead(id) => self.begin_grouped_read(state, id),
+            Action::Vouch(id) => self.vouch(state, id),
+            Action::EndCheck => state.end_check(),
             Action::Deliver(Message::Write { to, epoch, sequence, request, ordered_in }, _) => {
                 self.on_write(state, to, (epoch, sequence), request, ordered_in)
             }

@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Checks a reply. It arrives at once, which constrains later reads the most.
-    fn show(&mut self, history: &[Request]) {
+    pub(super) fn show(&mut self, history: &[Request]) {
         if history.starts_with(&self.shown) {
             self.shown = History::from_slice(history);
         } else {

@@ -1,0 +1,66 @@
+//! The glue of the server's `read_groups.rs`: a member reads its copy, and replies once the others have vouched, in any order.
+//!
+//! The partition has one key, so a member has no unconfirmed write of it only if it is drained. A read that is declined
+//! starts again as a single one, which the other searches cover.
+
+use super::{Action, ChainModel, History, Mutation, State};
+use crate::strict::chains::{Epoch, Id, Ids};
+
+/// A read that waits for its check.
+#[derive(Clone, Debug, PartialEq, Hash)]
+pub struct GroupedRead {
+    pub epoch: Epoch,
+    /// The members that have not vouched yet.
+    pub waiting: Ids,
+    /// What it has read.
+    pub data: History,
+    /// How many writes had been shown when it began.
+    shown: usize,
+}
+
+impl ChainModel {
+    pub(super) fn group_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        match &state.grouped_read {
+            _ if !self.bounds.has_grouped_reads => {}
+            None => actions.extend(state.all_nodes().map(|(id, _)| Action::BeginGroupedRead(id))),
+            Some(read) if read.waiting.is_empty() => actions.push(Action::EndCheck),
+            Some(read) => actions.extend(read.waiting.iter().map(|id| Action::Vouch(*id))),
+        }
+    }
+
+    /// `Strict::read` and `may_group`.
+    pub(super) fn begin_grouped_read(&self, state: &State, id: Id) -> Option<State> {
+        let (link, data) = (&state.node(id).link, state.node(id).data.clone());
+        let is_committed = link.is_drained() || self.has(Mutation::GroupedReadSeesUnconfirmedWrite);
+        if !link.vouches_for(link.epoch()) || !is_committed {
+            return None;
+        }
+        let mut waiting: Ids = link.members().iter().copied().filter(|member| *member != id).collect();
+        if self.has(Mutation::CheckSkipsMembers) {
+            waiting.truncate(1);
+        }
+        let read = GroupedRead { epoch: link.epoch(), waiting, data, shown: state.shown.len() };
+        Some(State { grouped_read: Some(read), ..state.clone() })
+    }
+
+    /// `Strict::on_check` and `on_vouch`.
+    pub(super) fn vouch(&self, state: &State, id: Id) -> Option<State> {
+        let (link, mut read) = (&state.node(id).link, state.grouped_read.clone()?);
+        let holds = link.vouches_for(read.epoch)
+            || self.has(Mutation::CheckIgnoresEpoch)
+            || (self.has(Mutation::CheckIgnoresSeal) && link.epoch() == read.epoch);
+        read.waiting.retain(|member| *member != id);
+        holds.then(|| State { grouped_read: Some(read), ..state.clone() })
+    }
+}
+
+impl State {
+    /// `Strict::end_check`.
+    pub(super) fn end_check(&self) -> Option<Self> {
+        let mut next = self.clone();
+        let read = next.grouped_read.take()?;
+        next.has_anomaly |= read.data.len() < read.shown;
+        next.show(&read.data);
+        Some(next)
+    }
+}
