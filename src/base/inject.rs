@@ -334,6 +334,14 @@ pub struct Bugs {
     pub reads_skip_chain_members: bool,
     /// Strict: a member with unconfirmed writes answers a read.
     pub reads_see_unconfirmed_writes: bool,
+    /// Strict: a batched read is answered from a key that has an unconfirmed write.
+    pub grouped_reads_see_unconfirmed_writes: bool,
+    /// Strict: a member vouches for a group of reads in any epoch.
+    pub checks_ignore_epochs: bool,
+    /// Strict: a group of reads is answered when its check times out.
+    pub silent_members_vouch: bool,
+    /// Strict: a bundle of writes does not wait for their fsync.
+    pub bundles_skip_fsync: bool,
     /// Strict: a head that has proposed the next chain still vouches for reads.
     pub sealed_heads_serve_reads: bool,
     /// Strict: a head takes writes while its chain grows.

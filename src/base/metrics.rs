@@ -171,6 +171,8 @@ metrics! {
         MembersLost "members_lost" "times" "Times gossip changed a member's state from alive to down."
         ViewsPublished "views_published" "views" "Cluster views published by the controller."
         LayoutChanges "layout_changes" "changes" "Changes of the layout register that this node has applied, with consistency=strict."
+        StrictBundles "strict_bundles" "bundles" "Times that strict mode sent a member several writes, requests or other messages together."
+        StrictGroupedReads "strict_grouped_reads" "requests" "Strict reads that shared an epoch check. The others visited each member of their chain."
         LogAnchors "log_anchors" "segments" "Heads of this node's log that the layout register had to name: the first one, and one after each failed backup."
         LogsEnded "logs_ended" "times" "Times this node was declared dead while it ran, and dropped its data, with backups."
         PartitionsRecovered "partitions_recovered" "partitions" "Partitions that this node has replayed from a dead log and claimed."

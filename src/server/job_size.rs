@@ -1,7 +1,8 @@
 //! Estimates the work in a job, so that the listener keeps only what costs less than waking a worker.
 
 use super::batch::Batch;
-use crate::peer::{frames, glance};
+use crate::peer::{Message, frames, glance};
+use crate::requests::strict::message::Bundled;
 use violet_client::Format;
 use violet_client::wire::access::Sealed;
 use violet_client::wire::{MESSAGE_ID_BYTES, batch};
@@ -49,7 +50,11 @@ fn weight(datagram: &[u8]) -> usize {
         return 1;
     }
     let operations = if super::is_peer(datagram) {
-        let operations_of = |frame| glance(frame).map_or(1, |(_, message)| message.operations());
+        let operations_of = |frame| match glance(frame) {
+            Some((_, Message::Strict(body))) => Bundled(body).count().max(1),
+            Some((_, message)) => message.operations(),
+            None => 1,
+        };
         frames(datagram).map(operations_of).sum()
     } else {
         let datagram = Sealed::decode(datagram).map_or(datagram, |sealed| sealed.request);

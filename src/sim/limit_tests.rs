@@ -7,6 +7,7 @@ mod pacing;
 mod sessions;
 mod slices;
 mod strict;
+mod strict_batches;
 
 use super::Bugs;
 use super::client::key_of;

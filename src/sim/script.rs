@@ -6,6 +6,7 @@
 //! listed at [`Script::obey`].
 
 mod backups;
+mod batch;
 mod damage;
 mod identity;
 mod items;
@@ -114,6 +115,7 @@ impl Script {
     /// mc NODE LINE; LINE …                 memcached commands; '@k' is the key k, and 'x*SIZE' a data block;
     ///                                      mc-send does not wait, and mc-await waits for all of those
     /// incr k id=N via NODE                 one increment datagram; the same ID retries it; send-incr does not wait
+    /// batch k=v k … via NODE               PUTs and GETs in one datagram; only 'batch' and 'mc' know these values
     /// activate NODE                        activates record format 2
     /// records                              the values and tombstones in each node's memory
     /// client NAME [raw] [needs-front-end]  a client for 'as'
@@ -188,6 +190,7 @@ impl Script {
             "mc" | "mc-send" => self.memcached(rest, command == "mc"),
             "mc-await" => self.await_memcached(usize::MAX),
             "incr" | "send-incr" => self.increment(rest, command == "incr"),
+            "batch" => self.batch(rest),
             "activate" => self.activate(rest),
             "records" => self.count_records(),
             "client" => self.name_client(rest),

@@ -34,6 +34,9 @@ fn every_profile_is_linearizable() {
         let options = options(1_000, profile);
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+        for kind in ["Bundle", "Check", "Vouch", "Replies"] {
+            assert!(run.batch_frames.contains(kind), "{profile:?} sends no {kind}");
+        }
     }
 }
 
@@ -63,6 +66,10 @@ macro_rules! shows {
 shows! {
     reads_skip_chain_members: "minority", "get k via n0 once\n  old";
     reads_see_unconfirmed_writes: "unconfirmed", "get k via n2 once: never";
+    grouped_reads_see_unconfirmed_writes: "batch_unconfirmed", "; never";
+    checks_ignore_epochs: "batch_stale", "; old";
+    silent_members_vouch: "batch_stale", "; old";
+    bundles_skip_fsync: "batch_sync", "old; no such key";
     sealed_heads_serve_reads: "sealed", "get p7 via n2 once\n  old";
     writes_ignore_epochs: "old_epoch", "differ";
     writes_apply_out_of_order: "lost_writes", "differ";

@@ -8,6 +8,7 @@ use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::message::batched::SlotEntry;
 use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
+use crate::requests::strict::message::Body;
 use crate::sim::history::History;
 use crate::sim::host::Host;
 use std::net::SocketAddr;
@@ -73,7 +74,20 @@ fn note_message(history: &mut History, message: &Message<'_>) {
         Message::Replies { .. } => _ = history.batch_frames.insert("Replies"),
         Message::Reads { .. } => _ = history.batch_frames.insert("Reads"),
         Message::ReadResults { .. } => _ = history.batch_frames.insert("ReadResults"),
+        Message::Strict(body) => note_strict(history, body),
         Message::Outcomes { .. } => _ = history.batch_frames.insert("Outcomes"),
+        _ => {}
+    }
+}
+
+fn note_strict(history: &mut History, body: &[u8]) {
+    match Body::decode(body) {
+        Some(Body::Bundle(bodies)) => {
+            history.batch_frames.insert("Bundle");
+            bodies.for_each(|body| note_strict(history, body));
+        }
+        Some(Body::Check(_)) => _ = history.batch_frames.insert("Check"),
+        Some(Body::Vouch { .. }) => _ = history.batch_frames.insert("Vouch"),
         _ => {}
     }
 }

@@ -147,6 +147,13 @@ fn check_strict(bytes: &[u8]) -> Option<()> {
     let body = Body::decode(bytes)?;
     let again = encoded(|out| body.encode(out));
     assert_eq!(encoded(|out| Body::decode(&again).expect("it was encoded here").encode(out)), again);
+    match &body {
+        Body::Bundle(bodies) => bodies.clone().for_each(|inner| _ = Body::decode(inner)),
+        Body::Check(check) => {
+            assert!(check.epochs.starts_with(&encoded(|out| check.entries().for_each(|it| it.encode(out)))));
+        }
+        _ => {}
+    }
     if let Body::Write { write, .. } = body {
         let write = StrictWrite::decode(write)?;
         assert_eq!(StrictWrite::decode(&encoded(|out| write.encode(out)))?.effect, write.effect);

@@ -3,6 +3,7 @@
 //! Invariant: a write is kept and retransmitted until the tail confirms it; no timeout completes or cancels it.
 
 use super::Strict;
+use super::bundles::Output;
 use super::chains::{Chains, Epoch, Id};
 use super::compare::Position;
 use super::completions::{Completions, SWEEPS_PER_WINDOW};
@@ -111,7 +112,7 @@ impl Strict {
         timers.resend_at = now;
     }
 
-    pub(super) fn tick_writes(&self, turn: &mut Turn<'_>) {
+    pub(super) fn tick_writes(&self, turn: &mut Turn<'_>, output: &mut Output) {
         let (now, mut timers) = (turn.now, self.timers.lock());
         let committed = std::mem::take(&mut timers.committed);
         let [confirms, resends] = [timers.confirm_at <= now, timers.resend_at <= now];
@@ -133,12 +134,12 @@ impl Strict {
         committed
             .iter()
             .filter_map(|write| Write::decode(&write.bytes))
-            .for_each(|write| self.acknowledge(turn, &write));
+            .for_each(|write| self.acknowledge(turn, output, &write));
         if confirms {
-            self.send_confirmations(turn);
+            self.send_confirmations(turn, output);
         }
         if resends {
-            self.resend_all(turn);
+            self.resend_all(turn, output);
         }
         if ages_sessions {
             self.sessions.age();
@@ -165,7 +166,7 @@ impl Strict {
         partitions
     }
 
-    fn send_confirmations(&self, turn: &mut Turn<'_>) {
+    fn send_confirmations(&self, turn: &mut Turn<'_>, output: &mut Output) {
         let (mut owed, mut logged_until) = (BTreeMap::<Id, Vec<_>>::new(), 0);
         for partition in self.slots.to_confirm.take() {
             let slot = self.slots.lock(partition);
@@ -176,12 +177,18 @@ impl Strict {
         }
         for (member, confirmed) in owed {
             for some in confirmed.chunks(CONFIRMS_MAX) {
-                self.send(turn, member, &Body::Control(Control::Confirm(some.to_vec())), logged_until);
+                self.emit(
+                    turn,
+                    output,
+                    member,
+                    &Body::Control(Control::Confirm(some.to_vec())),
+                    logged_until,
+                );
             }
         }
     }
 
-    fn resend_all(&self, turn: &mut Turn<'_>) {
+    fn resend_all(&self, turn: &mut Turn<'_>, output: &mut Output) {
         let (mut partitions, mut timers) = (self.slots.to_resend.take(), self.timers.lock());
         let (mut budget, mut from) =
             (RESEND_KIB_MIN + std::mem::take(&mut timers.confirmed_kib), timers.resend_from);
@@ -190,23 +197,23 @@ impl Strict {
         partitions.rotate_left(first);
         for partition in partitions {
             from = if budget == 0 { from } else { partition + 1 };
-            self.resend(turn, partition, &mut budget);
+            self.resend(turn, output, partition, &mut budget);
         }
         self.timers.lock().resend_from = from;
     }
 
-    fn resend(&self, turn: &mut Turn<'_>, partition: u16, budget: &mut usize) {
+    fn resend(&self, turn: &mut Turn<'_>, output: &mut Output, partition: u16, budget: &mut usize) {
         let mut slot = self.slots.lock(partition);
-        let Some(next) = slot.link.successor().filter(|_| !slot.link.is_drained()) else { return };
+        if slot.link.is_drained() {
+            return;
+        }
         self.slots.to_resend.add(partition);
         self.due.wake_at(turn.now + RESEND_CHECK_EVERY);
-        let round_trips: Duration = slot.link.members().iter().map(|id| turn.round_trip(MemberId(*id))).sum();
+        let round_trips = || slot.link.members().iter().map(|id| turn.round_trip(MemberId(*id))).sum();
+        let waited = turn.now.since(slot.sent_at).checked_sub(RESEND_AFTER * (1 << slot.resends));
         // The first transmission in an epoch is no retry.
         let is_retry = slot.sent_at != Instant::ZERO;
-        if is_retry
-            && (*budget == 0
-                || turn.now.since(slot.sent_at) < round_trips + RESEND_AFTER * (1 << slot.resends))
-        {
+        if is_retry && (*budget == 0 || waited.is_none_or(|waited| waited < round_trips())) {
             return;
         }
         (slot.sent_at, slot.resends) = (turn.now, (slot.resends + 1).min(3));
@@ -216,7 +223,7 @@ impl Strict {
                 turn.outbox.count(Metric::Retransmissions);
                 *budget = budget.saturating_sub(write.kib());
             }
-            self.send_write(turn, next, partition, &slot, sequence, &write.bytes);
+            self.send_write(turn, output, partition, &slot, sequence, &write.bytes);
             bytes += write.bytes.len();
             if RESEND_BYTES_MAX <= bytes {
                 break;

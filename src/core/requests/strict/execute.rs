@@ -7,6 +7,7 @@ use super::Strict;
 use super::message::{Effect, Write};
 use crate::ids::RequestKey;
 use crate::peer::{self, WriteOutcome};
+use crate::requests::op::Change;
 use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
 use crate::storage::ColdValue;
@@ -27,6 +28,10 @@ impl Strict {
         is_full: bool,
         item: &'a mut Vec<u8>,
     ) -> Result<Write<'a>, ColdValue> {
+        // Without siblings, the outcome of a PUT does not depend on the record.
+        if matches!(update.change, Change::Put(_)) {
+            return Ok(self.store_new(now, update.partition, update.plain_write(), Status::Success, is_full));
+        }
         let Decided { decision, seen } = self.shared.decide(now, update, item)?;
         Ok(match decision {
             Decision::Unchanged(Status::NoSuchKey) if seen.is_some_and(|meta| !meta.removed) => {

@@ -4,6 +4,7 @@
 //! so clocks decide when an item expires, but cannot make it reappear.
 
 use super::Strict;
+use super::bundles::Output;
 use super::message::{Effect, Write};
 use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey};
@@ -16,6 +17,11 @@ use violet_client::members::import::Outcome;
 impl Strict {
     /// Deletes some of the expired items in the chains that this node heads.
     pub fn delete_expired(&self, turn: &mut Turn<'_>) {
+        self.bundling(turn, |turn, output| self.order_expiries(turn, output));
+        self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
+    }
+
+    fn order_expiries(&self, turn: &mut Turn<'_>, output: &mut Output) {
         let replica = &self.shared.replica;
         let deletion = |partition| match self.slots.get(partition).map(|slot| self.import_obstacle(&slot)) {
             Some(None) => Deletion::Now,
@@ -38,10 +44,9 @@ impl Strict {
             let (epoch, mut bytes) = (Some(slot.link.epoch()), Vec::new());
             let write = Write { request: None, status: Status::Success, effect: Some(effect), epoch };
             write.encode(&mut bytes);
-            self.pass_on(turn, partition, slot, &write, &bytes);
+            self.pass_on(turn, output, partition, slot, &write, &bytes);
             turn.outbox.count(Metric::ItemsExpired);
             true
         });
-        self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
     }
 }

@@ -11,7 +11,7 @@ use super::survey::Page;
 use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
 use crate::backup::space::Room;
-use crate::ids::{Form, MemberId, OwnAddress, Version};
+use crate::ids::{Form, MemberId, OwnAddress, Token, Version};
 use crate::requests::op::{Action, Client, ReplyRoute, ReplyShape, ReplyTo, decode_item};
 use serde::{Deserialize, Serialize};
 use violet_client::members::fields::{
@@ -27,6 +27,9 @@ const CONTROL: u8 = 5;
 const APPEND: u8 = 6;
 const ACK: u8 = 7;
 const ROOM: u8 = 8;
+const BUNDLE: u8 = 9;
+const CHECK: u8 = 10;
+const VOUCH: u8 = 11;
 
 /// A decoded body.
 #[derive(Clone, Debug)]
@@ -46,8 +49,42 @@ pub enum Body<'a> {
     Ack(Ack),
     /// A backup's disk space. Since frame version 6.
     Room(Room),
+    /// Several bodies, none of them a bundle. Since frame version 6.
+    Bundle(Bundled<'a>),
+    /// Asks a member to vouch for a group of reads. Since frame version 6.
+    Check(Check<'a>),
+    /// The answer, with a bit for the place of each read whose epoch holds.
+    #[expect(missing_docs, reason = "described above")]
+    Vouch { token: Token, vouched: u64 },
     /// Anything else.
     Control(Control),
+}
+
+/// The encoded bodies of a bundle, each after the bundle's tag and its length, so that any run of them is a bundle too.
+/// Zeros may follow the last.
+#[derive(Clone, Debug)]
+pub struct Bundled<'a>(pub &'a [u8]);
+
+/// The epoch check of a group of reads.
+#[derive(Clone, Copy, Debug)]
+pub struct Check<'a> {
+    /// The sender's register.
+    pub register: u64,
+    /// Names the group.
+    pub token: Token,
+    /// Encoded [`CheckedEpoch`]s.
+    pub epochs: &'a [u8],
+}
+
+/// One read of a [`Check`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckedEpoch {
+    /// Its bit in the answer.
+    pub place: u8,
+    /// Its key's partition.
+    pub partition: u16,
+    /// The epoch in which it was executed.
+    pub epoch: Epoch,
 }
 
 /// A GET on its way through the members of a chain, or a mutation on its way to the head.
@@ -197,6 +234,18 @@ impl<'a> Body<'a> {
                 out.push(ROOM);
                 out.extend(to_bytes(room));
             }
+            Self::Bundle(Bundled(bodies)) => out.extend_from_slice(bodies),
+            Self::Check(Check { register, token, epochs }) => {
+                out.push(CHECK);
+                push_u64(out, *register);
+                push_u64(out, *token);
+                out.extend_from_slice(epochs);
+            }
+            Self::Vouch { token, vouched } => {
+                out.push(VOUCH);
+                push_u64(out, *token);
+                push_u64(out, *vouched);
+            }
             Self::Control(control) => {
                 out.push(CONTROL);
                 out.extend(to_bytes(control));
@@ -237,9 +286,62 @@ impl<'a> Body<'a> {
             }
             ACK => Self::Ack(postcard::from_bytes(reader.rest()).ok()?),
             ROOM => Self::Room(postcard::from_bytes(reader.rest()).ok()?),
+            BUNDLE => Self::Bundle(Bundled(bytes)),
+            CHECK => {
+                Self::Check(Check { register: reader.u64()?, token: reader.u64()?, epochs: reader.rest() })
+            }
+            VOUCH => Self::Vouch { token: reader.u64()?, vouched: reader.u64()? },
             CONTROL => Self::Control(postcard::from_bytes(reader.rest()).ok()?),
             _ => return None,
         })
+    }
+}
+
+impl Bundled<'_> {
+    /// Appends a body.
+    #[inline]
+    pub fn push(out: &mut Vec<u8>, body: &Body<'_>) {
+        out.extend_from_slice(&[BUNDLE, 0, 0, 0, 0]);
+        let start = out.len();
+        body.encode(out);
+        let length = (out.len() - start) as u32;
+        out[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
+    }
+}
+
+/// It ends at the padding or at a truncated body.
+impl<'a> Iterator for Bundled<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let mut reader = Reader(self.0);
+        reader.u8().filter(|tag| *tag == BUNDLE)?;
+        let length = reader.u32()?;
+        let (body, rest) = reader.rest().split_at_checked(length as usize)?;
+        self.0 = rest;
+        Some(body)
+    }
+}
+
+impl Check<'_> {
+    /// Its reads, up to the first invalid one.
+    pub fn entries(&self) -> impl Iterator<Item = CheckedEpoch> {
+        let mut reader = Reader(self.epochs);
+        std::iter::from_fn(move || {
+            let place = reader.u8().filter(|place| u32::from(*place) < u64::BITS)?;
+            Some(CheckedEpoch { place, partition: reader.u16()?, epoch: reader.u64()? })
+        })
+    }
+}
+
+impl CheckedEpoch {
+    /// Appends the entry.
+    #[inline]
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.place);
+        out.extend_from_slice(&self.partition.to_le_bytes());
+        push_u64(out, self.epoch);
     }
 }
 

@@ -6,6 +6,7 @@
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register`, `withdrawal`, `rivals` |
 //! | Reads and writes | [`link`] | `routing`, `held`, `reads`, `execute`, `writes`, `confirmations`, `import` |
+//! | Batches | [`link`] | `bundles`, `read_groups` |
 //! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
 //! | Restarts and recovery | [`compare`] | `labels`, `survey`, `resume`, `recover` |
@@ -15,6 +16,7 @@
 //!
 //! Invariant: safety depends on no clock and no failure detector. A node that cannot serve safely stays silent or refuses.
 
+mod bundles;
 pub mod chains;
 pub mod compare;
 pub mod completions;
@@ -38,6 +40,7 @@ mod pacing;
 pub mod paxos;
 mod preload;
 pub mod ramcloud;
+mod read_groups;
 mod reads;
 mod recover;
 mod register;
@@ -71,6 +74,7 @@ use crate::requests::shared::cold::{ParkedFrame, Sender, Waiters};
 use crate::storage::Budget;
 use crate::time::Instant;
 use arc_swap::ArcSwapOption;
+use bundles::Output;
 use chains::{Chains, Id, Process};
 use deadline::Deadline;
 use message::{Body, Control};
@@ -103,6 +107,7 @@ pub struct Strict {
     sessions: sessions::Sessions,
     pacing: pacing::Pacing,
     held: held::Held,
+    read_groups: read_groups::ReadGroups,
     /// The frames that wait for a value on disk. A request is parked as a frame from this node.
     pub(super) waiters: Waiters<ParkedFrame>,
     timers: Mutex<confirmations::Timers>,
@@ -142,6 +147,7 @@ impl Strict {
             pacing: pacing::Pacing::new(config, Arc::clone(&budget)),
             space: space::Space::new(config, budget),
             held: held::Held::default(),
+            read_groups: read_groups::ReadGroups::new(config, seed),
             waiters: Waiters::new(&shared, seed),
             timers: Mutex::default(),
             copies: Mutex::default(),
@@ -167,15 +173,23 @@ impl Strict {
 
     #[inline(never)]
     fn on_frame(&self, turn: &mut Turn<'_>, from: Sender, bytes: &[u8]) {
+        self.on_body(turn, &mut Output::default(), from, bytes);
+    }
+
+    /// Handles a frame's body, or one in a bundle.
+    fn on_body(&self, turn: &mut Turn<'_>, output: &mut Output, from: Sender, bytes: &[u8]) {
         if self.is_closed.load(Ordering::Relaxed) {
             return;
         }
         let sender = turn.view.member(from.member).id.0;
         match Body::decode(bytes) {
-            Some(Body::Request(request)) => self.on_request(turn, request, from.late_by),
+            Some(Body::Request(request)) => self.on_request(turn, output, request, from.late_by),
             Some(Body::Write { partition, epoch, sequence, write }) => {
-                self.on_write(turn, partition, compare::Position { epoch, sequence }, write);
+                self.on_write(turn, output, partition, compare::Position { epoch, sequence }, write);
             }
+            Some(Body::Bundle(bodies)) if !output.is_bundled() => self.on_bundle(turn, from, bodies),
+            Some(Body::Check(check)) => self.on_check(turn, output, sender, check),
+            Some(Body::Vouch { token, vouched }) => self.on_vouch(turn, sender, token, vouched),
             Some(Body::Fetch(key, version)) => self.on_fetch(turn, from, bytes, &key, version),
             Some(Body::Fetched(key, version, value)) => self.on_fetched(turn, key, version, value),
             Some(Body::Append(append, [chunk, _])) => self.on_append(turn, sender, &append, chunk),
@@ -188,7 +202,7 @@ impl Strict {
             Some(Body::Control(Control::Abandoned(offers))) => self.on_abandoned(turn.now, sender, &offers),
             Some(Body::Control(Control::Thaw(partitions))) => self.on_thaw(turn.now, sender, &partitions),
             Some(Body::Control(control)) => self.on_register_message(turn, sender, control),
-            None => turn.outbox.count(Metric::PeerMalformed),
+            Some(Body::Bundle(_)) | None => turn.outbox.count(Metric::PeerMalformed),
         }
     }
 
@@ -202,8 +216,11 @@ impl Strict {
         self.due.clear();
         if !self.is_closed.load(Ordering::Relaxed) {
             self.tick_register(turn);
-            self.tick_writes(turn);
-            self.tick_held(turn);
+            self.bundling(turn, |turn, output| {
+                self.tick_writes(turn, output);
+                self.tick_held(turn, output);
+            });
+            self.tick_checks(turn);
             self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
         }
     }
@@ -238,6 +255,12 @@ impl Strict {
         body.encode(&mut bytes);
         self.shared.link.send(turn.now, turn.view, to, &Message::Strict(&bytes), turn.outbox);
         turn.outbox.give_back(bytes);
+        Self::delay_frames(turn, first, after_offset);
+    }
+
+    /// Makes the frames from index `first` on wait for the fsync of a log offset, unless that is 0.
+    #[inline]
+    fn delay_frames(turn: &mut Turn<'_>, first: usize, after_offset: u64) {
         if after_offset != 0 {
             turn.outbox.require(after_offset);
             turn.outbox.mark_dependent(first);

@@ -1,22 +1,25 @@
 //! GET: the request visits every member of the chain, and the last one answers if it has no unconfirmed write; otherwise the
-//! tail does. Also replaces values that the disk does not return.
+//! tail does. The reads of a batch join a [group](super::read_groups) instead. Also replaces values that the disk does not return.
 //!
 //! Invariant: a value is sent only after all members have vouched for the epoch. A chain that was replaced has a member that
 //! has moved on or a head that is sealed, so it cannot answer.
 
 use super::Strict;
+use super::bundles::Output;
 use super::chains::{Epoch, Id};
 use super::message::{Body, Command, Request};
 use super::routing::Routed;
+use super::slots::Slot;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::peer::{self, Message};
+use crate::requests::op::Client;
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::storage::{ColdValue, Meta};
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value};
 
@@ -24,6 +27,7 @@ impl Strict {
     pub(super) fn read(
         &self,
         turn: &mut Turn<'_>,
+        output: &mut Output,
         partition: u16,
         request: &mut Request<'_>,
         epoch: Epoch,
@@ -35,6 +39,7 @@ impl Strict {
             return Routed::Hold;
         }
         let mut vouched = if epoch == link.epoch() { vouched } else { 0 };
+        let is_first_member = vouched == 0 && link.place().is_some();
         if let Some(place) = link.place() {
             if !link.vouches_for(link.epoch()) && !inject!(self, sealed_heads_serve_reads) {
                 return Routed::Hold;
@@ -49,38 +54,62 @@ impl Strict {
             return Routed::Done;
         }
         request.command = Command::Get { epoch: link.epoch(), vouched };
-        let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
-        let may_answer = link.is_drained() || inject!(self, reads_see_unconfirmed_writes);
-        let next = unvisited
-            .map(|(_, next)| next)
-            .or(link.members().last().filter(|_| !may_answer || link.place().is_none()));
-        if let Some(&next) = next {
+        let is_grouped = is_first_member
+            && output.reads.as_mut().is_some_and(|group| self.may_group(turn, group, &slot, &request.key));
+        if !is_grouped && let Some(next) = self.next_reader(&slot, vouched) {
             return self.towards(turn, next, link.members(), request);
         }
         let mut bytes = turn.outbox.lend();
-        let found = self.shared.read(turn, partition, &request.key, Want::Value, &mut bytes);
-        let cloud = self.ramcloud.as_ref().map(|cloud| (cloud, slot));
-        let (client, now) = (self.local(request.client), turn.now);
-        let mut send = |response: &Response<'_>| match &cloud {
-            Some((cloud, _slot)) => {
-                turn.outbox.count(Metric::Answered);
-                cloud.queue_reply(turn, client, response.status, response.value);
-            }
-            None => self.shared.answer(turn, &client, response),
-        };
-        match found {
-            Lookup::Hit(hit) if !self.shared.replica.expiry.has_passed(hit.expires_at) => {
-                self.shared.respond_with(now, &client, &hit, send);
-            }
-            Lookup::Hit(Hit { version, .. }) if !inject!(self, members_expire_alone) => {
+        let mut found = self.shared.read(turn, partition, &request.key, Want::Value, &mut bytes);
+        if let Lookup::Hit(Hit { version, expires_at, .. }) = found
+            && self.shared.replica.expiry.has_passed(expires_at)
+        {
+            if !inject!(self, members_expire_alone) {
                 turn.outbox.give_back(bytes);
                 return Routed::As(Command::Expire(version));
             }
-            Lookup::Hit(_) | Lookup::Miss { .. } => send(&Response::of_status(client.id, Status::NoSuchKey)),
-            Lookup::Cold(cold) => self.park_read(turn, request, cold, &mut bytes),
+            found = Lookup::Miss { removed: version };
+        }
+        let (client, now) = (self.local(request.client), turn.now);
+        match (output.reads.as_mut().filter(|_| is_grouped), found) {
+            (Some(group), Lookup::Cold(_)) => group.push(partition, &slot, request, None),
+            (Some(group), _) => self.respond(now, &client, &found, |response| {
+                group.push(partition, &slot, request, Some(response))
+            }),
+            (None, Lookup::Cold(cold)) => {
+                drop(slot);
+                self.park_read(turn, request, cold, &mut bytes);
+            }
+            (None, _) => self.respond(now, &client, &found, |response| {
+                turn.outbox.count(Metric::Answered);
+                if let Some(cloud) = &self.ramcloud {
+                    return cloud.queue_reply(turn, client, response.status, response.value);
+                }
+                drop(slot);
+                self.reply(turn, output, &client, response);
+            }),
         }
         turn.outbox.give_back(bytes);
         Routed::Done
+    }
+
+    /// Passes the response to a hit or a miss to `send`.
+    #[inline(always)]
+    fn respond(&self, now: Instant, client: &Client, found: &Lookup<'_>, send: impl FnOnce(&Response<'_>)) {
+        match found {
+            Lookup::Hit(hit) => self.shared.respond_with(now, client, hit, send),
+            Lookup::Miss { .. } => send(&Response::of_status(client.id, Status::NoSuchKey)),
+            Lookup::Cold(_) => unreachable!("such a read waits for the disk"),
+        }
+    }
+
+    /// The member that a read must visit next, unless this one may answer it.
+    #[inline]
+    fn next_reader(&self, Slot { link, .. }: &Slot, vouched: u8) -> Option<Id> {
+        let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
+        let may_answer = link.is_drained() || inject!(self, reads_see_unconfirmed_writes);
+        let tail = link.members().last().filter(|_| !may_answer || link.place().is_none());
+        unvisited.map(|(_, next)| next).or(tail).copied()
     }
 
     /// Whether this node is on a minority side that lacks a part of the chain.

@@ -5,10 +5,11 @@
 //! in flight would then execute twice.
 
 use super::Strict;
+use super::bundles::{Output, STAGE_KEYS};
 use super::message::{Body, Command, Request};
 use crate::cluster::Turn;
-use crate::config::ReplyMode;
-use crate::ids::MemberId;
+use crate::config::{BatchExecution, ReplyMode};
+use crate::ids::{MemberId, RequestKey};
 use crate::metrics::Metric;
 use crate::requests::op::{Action, Client, Op};
 use crate::requests::shared::Shared;
@@ -25,7 +26,7 @@ pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
 /// What became of a request on this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Routed {
-    /// The ledger has counted it.
+    /// The ledger has counted it, or it waits in a read group.
     Done,
     /// It goes on to this member.
     To(super::chains::Id),
@@ -48,14 +49,32 @@ impl Strict {
         if let Some(batch) = batch {
             self.shared.await_replies(turn, batch);
         }
+        let waited = turn.now.since(received_at);
+        if 1 < ops.len() && self.shared.settings.batch_execution != BatchExecution::Split {
+            return self.start_together(turn, ops, waited);
+        }
         for op in ops {
-            self.start(turn, op, turn.now.since(received_at));
+            self.start(turn, &mut Output::default(), op, waited);
         }
     }
 
-    #[inline]
-    fn start(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
-        let (shared, request_key) = (&*self.shared, self.shared.request_key(op));
+    #[inline(never)]
+    fn start_together(&self, turn: &mut Turn<'_>, ops: &[Op<'_>], waited: Duration) {
+        turn.outbox.count_many(Metric::GroupedRequests, ops.len() as u64);
+        self.batching(turn, |turn, output| {
+            for stage in ops.chunks(STAGE_KEYS) {
+                self.prefetch(stage.iter().map(|op| (op.partition, &op.key)));
+                stage.iter().for_each(|op| self.start(turn, output, op, waited));
+            }
+        });
+    }
+
+    #[inline(always)]
+    fn start(&self, turn: &mut Turn<'_>, output: &mut Output, op: &Op<'_>, waited: Duration) {
+        let (shared, is_internal) = (&*self.shared, op.client.reply_to.is_internal());
+        // Nothing needs to recognize the retry of a read that is answered through this node anyway.
+        let request_key =
+            if is_internal && !op.client.mutates { RequestKey(0) } else { shared.request_key(op) };
         let command = match op.action {
             Action::Get | Action::Item(item::Command { verb: Verb::Get, .. }) => {
                 Command::Get { epoch: 0, vouched: 0 }
@@ -73,27 +92,42 @@ impl Strict {
         };
         let (mut client, from) = (op.client, &op.client.reply_to);
         client.front_end = Some(MemberId(self.me));
-        if shared.clients.is_forwarded(turn.now, request_key, from)
-            && shared.settings.reply_mode == ReplyMode::Auto
-        {
-            // The client may be unable to receive direct replies from other members.
-            client.needs_proxy = true;
+        if !is_internal {
+            if shared.clients.is_forwarded(turn.now, request_key, from)
+                && shared.settings.reply_mode == ReplyMode::Auto
+            {
+                // The client may be unable to receive direct replies from other members.
+                client.needs_proxy = true;
+            }
+            shared.clients.note_forwarded(turn.now, request_key, from, client.needs_proxy);
         }
-        shared.clients.note_forwarded(turn.now, request_key, from, client.needs_proxy);
         let request = Request { register: 0, client, hops: 0, waited_ms: 0, key: op.key, command };
-        self.route(turn, request, Some(op), waited);
+        self.route(turn, output, request, Some(op), waited);
     }
 
-    pub(super) fn on_request(&self, turn: &mut Turn<'_>, request: Request<'_>, late_by: Duration) {
+    pub(super) fn on_request(
+        &self,
+        turn: &mut Turn<'_>,
+        output: &mut Output,
+        request: Request<'_>,
+        late_by: Duration,
+    ) {
         turn.outbox.count(Metric::ForwardsReceived);
         // After a clock has frozen, frames seem late for minutes. A read takes several hops, so that must not add up.
         let is_read = matches!(request.command, Command::Get { .. });
         let counted = if is_read { Duration::from_millis(request.waited_ms.into()) } else { Duration::ZERO };
-        self.route(turn, request, None, late_by.saturating_sub(counted));
+        self.route(turn, output, request, None, late_by.saturating_sub(counted));
     }
 
     /// `op` is the decoded form of a request that has just entered at this node.
-    fn route(&self, turn: &mut Turn<'_>, mut request: Request<'_>, op: Option<&Op<'_>>, waited: Duration) {
+    pub(super) fn route(
+        &self,
+        turn: &mut Turn<'_>,
+        output: &mut Output,
+        mut request: Request<'_>,
+        op: Option<&Op<'_>>,
+        waited: Duration,
+    ) {
         let waited_ms = u128::from(request.waited_ms) + waited.as_millis();
         if self.shared.settings.patience.as_millis() < waited_ms || self.is_closed.load(Ordering::Relaxed) {
             return turn.outbox.count(Metric::DroppedUnavailable);
@@ -106,12 +140,15 @@ impl Strict {
         let partition = op.map_or_else(|| Shared::partition_of(turn, &request.key), |op| op.partition);
         let routed = match request.command {
             _ if register == 0 || register != request.register => Routed::Hold,
-            Command::Get { epoch, vouched } => self.read(turn, partition, &mut request, epoch, vouched),
+            Command::Get { epoch, vouched } => {
+                self.read(turn, output, partition, &mut request, epoch, vouched)
+            }
             Command::Mutate(hash, _) | Command::Item(hash, _) => {
-                self.order(turn, partition, &request, op, hash)
+                self.order(turn, output, partition, &request, op, hash)
             }
             Command::Expire(version) => self.order(
                 turn,
+                output,
                 partition,
                 &request,
                 None,
@@ -123,16 +160,27 @@ impl Strict {
                 let client = Client { mutates: matches!(command, Command::Expire(_)), ..request.client };
                 self.route(
                     turn,
+                    output,
                     Request { client, command, hops: request.hops.max(1), ..request },
                     None,
                     Duration::ZERO,
                 );
             }
+            // The handler begins one round for all its replies.
+            Routed::Done if output.is_bundled() => {
+                self.ramcloud.iter().for_each(|cloud| _ = cloud.check_credit())
+            }
             Routed::Done => self.ramcloud.iter().for_each(|cloud| self.pump_replies(turn, cloud)),
             Routed::To(_) if HOPS_MAX <= request.hops => turn.outbox.count(Metric::DroppedHops),
             Routed::To(next) => {
                 turn.outbox.count(Metric::Forwarded);
-                self.send(turn, next, &Body::Request(Request { hops: request.hops + 1, ..request }), 0);
+                self.emit(
+                    turn,
+                    output,
+                    next,
+                    &Body::Request(Request { hops: request.hops + 1, ..request }),
+                    0,
+                );
             }
             Routed::Hold => {
                 if !self.held.push(turn.now, request, &self.due) {
@@ -159,7 +207,7 @@ impl Strict {
         Routed::Done
     }
 
-    pub(super) fn tick_held(&self, turn: &mut Turn<'_>) {
+    pub(super) fn tick_held(&self, turn: &mut Turn<'_>, output: &mut Output) {
         for held in self.held.take_due(turn.now, &self.due) {
             // A pause may have frozen the clock, so that the request is older than it seems.
             if held.since < self.shared.states.fenced_at() {
@@ -168,6 +216,7 @@ impl Strict {
                 // Rounded up, or a request that is tried often would never age.
                 self.route(
                     turn,
+                    output,
                     held.request(),
                     None,
                     turn.now.since(held.since) + Duration::from_micros(999),
@@ -179,6 +228,6 @@ impl Strict {
     /// The client requests that this node holds.
     #[must_use]
     pub fn unanswered(&self) -> usize {
-        self.held.len()
+        self.held.len() + self.read_groups.reads()
     }
 }

@@ -6,20 +6,35 @@ use super::chains::{Id, Proposal};
 use super::compare::Label;
 use super::completions::Completions;
 use super::link::{Link, Sequence};
+use super::message::Write;
 use crate::time::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_client::Key;
+use xxhash_rust::xxh3::xxh3_64;
 
-/// An encoded [`Write`](super::message::Write) that the tail has not confirmed.
+/// An encoded [`Write`] that the tail has not confirmed.
 #[derive(Debug)]
 pub(super) struct Unconfirmed {
     /// The hash of its request; 0 if it has none.
     pub(super) request: u64,
+    /// The hash of the key that it changes; 0 if it changes none.
+    key: u64,
     pub(super) bytes: Box<[u8]>,
 }
 
 impl Unconfirmed {
+    /// `bytes` is the write's encoding.
+    #[inline]
+    pub(super) fn new(write: &Write<'_>, bytes: &[u8]) -> Self {
+        Self {
+            request: write.request.as_ref().map_or(0, |(hash, _)| *hash),
+            key: write.effect.as_ref().map_or(0, |effect| xxh3_64(effect.key.as_bytes())),
+            bytes: bytes.into(),
+        }
+    }
+
     /// Its size, rounded up.
     pub(super) fn kib(&self) -> usize {
         self.bytes.len().div_ceil(1 << 10)
@@ -51,6 +66,17 @@ pub(super) struct Slot {
     pub(super) freezes: u64,
 }
 
+impl Slot {
+    /// Whether no unconfirmed write changes this key.
+    #[inline]
+    pub(super) fn is_committed(&self, key: &Key) -> bool {
+        self.link.is_drained() || {
+            let hash = xxh3_64(key.as_bytes());
+            self.link.unconfirmed().iter().all(|write| write.key != hash)
+        }
+    }
+}
+
 /// A set of partitions that any thread may add to.
 #[derive(Debug)]
 pub(super) struct Marks(Box<[AtomicU64]>);
@@ -60,8 +86,12 @@ impl Marks {
         Self((0..partitions.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
     }
 
+    /// Under load most partitions are marked already, and a load does not take the cache line from other workers.
     pub(super) fn add(&self, partition: u16) {
-        self.0[usize::from(partition / 64)].fetch_or(1 << (partition % 64), Ordering::SeqCst);
+        let (word, bit) = (&self.0[usize::from(partition / 64)], 1 << (partition % 64));
+        if word.load(Ordering::SeqCst) & bit == 0 {
+            word.fetch_or(bit, Ordering::SeqCst);
+        }
     }
 
     /// Empties the set.

@@ -4,7 +4,7 @@
 //! Invariant: with `durability=sync` a member forwards a write only after its own fsync.
 
 use super::Strict;
-use super::chains::Id;
+use super::bundles::Output;
 use super::compare::Position;
 use super::confirmations::RESEND_AFTER;
 use super::detector::Pressure;
@@ -33,6 +33,7 @@ impl Strict {
     pub(super) fn order(
         &self,
         turn: &mut Turn<'_>,
+        output: &mut Output,
         partition: u16,
         request: &Request<'_>,
         op: Option<&Op<'_>>,
@@ -137,7 +138,7 @@ impl Strict {
             160 + write.effect.and_then(|it| it.value).map_or(0, |value| value.bytes.len()),
         );
         write.encode(&mut bytes);
-        self.pass_on(turn, partition, slot, &write, &bytes);
+        self.pass_on(turn, output, partition, slot, &write, &bytes);
         Routed::Done
     }
 
@@ -177,6 +178,7 @@ impl Strict {
     pub(super) fn on_write(
         &self,
         turn: &mut Turn<'_>,
+        output: &mut Output,
         partition: u16,
         Position { epoch, sequence }: Position,
         bytes: &[u8],
@@ -197,7 +199,7 @@ impl Strict {
                 }
                 return;
             }
-            Arrival::Next | Arrival::Early => self.apply(turn, partition, &mut slot, bytes),
+            Arrival::Next | Arrival::Early => self.apply(turn, output, partition, &mut slot, bytes),
         }
         while let next = slot.link.applied() + 1
             && let Some(early) = slot.early.first_entry().filter(|early| *early.key() <= next)
@@ -205,13 +207,13 @@ impl Strict {
             let (sequence, bytes) = early.remove_entry();
             self.space.on_released(bytes.len());
             if sequence == next {
-                self.apply(turn, partition, &mut slot, &bytes);
+                self.apply(turn, output, partition, &mut slot, &bytes);
             }
         }
     }
 
     /// Applies the next write from upstream. If it cannot, the predecessor sends it again.
-    fn apply(&self, turn: &mut Turn<'_>, partition: u16, slot: &mut Slot, bytes: &[u8]) {
+    fn apply(&self, turn: &mut Turn<'_>, output: &mut Output, partition: u16, slot: &mut Slot, bytes: &[u8]) {
         let Some(write) = Write::decode(bytes) else { return turn.outbox.count(Metric::PeerMalformed) };
         if !slot.link.is_drained() && !self.space.may_buffer() {
             return turn.outbox.count(Metric::PeerShed);
@@ -236,7 +238,7 @@ impl Strict {
             }
         }
         turn.outbox.count(Metric::WritesApplied);
-        self.pass_on(turn, partition, slot, &write, bytes);
+        self.pass_on(turn, output, partition, slot, &write, bytes);
     }
 
     /// A member that cannot take writes for a whole suspicion timeout leaves the chain, if two others remain.
@@ -257,6 +259,7 @@ impl Strict {
     pub(super) fn pass_on(
         &self,
         turn: &mut Turn<'_>,
+        output: &mut Output,
         partition: u16,
         slot: &mut Slot,
         write: &Write<'_>,
@@ -264,10 +267,10 @@ impl Strict {
     ) {
         self.complete(turn.now, partition, slot, write);
         let sequence = self.append(turn.now, partition, slot, write, bytes);
-        if let Some(next) = slot.link.successor() {
-            self.send_write(turn, next, partition, slot, sequence, bytes);
+        if slot.link.successor().is_some() {
+            self.send_write(turn, output, partition, slot, sequence, bytes);
         } else {
-            self.acknowledge(turn, write);
+            self.acknowledge(turn, output, write);
             if !slot.link.is_head() {
                 self.confirm_soon(turn.now, partition);
             }
@@ -297,7 +300,7 @@ impl Strict {
         }
         slot.link.push(|| {
             self.space.on_buffered(bytes.len());
-            Unconfirmed { request: write.request.map_or(0, |(hash, _)| hash), bytes: bytes.into() }
+            Unconfirmed::new(write, bytes)
         })
     }
 
@@ -307,25 +310,28 @@ impl Strict {
         matches!(write.status, Status::OutOfSpace) && self.shared.replica.is_read_only()
     }
 
+    /// Sends a write to the successor.
     pub(super) fn send_write(
         &self,
         turn: &mut Turn<'_>,
-        to: Id,
+        output: &mut Output,
         partition: u16,
         slot: &Slot,
         sequence: Sequence,
         write: &[u8],
     ) {
+        let Some(to) = slot.link.successor() else { return };
         let after_offset = if inject!(self, chained_writes_skip_fsync) { 0 } else { slot.logged_until };
-        self.send(
+        self.emit(
             turn,
+            output,
             to,
             &Body::Write { partition, epoch: slot.link.epoch(), sequence, write },
             after_offset,
         );
     }
 
-    pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, write: &Write<'_>) {
+    pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, output: &mut Output, write: &Write<'_>) {
         let Some(client) = write.request.map(|(_, client)| self.local(client)) else { return };
         let stored = write.effect.filter(|effect| effect.form == Form::Item).and_then(|effect| effect.value);
         let payload = self.shared.reply_to_write(turn.now, stored).as_ref().map(encoded);
@@ -338,13 +344,19 @@ impl Strict {
             );
         }
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
-            Some(committed) => self.shared.acknowledge(turn, &client, committed, payload.as_deref()),
+            Some(committed) => match &mut output.replies {
+                Some(replies) => {
+                    self.shared.acknowledge_into(turn, replies, &client, committed, payload.as_deref())
+                }
+                None => self.shared.acknowledge(turn, &client, committed, payload.as_deref()),
+            },
             None => {
                 if !self.is_unlogged_refusal(write) {
                     self.shared.require_log(turn);
                 }
-                self.shared.reply(
+                self.reply(
                     turn,
+                    output,
                     &client,
                     &violet_client::Response::of_status(client.id, write.status),
                 );

@@ -57,7 +57,7 @@ impl RamCloud {
 
     /// Makes writes wait if they have used up their credit, and returns whether they have.
     #[inline]
-    pub(super) fn check_credit(&self) -> bool {
+    pub(in super::super) fn check_credit(&self) -> bool {
         let is_throttled = self.is_throttled();
         if is_throttled {
             self.log.note_throttled(true);

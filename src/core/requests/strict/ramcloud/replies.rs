@@ -6,7 +6,7 @@ use super::RamCloud;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::op::Client;
-use crate::requests::shared::commit::Evidence;
+use crate::requests::shared::{self, commit::Evidence};
 use crate::requests::strict::Strict;
 use std::ops::Range;
 use violet_client::{Response, Status, Value};
@@ -116,20 +116,27 @@ impl Strict {
     }
 
     pub(super) fn send_replies(&self, turn: &mut Turn<'_>, Batch { replies, values }: Batch) {
+        let mut joined = shared::replies::Replies::default();
         for Reply { client, status, value } in replies {
             match client.mutates.then(|| self.shared.commit(turn, Evidence::AtTail(status))).flatten() {
-                Some(committed) => {
-                    self.shared.acknowledge(turn, &client, committed, value.map(|(place, _)| &values[place]))
-                }
+                Some(committed) => self.shared.acknowledge_into(
+                    turn,
+                    &mut joined,
+                    &client,
+                    committed,
+                    value.map(|(place, _)| &values[place]),
+                ),
                 None => {
                     let value = value.map(|(place, version)| Value { bytes: &values[place], version });
-                    self.shared.reply(
+                    self.shared.reply_into(
                         turn,
+                        &mut joined,
                         &client,
                         &Response { value, ..Response::of_status(client.id, status) },
                     );
                 }
             }
         }
+        self.shared.send_replies(turn, joined);
     }
 }

@@ -1,0 +1,243 @@
+//! The reads of a batch share one epoch check. A member reads its own copies, asks the other members of their chains in
+//! parallel whether the epochs still hold, and then replies. A read that one of them does not vouch for starts again, and
+//! travels its chain alone.
+//!
+//! Invariant: a grouped read has seen no unconfirmed write, and every member has vouched for its epoch after it began.
+
+use super::Strict;
+use super::bundles::Output;
+use super::chains::{Epoch, Id};
+use super::message::{Body, Check, CheckedEpoch, Command, Request};
+use super::slots::Slot;
+use crate::cluster::Turn;
+use crate::config::Config;
+use crate::ids::{MemberId, Token};
+use crate::metrics::Metric;
+use crate::requests::op::Client;
+use crate::requests::shared::batch::places_in;
+use crate::requests::shared::pending::{Next, Pending};
+use crate::time::{Duration, Instant};
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use violet_client::{Key, Response, Status, Value};
+
+/// Each read of a group has a bit.
+const READS_MAX: usize = u64::BITS as usize;
+/// The waiting groups may take this fraction (1/n) of `memory-mib`.
+const MEMORY_SHARE: usize = 64;
+/// The timeout of a check beyond two RTTs. It is below the clients' shortest timeout.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
+/// The initial size of a group's buffers.
+const READS_EXPECTED: usize = 16;
+const VALUE_BYTES_EXPECTED: usize = 2 << 10;
+
+/// The groups that wait for their check.
+#[derive(Debug)]
+pub(super) struct ReadGroups {
+    table: Pending<Box<ReadGroup>>,
+    reads: AtomicUsize,
+    bytes: AtomicUsize,
+    bytes_max: usize,
+}
+
+/// Reads that were executed here, with their replies.
+#[derive(Debug, Default)]
+pub(super) struct ReadGroup {
+    reads: Vec<GroupedRead>,
+    values: Vec<u8>,
+    /// The other members of their chains.
+    members: Vec<Asked>,
+    /// A bit for each read that a member has declined.
+    declined: u64,
+    since: Instant,
+    /// In sync mode, the log offset that the replies depend on.
+    required: u64,
+}
+
+#[derive(Debug)]
+struct Asked {
+    id: Id,
+    /// A bit for each read that waits for it.
+    waiting: u64,
+}
+
+#[derive(Debug)]
+struct GroupedRead {
+    client: Client,
+    key: Key,
+    hops: u8,
+    waited_ms: u16,
+    partition: u16,
+    epoch: Epoch,
+    /// `None` if the value is on disk. The read then continues here after the check.
+    status: Option<Status>,
+    /// The value's place in the group, and its version.
+    value: Option<(Range<usize>, i32)>,
+}
+
+impl ReadGroups {
+    pub(super) fn new(config: &Config, seed: u64) -> Self {
+        let bytes_max = ((config.memory_mib as usize) << 20) / MEMORY_SHARE;
+        Self { table: Pending::new(usize::MAX, seed), reads: 0.into(), bytes: 0.into(), bytes_max }
+    }
+
+    /// The number of waiting reads.
+    pub(super) fn reads(&self) -> usize {
+        self.reads.load(Ordering::Relaxed)
+    }
+}
+
+impl ReadGroup {
+    /// Adds a read that [`Strict::may_group`] has admitted under the same hold of the slot's lock.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        partition: u16,
+        slot: &Slot,
+        request: &Request<'_>,
+        response: Option<&Response<'_>>,
+    ) {
+        if self.reads.is_empty() {
+            self.reads.reserve(READS_EXPECTED);
+            self.values.reserve(VALUE_BYTES_EXPECTED);
+        }
+        for id in slot.link.members() {
+            if let Some(member) = self.members.iter_mut().find(|member| member.id == *id) {
+                member.waiting |= 1 << self.reads.len();
+            }
+        }
+        let value = response.and_then(|it| it.value).map(|Value { bytes, version }| {
+            self.values.extend_from_slice(bytes);
+            (self.values.len() - bytes.len()..self.values.len(), version)
+        });
+        let Request { client, key, hops, waited_ms, .. } = *request;
+        let (epoch, status) = (slot.link.epoch(), response.map(|it| it.status));
+        self.reads.push(GroupedRead { client, key, hops, waited_ms, partition, epoch, status, value });
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.reads.capacity() * size_of::<GroupedRead>() + self.values.capacity()
+    }
+
+    /// A bit for each read that waits for a member.
+    fn waiting(&self) -> u64 {
+        self.members.iter().fold(0, |all, member| all | member.waiting)
+    }
+
+    #[inline]
+    fn response(&self, read: &GroupedRead) -> Option<Response<'_>> {
+        let value = read.value.clone().map(|(place, version)| Value { bytes: &self.values[place], version });
+        Some(Response { value, ..Response::of_status(read.client.id, read.status?) })
+    }
+}
+
+impl Strict {
+    /// Whether a read at this member of a chain may join a group. If so, the group now lists the other members.
+    #[inline]
+    pub(super) fn may_group(&self, turn: &Turn<'_>, group: &mut ReadGroup, slot: &Slot, key: &Key) -> bool {
+        let (groups, members) = (&self.read_groups, slot.link.members());
+        let is_eligible = 1 < members.len()
+            && group.reads.len() < READS_MAX
+            && groups.bytes.load(Ordering::Relaxed) + group.bytes() < groups.bytes_max
+            && (slot.is_committed(key) || inject!(self, grouped_reads_see_unconfirmed_writes))
+            && !self.space.is_any_overdue(members);
+        if !is_eligible {
+            return false;
+        }
+        for &id in members.iter().filter(|id| **id != self.me) {
+            if group.members.iter().all(|member| member.id != id) {
+                if self.index_if_bundling(turn, id).is_none() {
+                    return false;
+                }
+                group.members.push(Asked { id, waiting: 0 });
+            }
+        }
+        true
+    }
+
+    /// Asks the members to vouch for a group's reads.
+    pub(super) fn begin_check(&self, turn: &mut Turn<'_>, output: &mut Output, mut group: Box<ReadGroup>) {
+        if group.reads.is_empty() {
+            return;
+        }
+        let (groups, register) = (&self.read_groups, self.register_id.load(Ordering::Acquire));
+        // The answer to a check of the previous process must match none of this one.
+        let token = groups.table.token().wrapping_add(self.process().incarnation);
+        let mut epochs = turn.outbox.lend();
+        for member in group.members.iter().filter(|member| member.waiting != 0) {
+            epochs.clear();
+            for place in places_in(member.waiting) {
+                let GroupedRead { partition, epoch, .. } = group.reads[place];
+                CheckedEpoch { place: place as u8, partition, epoch }.encode(&mut epochs);
+            }
+            self.emit(turn, output, member.id, &Body::Check(Check { register, token, epochs: &epochs }), 0);
+        }
+        turn.outbox.give_back(epochs);
+        (group.since, group.required) = (turn.now, self.shared.required(turn));
+        groups.reads.fetch_add(group.reads.len(), Ordering::Relaxed);
+        groups.bytes.fetch_add(group.bytes(), Ordering::Relaxed);
+        let round_trip = turn.farthest(group.members.iter().map(|member| MemberId(member.id)));
+        let deadline = turn.now + CHECK_TIMEOUT + 2 * round_trip;
+        groups.table.insert(token, deadline, group);
+        self.due.wake_at(deadline);
+    }
+
+    pub(super) fn on_check(&self, turn: &mut Turn<'_>, output: &mut Output, from: Id, check: Check<'_>) {
+        let is_same_register = check.register == self.register_id.load(Ordering::Acquire);
+        let mut vouched = 0;
+        for CheckedEpoch { place, partition, epoch } in check.entries().filter(|_| is_same_register) {
+            let holds = self.slots.get(partition).is_some_and(|slot| slot.link.vouches_for(epoch));
+            vouched |= u64::from(holds || inject!(self, checks_ignore_epochs)) << place;
+        }
+        self.emit(turn, output, from, &Body::Vouch { token: check.token, vouched }, 0);
+    }
+
+    pub(super) fn on_vouch(&self, turn: &mut Turn<'_>, from: Id, token: Token, vouched: u64) {
+        let updated = self.read_groups.table.update(token, |group| {
+            if let Some(member) = group.members.iter_mut().find(|member| member.id == from) {
+                group.declined |= std::mem::take(&mut member.waiting) & !vouched;
+            }
+            (if group.waiting() == 0 { Next::Remove } else { Next::Keep }, ())
+        });
+        if let Some(((), Some(group))) = updated {
+            self.end_check(turn, &group);
+        }
+    }
+
+    pub(super) fn tick_checks(&self, turn: &mut Turn<'_>) {
+        let table = &self.read_groups.table;
+        table.each_due(turn.now, |token| {
+            if let Some(((), Some(group))) = table.update(token, |_| (Next::Remove, ())) {
+                self.end_check(turn, &group);
+            }
+        });
+        self.due.wake_at(table.earliest());
+    }
+
+    /// Answers the reads that all members have vouched for, and starts the others again.
+    fn end_check(&self, turn: &mut Turn<'_>, group: &ReadGroup) {
+        self.read_groups.reads.fetch_sub(group.reads.len(), Ordering::Relaxed);
+        self.read_groups.bytes.fetch_sub(group.bytes(), Ordering::Relaxed);
+        let failed = group.declined | if inject!(self, silent_members_vouch) { 0 } else { group.waiting() };
+        turn.outbox.count_many(
+            Metric::StrictGroupedReads,
+            group.reads.len() as u64 - u64::from(failed.count_ones()),
+        );
+        turn.outbox.require(group.required);
+        let register = self.register_id.load(Ordering::Acquire);
+        self.bundling(turn, |turn, output| {
+            for (place, read) in group.reads.iter().enumerate() {
+                let is_vouched = failed >> place & 1 == 0;
+                if is_vouched && let Some(response) = group.response(read) {
+                    turn.outbox.count(Metric::Answered);
+                    self.reply(turn, output, &self.local(read.client), &response);
+                } else {
+                    let GroupedRead { client, key, hops, waited_ms, epoch, .. } = *read;
+                    let command = Command::Get { epoch, vouched: if is_vouched { u8::MAX } else { 0 } };
+                    let request = Request { register, client, hops, waited_ms, key, command };
+                    self.route(turn, output, request, None, turn.now.since(group.since));
+                }
+            }
+        });
+    }
+}
