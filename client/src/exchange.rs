@@ -240,8 +240,12 @@ impl Exchange {
     pub fn of_batch(batch: &Batch, format: Format, id: MessageId, policy: &RetryPolicy) -> Self {
         let mut datagram = Vec::new();
         batch.encode(format, id, &mut datagram);
-        let is_write = |request| {
-            wire::decode_request(request, wire::Accept::Auto).is_ok_and(|it| it.operation.is_write())
+        let is_write = |request| match wire::decode_request(request, wire::Accept::Auto) {
+            Ok(Request { format, operation: Operation::Unknown(item::COMMAND), .. }) => {
+                item::Command::decode(format, request)
+                    .is_ok_and(|(_, command)| command.verb != item::Verb::Get)
+            }
+            other => other.is_ok_and(|it| it.operation.is_write()),
         };
         let mutates = batch::requests(format, &datagram).is_ok_and(|mut requests| requests.any(is_write));
         Self { mutates, ..Self::of_datagram(format, batch::COMMAND, id, datagram, policy) }
@@ -923,6 +927,21 @@ mod tests {
         }
         let get = Request { operation: Operation::Get { key: Key::parse(b"key").unwrap() }, ..put(format) };
         assert_eq!(resend_age(Exchange::new(&get, &slow), Duration::MAX, Duration::ZERO), seconds(57));
+    }
+
+    #[test]
+    fn a_batch_with_an_item_write_is_not_resent_after_the_age_limit() {
+        for (verb, expected) in [(item::Verb::Get, Step::Send), (item::Verb::Increment, Step::Done)] {
+            let (mut batch, mut request, id) = (Batch::default(), Vec::new(), MessageId([0xf5; 16]));
+            item::Command { verb, name: b"name", ..item::Command::default() }.encode(
+                Format::Raw,
+                id,
+                &mut request,
+            );
+            assert!(batch.push(&request));
+            let exchange = Exchange::of_batch(&batch, Format::Raw, id, &RetryPolicy::default());
+            assert_eq!(exchange.continuing(Some(Duration::ZERO)).poll(2 * RESEND_AGE_MAX), expected);
+        }
     }
 
     #[test]

@@ -187,6 +187,7 @@ metrics! {
         RecordsEvicted "records_evicted" "records" "Records dropped by when-full=evict or flush_all."
         ItemsRefreshed "items_refreshed" "items" "Old records that a hit has written again, so that they are evicted later."
         FramesStreamed "frames_streamed" "frames" "Frames with a large value that were sent over TCP."
+        LargeRepliesDropped "large_replies_dropped" "replies" "Replies with a large value that were dropped because too many waited to be sent. Their reads are retried."
         MemcachedAccepted "memcached_accepted" "connections" "Connections accepted on the memcached port."
         MemcachedRefused "memcached_refused" "connections" "Memcached connections refused by allow-clients or memcached-connections."
         MemcachedJobsQueued "memcached_jobs_queued" "jobs" "Groups of memcached connections handed to the workers."

@@ -7,6 +7,7 @@ use crate::events::{Event, Level};
 use crate::ids::{MemberId, OwnAddress, Token};
 use crate::metrics::times::command_of;
 use crate::metrics::{Metric, Sheet};
+use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::storage::ColdValue;
 use crate::time::Instant;
 use std::cell::Cell;
@@ -20,6 +21,9 @@ pub const AMPLIFICATION_MAX: usize = 3;
 
 /// A lent buffer that a large value has grown beyond this is not kept.
 const SCRATCH_BYTES_MAX: usize = 128 * 1024;
+
+/// Large values are dropped while an outbox holds this much. A single `get` can ask for a whole window of them.
+const LARGE_VALUES_BYTES_MAX: usize = 16 << 20;
 
 /// One received datagram.
 #[derive(Clone, Copy, Debug)]
@@ -206,6 +210,17 @@ impl Outbox {
     /// Adds a reply to a memcached connection.
     pub fn reply_to_connection(&mut self, id: u64, write: impl FnOnce(&mut Vec<u8>)) {
         self.push(Lane::Client, OwnAddress::default(), Destination::Connection(id), write);
+        self.limit_large_values();
+    }
+
+    /// Drops the last message if it carries a large value and too many wait to be sent. Its request is retried.
+    pub fn limit_large_values(&mut self) {
+        if LARGE_VALUES_BYTES_MAX < self.buffer.len()
+            && self.sends.last().is_some_and(|last| DATAGRAM_FRAME_BYTES_MAX < last.bytes())
+        {
+            self.withdraw_last();
+            self.count(Metric::LargeRepliesDropped);
+        }
     }
 
     /// Removes the last datagram.
@@ -458,5 +473,20 @@ impl Outbox {
     /// Whether [`Outbox::request_commit`] was called since the last time.
     pub fn take_commit_request(&mut self) -> bool {
         self.wants_commit && std::mem::take(&mut self.wants_commit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::Metrics;
+
+    #[test]
+    fn excess_large_replies_are_dropped_and_small_ones_are_not() {
+        let mut outbox = Outbox::new(Metrics::default().sheet());
+        for bytes in [1 << 20; 20].into_iter().chain([100]) {
+            outbox.reply_to_connection(1, |out| out.resize(out.len() + bytes, 0));
+        }
+        assert_eq!(outbox.sends().iter().map(Send::bytes).sum::<usize>(), LARGE_VALUES_BYTES_MAX + 100);
     }
 }

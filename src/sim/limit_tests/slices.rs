@@ -205,3 +205,13 @@ fn long_values_travel_alone_and_end_a_group() {
     );
     assert_eq!(cluster.count(0, Metric::GroupedRequests) - before, 256 / 32);
 }
+
+#[test]
+fn a_remote_read_keeps_its_place_among_the_writes_of_its_key() {
+    let mut cluster = Cluster::new(2, &[("format", "2"), ("replicas", "1")]);
+    let key = cluster.key_coordinated_by(1);
+    let get = item(0, Verb::Get, &key, 0);
+    assert_eq!(cluster.trace_batch(&batch([put(1, key), get.clone()])).0, [Status::Success; 2]);
+    cluster.run_batch(batch([item(2, Verb::Set, &key, ENTRY_BYTES_MAX + 1)]));
+    assert_eq!(cluster.trace_batch(&batch([get, item(3, Verb::Remove, &key, 0)])).0, [Status::Success; 2]);
+}

@@ -215,6 +215,7 @@ impl Shared {
             let message =
                 Message::Reply { client: to.to_wire(), asked, token: fast_path, datagram: &datagram };
             self.send(turn, front_end, &message);
+            turn.outbox.limit_large_values();
             turn.outbox.give_back(datagram);
         } else if !needs_proxy && let ReplyTo::Datagram(address) = to {
             // A node that is not the front end was not asked at any address of its own.

@@ -18,7 +18,7 @@ use crate::peer::Message;
 use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::staging::is_replica;
-use crate::requests::op::{Action, Client, Op};
+use crate::requests::op::{Action, Client, Op, ReplyTo};
 use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::read::{Hit, Lookup, Want};
@@ -48,15 +48,14 @@ impl FrontEnd {
             (Scatter::default(), turn.outbox.lend(), shared.has_items());
         let declined = shared.start_in_stages(turn, ops, |turn, op| match &op.action.change() {
             _ if !has_items && matches!(op.action, Action::Item(_)) => false,
-            None => self.try_read(turn, op, &mut value, &mut reads, writes.replies()),
+            None => self.try_read(turn, op, ops, &mut value, &mut reads, writes.replies()),
             Some(change) => writes.try_add(turn, op, change) || self.try_forward(turn, op, &mut forwards),
         });
         turn.outbox.give_back(value);
         let grouped = ops.len() - forwards.entries.len() - declined.count_ones() as usize;
         turn.outbox.count_many(Metric::GroupedRequests, grouped as u64);
-        // Reads leave first, so that a replica does not show them a later write of the slice.
-        reads.send(turn);
         writes.replicate(turn);
+        reads.send(turn);
         if let count @ 1.. = forwards.entries.len() as u64 {
             turn.outbox.count_many(Metric::Forwarded, count);
             turn.outbox.count_many(Metric::GroupedForwards, count);
@@ -72,12 +71,13 @@ impl FrontEnd {
         &self,
         turn: &mut Turn<'_>,
         op: &Op<'_>,
+        slice: &[Op<'_>],
         value: &mut Vec<u8>,
         reads: &mut ReadGrouping<'_>,
         replies: &mut Replies,
     ) -> bool {
         if !is_replica(turn, op.partition) {
-            return reads.try_fetch(turn, &GroupedRead::of(op));
+            return !is_written(op, slice) && reads.try_fetch(turn, &GroupedRead::of(op));
         }
         if !self.trusts_local_hit(turn, op) {
             return false;
@@ -87,7 +87,10 @@ impl FrontEnd {
             Lookup::Miss { .. } if self.is_only_holder(turn, op.partition) => {
                 self.add_miss(turn, replies, &op.client)
             }
-            Lookup::Miss { .. } => return reads.try_confirm(turn, &GroupedRead::of(op), turn.view.me()),
+            Lookup::Miss { .. } => {
+                return !is_written(op, slice)
+                    && reads.try_confirm(turn, &GroupedRead::of(op), turn.view.me());
+            }
             Lookup::Cold(_) => return false,
         }
         true
@@ -137,4 +140,11 @@ impl FrontEnd {
         });
         true
     }
+}
+
+/// Whether a batch also writes the key of a read, so that separate groups could reorder the two. A connection never submits both.
+#[inline(never)]
+fn is_written(read: &Op<'_>, slice: &[Op<'_>]) -> bool {
+    matches!(read.client.reply_to, ReplyTo::BatchSlot { .. })
+        && slice.iter().any(|op| op.partition == read.partition && op.client.mutates && op.key == read.key)
 }

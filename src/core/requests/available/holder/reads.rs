@@ -76,6 +76,7 @@ impl Holder {
                 let item = hit.item_to_wire();
                 let message = Message::ReadValue { token, version, value, item };
                 self.shared.send(turn, from, &message);
+                turn.outbox.limit_large_values();
             }
             ReadRole::Confirm | ReadRole::Record => {
                 let message = Message::ReadHit { token, version };
