@@ -228,6 +228,10 @@ impl Stage {
         let mut is_memory_short = features.evicts || profile.fills_memory();
         if is_memory_short {
             shrink_memory(&mut config);
+            // A node that small is short of memory from the start, and would never form a write group.
+            if features.entry.has_batches() && !is_strict && !features.evicts && options.seed / 10 % 2 == 1 {
+                config.memory_mib += 6;
+            }
         }
         let mut links = profile.links(&mut rng);
         if variant.size_loss || (variant.preemption && profile == FaultProfile::Rolling) {

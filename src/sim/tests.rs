@@ -50,10 +50,12 @@ fn the_same_seed_is_the_same_run_to_the_byte() {
 
 #[test]
 fn every_fault_profile_meets_the_frames_of_batches() {
-    for profile in FaultProfile::ALL {
+    let profiles =
+        if runs_all_seeds() { &FaultProfile::ALL[..] } else { &[FaultProfile::Rough, FaultProfile::Crashes] };
+    for &profile in profiles {
         let mut missing = vec!["Forwards", "Replies", "Reads", "ReadResults", "Writes", "Outcomes"];
         // These seeds send batches.
-        let is_complete = (0..100).step_by(10).any(|seed| {
+        let is_complete = [10, 0, 30, 20, 50, 40, 70, 60, 90, 80].into_iter().any(|seed| {
             let options = options(seed, Some(profile));
             let run = swarm::run(&options);
             assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));

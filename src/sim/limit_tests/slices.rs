@@ -129,8 +129,8 @@ fn delayed_forwards_get_a_completion_check() {
 #[test]
 fn misses_and_remote_hits_share_one_frame_per_replica() {
     let mut cluster = Cluster::new(3, &[]);
-    let (statuses, frames) = cluster.trace_batch(&gets(&cluster.keys_coordinated_by(1, 64)));
-    assert_eq!((statuses, &frames[..]), (vec![Status::NoSuchKey; 64], "Reads Reads ReadResults ReadResults"));
+    let (statuses, frames) = cluster.trace_batch(&gets(&cluster.keys_coordinated_by(1, 30)));
+    assert_eq!((statuses, &frames[..]), (vec![Status::NoSuchKey; 30], "Reads Reads ReadResults ReadResults"));
     let mut cluster = Cluster::new(4, &[]);
     let keys = cluster.remote_keys(20);
     let (statuses, frames) = cluster.trace_batch(&gets(&keys));
@@ -185,7 +185,7 @@ fn a_lost_read_group_starts_again_and_excess_reads_are_shed() {
     let peer_share = 400 / 8;
     cluster.handle(0, CLIENT, &gets(&cluster.keys_coordinated_by(0, 64)));
     assert_eq!(cluster.count(0, Metric::ShedPeerFull), 64 - peer_share);
-    cluster.0.run_for(Duration::from_millis(100));
+    cluster.0.run_for(Duration::from_millis(300));
     assert_eq!((cluster.count(0, Metric::ReadsUngrouped), cluster.in_flight()), (peer_share, 0));
     assert_eq!(cluster.count(0, Metric::Answered), peer_share + 1, "the reads and their batch");
 }

@@ -23,6 +23,7 @@ const READS_ONLY: Duration = Duration::from_secs(2);
 impl Stage {
     /// One member at a time is paused, partitioned or stopped while keys are deleted and short-lived items fill the memory.
     pub(super) fn delete_under_churn(&mut self, until: Instant) {
+        self.run_write_groups();
         let (nodes, replicas) = (self.first, self.config.replicas.min(self.first));
         self.settle();
         self.add_ballast(BALLAST_PERCENT * (nodes - 1).max(replicas) / nodes);

@@ -80,6 +80,7 @@ impl Stage {
 
     pub(super) fn operate_nearly_full(&mut self, until: Instant) {
         let mut is_settled = self.settle();
+        self.run_write_groups();
         let percent = 60 + self.rng.index(31);
         let ballast = self.add_ballast(percent);
         self.world.run_for(Duration::from_secs(1));
@@ -135,6 +136,14 @@ impl Stage {
                 .filter(|node| self.world.hosts[*node].version_of(&key).is_some())
                 .collect();
             holders.into_iter().for_each(|node| self.write_directly(node, key, deleted, None));
+        }
+    }
+
+    /// Gives write groups some time before memory is short. They form only after the first reply window.
+    pub(super) fn run_write_groups(&mut self) {
+        let has_room = self.world.hosts[0].process.as_ref().is_some_and(|it| !it.node.replica().is_short());
+        if has_room && self.features.entry.has_batches() && !self.features.evicts && !self.is_strict() {
+            self.world.run_for(2 * Duration::from_millis(self.config.reply_window_ms));
         }
     }
 

@@ -75,7 +75,7 @@ pub fn refusal_of_protocol(protocol: Protocol, step: &Step) -> Option<Status> {
         (Put(_) | PutVersion(_) | Get | GetVersion | Remove, _) => None,
         (Item(command), _) if is_large(command.value.bytes) => Some(Status::InvalidValue),
         (Item(_), FoundItem { value, .. }) if is_large(value.as_bytes()) => Some(Status::InvalidValue),
-        (Item(_), _) => None,
+        (Item(_) | IfUnchanged(_) | GetTtl, _) => None,
         _ if delivery == Delivery::Batched => Some(Status::UnknownCommand),
         _ => None,
     }
