@@ -77,7 +77,7 @@ impl Protocol {
     }
 
     /// Starts up to 64 operations in order. `batch` gathers their replies if they came in one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn submit(
         &self,
         turn: &mut Turn<'_>,

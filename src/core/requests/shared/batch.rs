@@ -61,7 +61,7 @@ impl Batch {
 
     /// Appends a reply, or marks it omitted if the remaining headers would not fit. Returns whether the batch is
     /// complete.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let bit = 1_u64.checked_shl(place as u32).unwrap_or(0);
         // Replies may be duplicated.

@@ -131,7 +131,7 @@ impl Shared {
     }
 
     /// What an operation has in common with its retries. A local read does not need it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn request_key(&self, op: &Op<'_>) -> RequestKey {
         match op.client.reply_to {
             ReplyTo::BatchSlot { batch, .. } if inject!(self.replica, batches_are_one_request) => {

@@ -55,6 +55,7 @@ impl Shared {
             {
                 own.take(place.into(), |out| wire::encode_response(client.format, response, out));
             }
+            (_, ReplyTo::Datagram(_)) => self.route_reply(turn, client, response),
             _ => self.add_entry(turn, replies, client, response),
         }
     }

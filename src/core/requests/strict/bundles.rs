@@ -17,6 +17,7 @@ use crate::requests::shared::cold::Sender;
 use crate::requests::shared::entries::Entries;
 use crate::requests::shared::replies::Replies;
 use smallvec::SmallVec;
+use std::mem::ManuallyDrop;
 use violet_client::{Key, Response};
 
 /// Keys that are prefetched together. More would evict each other from the L1 cache before they are used.
@@ -46,6 +47,12 @@ struct Bundle {
 }
 
 impl Output {
+    /// The default for a single request. It never owns anything, and dropping it would cost 1% of a GET.
+    #[inline]
+    pub(super) fn immediate() -> ManuallyDrop<Self> {
+        ManuallyDrop::new(Self::default())
+    }
+
     pub(super) fn is_bundled(&self) -> bool {
         self.bundles.is_some()
     }

@@ -173,7 +173,7 @@ impl Strict {
 
     #[inline(never)]
     fn on_frame(&self, turn: &mut Turn<'_>, from: Sender, bytes: &[u8]) {
-        self.on_body(turn, &mut Output::default(), from, bytes);
+        self.on_body(turn, &mut Output::immediate(), from, bytes);
     }
 
     /// Handles a frame's body, or one in a bundle.

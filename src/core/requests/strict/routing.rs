@@ -54,7 +54,7 @@ impl Strict {
             return self.start_together(turn, ops, waited);
         }
         for op in ops {
-            self.start(turn, &mut Output::default(), op, waited);
+            self.start(turn, &mut Output::immediate(), op, waited);
         }
     }
 
@@ -105,6 +105,7 @@ impl Strict {
         self.route(turn, output, request, Some(op), waited);
     }
 
+    #[inline(always)]
     pub(super) fn on_request(
         &self,
         turn: &mut Turn<'_>,
