@@ -11,9 +11,8 @@ use super::history::{Action, History, OpId, Seen};
 use super::host::Host;
 use super::world::BEGIN;
 use crate::time::{Duration, Instant};
-use batching::{Batching, batch_reply};
+use batching::Batching;
 use std::collections::BTreeMap;
-use violet_client::wire::batch;
 use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, KEY_BYTES_MAX};
 use violet_client::{
@@ -349,11 +348,10 @@ impl Client {
         bytes: &[u8],
         history: &mut History,
     ) -> bool {
-        let batch = self.batches.as_ref().and_then(|_| batch_reply(self.profile.format, bytes));
-        if let Some(value) = batch {
+        if let Some(replies) = self.batches.as_mut().and_then(|it| it.replies(self.profile.format, bytes)) {
             let mut is_answer = false;
-            for reply in batch::replies(value).filter_map(|(_, reply)| reply) {
-                is_answer |= self.hear(now, node, port, reply, history);
+            for reply in replies {
+                is_answer |= self.hear(now, node, port, &reply, history);
             }
             return is_answer;
         }

@@ -28,6 +28,7 @@ use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
 use crate::placement::Placement;
 use crate::wire::batch::REQUESTS_MAX;
+use crate::wire::batch::pieces::Reassembly;
 use crate::wire::{self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Value};
 pub(crate) use retry::Outage;
 pub use transmit::Flush;
@@ -59,6 +60,7 @@ pub struct Engine {
     free_slots: Vec<usize>,
     flights: Vec<Flight>,
     free_flights: Vec<usize>,
+    pieces: Reassembly,
     /// Indexed like the router's servers.
     links: Vec<Link>,
     /// The link that transmits first, for fairness.
@@ -193,6 +195,7 @@ impl Engine {
             free_slots: Vec::new(),
             flights: Vec::new(),
             free_flights: Vec::new(),
+            pieces: Reassembly::default(),
             links: Vec::new(),
             next_link: 0,
             backoffs: BTreeSet::new(),

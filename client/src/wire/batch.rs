@@ -14,6 +14,8 @@
 //!
 //! [`crate::Client::get_many`] and the other multi-key methods build batches automatically.
 
+pub mod pieces;
+
 use super::{Format, MessageId, Operation, Request, Status, protobuf, raw};
 
 /// The command number.
@@ -41,8 +43,8 @@ const SPLIT_MAGIC: [u8; 6] = *b"\xf5VBtch";
 pub const REPLY_DATAGRAM_BYTES_MIN: usize = 512;
 
 /// A batch ID that lets the server split its reply into datagrams of at most `datagram_bytes`, to avoid IP fragments.
-/// Each is a complete reply with this ID and some of the entries. Only a single entry can exceed the limit. Servers
-/// without this feature send one datagram.
+/// Each is a complete reply with this ID and some of the entries. Only a single entry can exceed the limit, and none
+/// with [`pieces`]. Servers without this feature send one datagram.
 #[must_use]
 pub fn split_reply_id(datagram_bytes: u16, number: u64) -> MessageId {
     let mut id = [0; 16];
@@ -99,11 +101,16 @@ impl Batch {
 
     /// Appends the batch as a datagram of this format.
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
-        encode_with(format, id, self.value.len(), out, |out| out.extend_from_slice(&self.value));
+        encode_with(format, id, &[], self.value.len(), out, |out| out.extend_from_slice(&self.value));
+    }
+
+    /// The same for a client that reassembles [`pieces`].
+    pub fn encode_for_pieces(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        encode_with(format, id, pieces::KEY, self.value.len(), out, |out| out.extend_from_slice(&self.value));
     }
 }
 
-/// Appends a batch without an intermediate copy. `bytes` is the length of its value field.
+/// Appends a batch that accepts [`pieces`], without an intermediate copy. `bytes` is the length of its value field.
 pub(crate) fn encode<'a>(
     format: Format,
     id: MessageId,
@@ -111,7 +118,7 @@ pub(crate) fn encode<'a>(
     bytes: usize,
     out: &mut Vec<u8>,
 ) {
-    encode_with(format, id, bytes, out, |out| {
+    encode_with(format, id, pieces::KEY, bytes, out, |out| {
         for request in requests {
             out.extend_from_slice(&(request.len() as u16).to_le_bytes());
             out.extend_from_slice(request);
@@ -122,14 +129,19 @@ pub(crate) fn encode<'a>(
 fn encode_with(
     format: Format,
     id: MessageId,
+    key: &[u8],
     bytes: usize,
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
     let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
     match format {
-        Format::Raw => raw::encode_with_value(&request, bytes, out, value),
-        Format::Protobuf => protobuf::encode_with_value(&request, bytes, out, value),
+        Format::Raw => {
+            let key_at = out.len() + pieces::RAW_KEY_AT;
+            raw::encode_with_value(&request, bytes, out, value);
+            out[key_at..key_at + key.len()].copy_from_slice(key);
+        }
+        Format::Protobuf => protobuf::encode_with_value(&request, key, bytes, out, value),
     }
 }
 

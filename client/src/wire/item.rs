@@ -157,7 +157,7 @@ impl<'a> Command<'a> {
         let bytes = HEAD_BYTES + self.name.len() + self.value.bytes.len();
         match format {
             Format::Raw => raw::encode_with_value(&request, bytes, out, value),
-            Format::Protobuf => protobuf::encode_with_value(&request, bytes, out, value),
+            Format::Protobuf => protobuf::encode_with_value(&request, &[], bytes, out, value),
         }
     }
 

@@ -198,27 +198,48 @@ pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
 /// Appends a request whose command has a value of this length and no key.
 pub(super) fn encode_with_value(
     request: &Request<'_>,
+    key: &[u8],
     bytes: usize,
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
-    encode_envelope(&request.id, operation_bytes(&request.operation) + bytes_bytes(bytes), out, |out| {
-        push_operation(&request.operation, out);
-        push_tagged(out, 3 << 3 | WIRE_BYTES, bytes as u64);
-        value(out);
-    });
+    let key_bytes = if key.is_empty() { 0 } else { bytes_bytes(key.len()) };
+    encode_envelope(
+        &request.id,
+        operation_bytes(&request.operation) + key_bytes + bytes_bytes(bytes),
+        out,
+        |out| {
+            push_operation(&request.operation, out);
+            if !key.is_empty() {
+                push_bytes(out, 2, key);
+            }
+            push_tagged(out, 3 << 3 | WIRE_BYTES, bytes as u64);
+            value(out);
+        },
+    );
 }
 
-/// The value of such a request.
+/// The key of such a request.
+pub(super) fn key_of_request(datagram: &[u8]) -> Option<&[u8]> {
+    bytes_of_request(datagram, 2)
+}
+
+/// Its value.
 pub(super) fn value_of_request(datagram: &[u8]) -> Option<&[u8]> {
+    bytes_of_request(datagram, 3)
+}
+
+fn bytes_of_request(datagram: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut fields = Fields(Envelope::parse(datagram)?.payload);
-    let mut value = None;
+    let mut found = None;
     while let Some(field) = fields.next()? {
-        if let (3, Field::Bytes(bytes)) = field {
-            value = Some(bytes);
+        if let (number, Field::Bytes(bytes)) = field
+            && number == wanted
+        {
+            found = Some(bytes);
         }
     }
-    value
+    found
 }
 
 /// The length of what [`push_operation`] appends.

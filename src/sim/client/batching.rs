@@ -4,6 +4,7 @@
 
 use super::key_of;
 use crate::sim::host::Host;
+use violet_client::wire::batch::pieces::Reassembly;
 use violet_client::wire::batch::{self, Batch, REPLY_DATAGRAM_BYTES_MIN};
 use violet_client::{Format, Key, MessageId, Operation, Request, Value, wire};
 use violet_link::Rng;
@@ -18,6 +19,7 @@ const REQUESTS_MAX: usize = 5;
 pub(crate) struct Batching {
     rng: Rng,
     filler_keys: [Key; FILLER_KEYS],
+    pieces: Reassembly,
 }
 
 impl Batching {
@@ -25,6 +27,7 @@ impl Batching {
         Self {
             rng: Rng::of_part(seed, "batches", client as u64),
             filler_keys: std::array::from_fn(|number| key_of(&format!("filler {client}.{number}"))),
+            pieces: Reassembly::default(),
         }
     }
 
@@ -52,17 +55,22 @@ impl Batching {
         } else {
             batch::split_reply_id(REPLY_DATAGRAM_BYTES_MIN as u16, rng.roll())
         };
-        batch.encode(format, id, &mut datagram);
+        if count.is_multiple_of(2) {
+            batch.encode_for_pieces(format, id, &mut datagram);
+        } else {
+            batch.encode(format, id, &mut datagram);
+        }
         datagram
     }
-}
 
-/// The value of a reply to a batch; `None` for any other reply.
-pub(crate) fn batch_reply(format: Format, bytes: &[u8]) -> Option<&[u8]> {
-    let response = wire::decode_response(format, batch::COMMAND, bytes).ok()?;
-    let is_batch =
-        response.id.0.starts_with(&BATCH_MARK) || batch::reply_datagram_bytes(response.id).is_some();
-    response.value.filter(|_| is_batch).map(|value| value.bytes)
+    /// The replies that a datagram completes, if it answers a batch.
+    pub(crate) fn replies(&mut self, format: Format, bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let response = wire::decode_response(format, batch::COMMAND, bytes).ok()?;
+        let is_batch =
+            response.id.0.starts_with(&BATCH_MARK) || batch::reply_datagram_bytes(response.id).is_some();
+        let entries = self.pieces.replies(response.value.filter(|_| is_batch)?.bytes);
+        Some(entries.filter_map(|(_, reply)| Some(reply?.into_owned())).collect())
+    }
 }
 
 fn coordinator(hosts: &[Host], node: usize, key: &Key) -> Option<usize> {

@@ -131,6 +131,26 @@ fn split_replies_respect_the_limit() {
 }
 
 #[test]
+fn pieces_keep_large_replies_within_the_limit() {
+    let mut cluster = Cluster::new(1, &[]);
+    let keys = cluster.keys_coordinated_by(0, 5);
+    cluster.run_batch(puts(0, &keys, 5_000));
+    for format in [Format::Raw, Format::Protobuf] {
+        let (mut gets, mut datagram) = (batch::Batch::default(), Vec::new());
+        assert!((100..).zip(&keys).all(|(id, key)| gets.push(&request(id, Operation::Get { key: *key }))));
+        gets.encode_for_pieces(format, split_reply_id(1_232, 1), &mut datagram);
+        let (mut pieces, mut complete) = (batch::pieces::Reassembly::default(), 0);
+        for (_, bytes) in cluster.ask(0, datagram) {
+            assert!(bytes.len() <= 1_232);
+            let response = violet_client::wire::decode_response(format, batch::COMMAND, &bytes).unwrap();
+            let replies = pieces.replies(response.value.unwrap().bytes).filter_map(|(_, reply)| reply);
+            complete += replies.filter(|reply| 5_000 < reply.len()).count();
+        }
+        assert_eq!(complete, keys.len());
+    }
+}
+
+#[test]
 fn a_delayed_duplicate_stays_rejected_after_its_coordinator_restarts() {
     for completion_checks_ignore_sessions in [false, true] {
         let mut cluster =

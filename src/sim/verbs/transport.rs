@@ -2,13 +2,13 @@
 
 use super::history::{Answer, Command, KeyHistory, Kind};
 use super::pick;
-use crate::sim::client::batching::{Batching, batch_reply};
+use crate::sim::client::batching::Batching;
 use crate::sim::features::Entry;
 use crate::sim::world::{BEGIN, World};
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
 use violet_client::wire::session::SessionId;
-use violet_client::wire::{Context, Siblings, batch};
+use violet_client::wire::{Context, Siblings};
 use violet_client::{
     Exchange, Format, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value,
 };
@@ -94,10 +94,9 @@ impl Caller {
 
     pub(super) fn on_datagram(&mut self, now: Instant, port: u16, bytes: &[u8]) {
         if let Some((_, Channel::Native(exchange))) = self.open.as_mut().filter(|_| port == self.port) {
-            let mut take = |reply| _ = exchange.on_datagram(now.since(BEGIN), reply);
-            match batch_reply(Format::Protobuf, bytes) {
-                Some(value) => batch::replies(value).filter_map(|(_, reply)| reply).for_each(take),
-                None => take(bytes),
+            let replies = self.batching.as_mut().and_then(|it| it.replies(Format::Protobuf, bytes));
+            for reply in replies.unwrap_or_else(|| vec![bytes.to_vec()]) {
+                exchange.on_datagram(now.since(BEGIN), &reply);
             }
         }
     }

@@ -41,6 +41,7 @@ fn check_replies(value: &[u8]) -> Option<()> {
         }
     }
     assert!(value.starts_with(&again));
+    assert!(batch::pieces::Reassembly::default().replies(value).count() <= batch::replies(value).count());
     (value == again).then_some(())
 }
 

@@ -130,9 +130,9 @@ impl Engine {
 
     /// Handles the entries of a batch reply. Returns a bit for each position without a usable reply.
     fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8]) -> u64 {
-        let mut omitted = 0;
-        for (position, datagram) in batch::replies(entries) {
-            let Some((response, Some(index))) = &self.decode(datagram.unwrap_or_default()) else {
+        let (mut omitted, mut pieces) = (0, std::mem::take(&mut self.pieces));
+        for (position, datagram) in pieces.replies(entries) {
+            let Some((response, Some(index))) = &self.decode(datagram.as_deref().unwrap_or_default()) else {
                 omitted |= 1_u64.checked_shl(position as u32).unwrap_or(0);
                 continue;
             };
@@ -143,6 +143,7 @@ impl Engine {
                 self.on_result(from, *index, response);
             }
         }
+        self.pieces = pieces;
         omitted
     }
 

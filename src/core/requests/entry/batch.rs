@@ -10,6 +10,7 @@ use crate::outbox::Datagram;
 use crate::requests::op::{Client, Decoded, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
+use violet_client::wire::batch::pieces::Overflow;
 use violet_client::{Status, wire};
 
 impl Requests {
@@ -62,7 +63,8 @@ impl Requests {
         for op in &ops {
             shared.note_received(turn, op, &sender.reply_to, received_at);
         }
-        self.protocol.submit(turn, &ops, received_at, Some(Batch::new(token, *sender, count.into())));
+        let batch = Batch::new(token, *sender, Overflow::of(sender.format, datagram.bytes), count.into());
+        self.protocol.submit(turn, &ops, received_at, Some(batch));
         for (client, status) in refused {
             shared.answer_status(turn, &client, status);
         }

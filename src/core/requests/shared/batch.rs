@@ -13,6 +13,7 @@ use crate::ids::Token;
 use crate::metrics::Metric;
 use crate::requests::op::Client;
 use crate::time::Duration;
+use violet_client::wire::batch::pieces::Overflow;
 use violet_client::wire::batch::{BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
 
 /// Limit on batches in progress.
@@ -30,6 +31,7 @@ pub struct Batch {
     /// The hash of its datagram, so a retry has the same one.
     pub(crate) token: Token,
     client: Client,
+    overflow: Overflow,
     /// A bit for each unanswered request.
     waiting: u64,
     replies: Vec<u8>,
@@ -48,11 +50,12 @@ pub(crate) fn places_in(mut mask: u64) -> impl Iterator<Item = usize> {
 
 impl Batch {
     /// A batch of 1 to `REQUESTS_MAX` requests.
-    pub(crate) fn new(token: Token, client: Client, requests: usize) -> Self {
+    pub(crate) fn new(token: Token, client: Client, overflow: Overflow, requests: usize) -> Self {
         let waiting = u64::MAX >> (u64::BITS as usize - requests);
         Self {
             token,
             client,
+            overflow,
             waiting,
             required: 0,
             replies: Vec::with_capacity(requests * REPLY_BYTES_EXPECTED),
@@ -61,7 +64,7 @@ impl Batch {
 
     /// Appends a reply, or marks it omitted if the remaining headers would not fit. Returns whether the batch is
     /// complete.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn take(&mut self, place: usize, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let bit = 1_u64.checked_shl(place as u32).unwrap_or(0);
         // Replies may be duplicated.
@@ -150,6 +153,7 @@ mod tests {
         Batch::new(
             1,
             Client::new(ReplyRoute::proxied(ReplyTo::Discard), Format::Raw, MessageId([1; 16])),
+            Overflow::Move,
             count,
         )
     }

@@ -1,16 +1,20 @@
-//! Sends the reply to a batch, split into MTU-sized datagrams if its [ID](batch::split_reply_id) asks for that.
+//! Sends the reply to a batch, split into MTU-sized datagrams if its [ID](violet_client::wire::batch::split_reply_id) asks for that.
 //!
-//! Invariant: each datagram is a valid batch reply, and exceeds the limit only if it has a single entry.
+//! Invariant: each datagram is a valid batch reply, and exceeds the limit only for a single entry that may not be cut.
 
 use super::Batch;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
-use crate::requests::shared::{PerRequest, Shared};
-use violet_client::wire::batch::{self, PADDING, REPLY_HEAD_BYTES};
+use crate::requests::shared::Shared;
+use violet_client::wire::batch::pieces;
 use violet_client::{Response, Status, Value};
 
 impl Shared {
-    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, Batch { client, replies, required, .. }: &Batch) {
+    pub(super) fn end_batch(
+        &self,
+        turn: &mut Turn<'_>,
+        Batch { client, replies, required, overflow, .. }: &Batch,
+    ) {
         turn.outbox.require(*required);
         let send = |turn: &mut Turn<'_>, bytes: &[u8]| {
             let value = Some(Value { bytes, version: 0 });
@@ -20,32 +24,8 @@ impl Shared {
         let Some(room) = client.value_bytes_max().filter(|room| *room < replies.len()) else {
             return send(turn, replies);
         };
-        let mut padded = turn.outbox.lend();
-        for part in split(replies, room) {
-            // Datagrams of equal length leave together, with GSO.
-            if (room - room / 4..room).contains(&part.len()) {
-                padded.clear();
-                padded.extend_from_slice(part);
-                padded.resize(room, PADDING);
-                send(turn, &padded);
-            } else {
-                send(turn, part);
-            }
-        }
-        turn.outbox.give_back(padded);
+        let mut buffer = turn.outbox.lend();
+        pieces::split(replies, room, *overflow, &mut buffer, |part| send(turn, part));
+        turn.outbox.give_back(buffer);
     }
-}
-
-fn split(replies: &[u8], room: usize) -> PerRequest<&[u8]> {
-    let (mut parts, mut start, mut end) = (PerRequest::new(), 0, 0);
-    for (_, reply) in batch::replies(replies) {
-        let next = end + REPLY_HEAD_BYTES + reply.map_or(0, <[u8]>::len);
-        if start < end && room < next - start {
-            parts.push(&replies[start..end]);
-            start = end;
-        }
-        end = next;
-    }
-    parts.push(&replies[start..]);
-    parts
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt};
+use violet_client::wire::batch::pieces::Reassembly;
 use violet_client::wire::batch::{self, Batch};
 use violet_client::wire::decode_response;
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
@@ -48,6 +49,7 @@ pub struct Udp {
     singles: Vec<Single>,
     /// The datagrams of `singles`.
     requests: Vec<u8>,
+    pieces: Reassembly,
     control: Vec<u8>,
 }
 
@@ -88,6 +90,7 @@ impl Udp {
             batched: Vec::new(),
             singles: Vec::new(),
             requests: Vec::new(),
+            pieces: Reassembly::default(),
             control: nix::cmsg_space!(i32),
         })
     }
@@ -155,12 +158,12 @@ impl Udp {
             Some(bytes) => batch::split_reply_id(bytes, number),
             None => MessageId((u128::from(b'v') << 120 | u128::from(number)).to_be_bytes()),
         };
-        batch.encode(self.format, id, out);
+        batch.encode_for_pieces(self.format, id, out);
         self.batches.push((id, end - batch.len()..end));
     }
 
     /// Ignores late replies to abandoned pipelines.
-    fn on_datagram(&self, datagram: &[u8], operations: &mut [Operation]) {
+    fn on_datagram(&mut self, datagram: &[u8], operations: &mut [Operation]) {
         if operations.is_empty() {
             return;
         }
@@ -174,11 +177,13 @@ impl Udp {
         let response = decode_response(self.format, batch::COMMAND, datagram);
         let answer = match response.map(|response| (response.status, response.value)) {
             Ok((Status::Success, Some(value))) => {
-                for (place, reply) in batch::replies(value.bytes) {
+                let mut pieces = std::mem::take(&mut self.pieces);
+                for (place, reply) in pieces.replies(value.bytes) {
                     let Some(&index) = indices.get(place) else { continue };
-                    let answer = reply.map(|reply| self.check(index, &operations[index], reply));
+                    let answer = reply.map(|reply| self.check(index, &operations[index], &reply));
                     operations[index].answer = answer.or(Some(Answer::Partial));
                 }
+                self.pieces = pieces;
                 return;
             }
             Ok((Status::Overload, _)) => Answer::Refused,
