@@ -10,7 +10,7 @@
 use super::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The message kind, an empty acknowledgement list and the fields of [`Fragment`].
 const HEADER_BYTES: usize = 1 + 1 + 8 + 4 + 1;
@@ -66,6 +66,15 @@ impl Shape {
     /// The indexes of a group's data fragments.
     fn group(self, group: usize) -> impl Iterator<Item = usize> + Clone {
         (group..self.parts).step_by(self.groups)
+    }
+}
+
+impl Fragment<'_> {
+    /// The zeros that make it as long as the other fragments of its body, so that GSO can send them together. Receivers accept
+    /// them since [`BATCHES_SINCE`](super::BATCHES_SINCE).
+    #[must_use]
+    pub fn padding_bytes(&self) -> usize {
+        Shape::of(self.whole_bytes as usize).fragment_bytes - self.bytes.len()
     }
 }
 
@@ -125,6 +134,9 @@ struct Whole {
 pub struct Reassembly {
     /// In order of first arrival.
     wholes: VecDeque<Whole>,
+    /// By id and sender, the index of each plus the number `evicted`.
+    index: BTreeMap<(u64, Sender), u64>,
+    evicted: u64,
     bytes: usize,
     given_up: u64,
     /// An injected bug: parity is used undecoded in place of the missing fragment.
@@ -141,7 +153,7 @@ impl Reassembly {
         let wanted = if is_last_part { length - from.min(length) } else { shape.fragment_bytes };
         let is_possible =
             FRAGMENT_BYTES_MAX < length && length <= WHOLE_BYTES_MAX && index < shape.fragments();
-        if !is_possible || fragment.bytes.len() != wanted {
+        if !is_possible || ![wanted, shape.fragment_bytes].contains(&fragment.bytes.len()) {
             return Reassembled::Odd;
         }
         let place = self.place(now, sender, fragment, shape);
@@ -150,7 +162,7 @@ impl Reassembly {
             return Reassembled::Kept;
         }
         whole.there |= 1 << index;
-        whole.bytes[from..from + wanted].copy_from_slice(fragment.bytes);
+        whole.bytes[from..from + wanted].copy_from_slice(&fragment.bytes[..wanted]);
         let Some(holes) = whole.holes(shape) else { return Reassembled::Kept };
         for (group, hole) in &holes {
             whole.fill(shape, *group, *hole);
@@ -172,10 +184,8 @@ impl Reassembly {
 
     /// The index of the fragment's body. A new body may evict old ones.
     fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, shape: Shape) -> usize {
-        let is_it = |whole: &Whole| whole.sender == sender && whole.number == fragment.whole;
-        // A recent entry is the most likely match.
-        if let Some(place) = self.wholes.iter().rposition(is_it) {
-            return place;
+        if let Some(place) = self.index.get(&(fragment.whole, sender)) {
+            return (place - self.evicted) as usize;
         }
         let bytes = shape.fragments() * shape.fragment_bytes;
         while let Some(oldest) = self.wholes.front()
@@ -185,8 +195,11 @@ impl Reassembly {
         {
             self.bytes -= oldest.bytes.len();
             self.given_up += u64::from(!oldest.bytes.is_empty());
+            self.index.remove(&(oldest.number, oldest.sender));
             self.wholes.pop_front();
+            self.evicted += 1;
         }
+        self.index.insert((fragment.whole, sender), self.evicted + self.wholes.len() as u64);
         self.bytes += bytes;
         let (number, length) = (fragment.whole, fragment.whole_bytes as usize);
         self.wholes.push_back(Whole { sender, number, length, since: now, there: 0, bytes: vec![0; bytes] });
@@ -350,6 +363,17 @@ mod tests {
     }
 
     #[test]
+    fn padded_fragments_have_one_length() {
+        let (mut reassembly, bytes, mut results) = (Reassembly::default(), contents(2_998), Vec::new());
+        cut(1, &bytes, |fragment| {
+            let padded = [fragment.bytes, &vec![0; fragment.padding_bytes()]].concat();
+            assert_eq!(padded.len(), 1_000);
+            results.push(reassembly.add(at(1), SENDER, &Fragment { bytes: &padded, ..fragment }));
+        });
+        assert_eq!(results[2], Reassembled::Whole { bytes, recovered: false });
+    }
+
+    #[test]
     fn excess_frames_evict_the_oldest() {
         let (mut reassembly, bytes) = (Reassembly::default(), contents(FRAGMENT_BYTES_MAX + 1));
         assert_eq!(send(&mut reassembly, 0, &bytes, &[0, 1]), None);
@@ -358,6 +382,9 @@ mod tests {
             assert!(send(&mut reassembly, whole as u64, &bytes, &[]).is_some());
             assert_eq!(reassembly.take_given_up(), u64::from(whole == WHOLES_MAX));
         }
-        assert_eq!((reassembly.wholes.len(), reassembly.bytes), (WHOLES_MAX, 0));
+        assert_eq!(
+            (reassembly.wholes.len(), reassembly.index.len(), reassembly.bytes),
+            (WHOLES_MAX, WHOLES_MAX, 0)
+        );
     }
 }

@@ -10,8 +10,8 @@ use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
 use crate::peer::message::answered::push_answered;
 use crate::peer::{
-    DATAGRAM_FRAME_BYTES_MAX, ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX,
-    MemberStatus, Message,
+    BATCHES_SINCE, DATAGRAM_FRAME_BYTES_MAX, ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX,
+    LOOPBACK_BYTES_MAX, MemberStatus, Message,
 };
 use crate::time::Instant;
 use std::sync::Arc;
@@ -95,8 +95,10 @@ impl Link {
             if DATAGRAM_FRAME_BYTES_MAX < ENVELOPE_BYTES + out.len() - start {
                 member.peer.has_streamed.store(true, Ordering::Relaxed);
             } else if self.cuts(member) {
-                more_fragments = fragment_bodies(&member.peer, &out[start..]);
-                out.splice(start.., more_fragments.remove(0));
+                more_fragments =
+                    fragment_bodies(&member.peer, self.speaks(&member.peer, BATCHES_SINCE), &out[start..]);
+                out.truncate(start);
+                out.extend_from_slice(&more_fragments.remove(0));
             }
         });
         if !more_fragments.is_empty() {
@@ -202,12 +204,15 @@ fn lane_of(message: &Message<'_>) -> Lane {
 
 /// Splits the body of a long frame into the bodies of its fragments.
 #[inline(never)]
-fn fragment_bodies(peer: &Peer, whole: &[u8]) -> Vec<Vec<u8>> {
+fn fragment_bodies(peer: &Peer, may_pad: bool, whole: &[u8]) -> Vec<Vec<u8>> {
     let mut bodies = Vec::new();
     fragments::cut(peer.next_sequence(), whole, |fragment| {
         let mut body = Vec::with_capacity(JOINED_BYTES_MAX);
         push_answered(&mut body, [].into_iter());
         Message::Fragment(fragment).encode(&mut body);
+        if may_pad {
+            body.resize(body.len() + fragment.padding_bytes(), 0);
+        }
         bodies.push(body);
     });
     bodies

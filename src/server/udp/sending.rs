@@ -128,10 +128,9 @@ impl Control {
 unsafe impl Send for BatchSender {}
 
 impl Group {
-    fn of(to: SocketAddr, send: &Outgoing, bytes: usize) -> Self {
+    fn of(to: SocketAddr, send: &Outgoing, is_joined: bool) -> Self {
         Self {
-            // Full frames cannot share a datagram, so they become segments.
-            is_joined: is_frame(send) && bytes != JOINED_BYTES_MAX,
+            is_joined,
             has_frames: is_frame(send),
             from: send.from,
             to,
@@ -237,7 +236,8 @@ impl BatchSender {
     fn group<'a>(&mut self, outbox: &Outbox, sends: impl Iterator<Item = (SocketAddr, &'a Outgoing)>) {
         self.assigned.clear();
         self.groups.clear();
-        for (to, send) in sends {
+        let mut sends = sends.peekable();
+        while let Some((to, send)) = sends.next() {
             let bytes = outbox.bytes(send);
             let looked_at = if is_frame(send) { FRAME_GROUPS_LOOKED_AT_MAX } else { GROUPS_LOOKED_AT_MAX };
             let first_looked_at = self.groups.len().saturating_sub(looked_at);
@@ -246,7 +246,9 @@ impl BatchSender {
             let index = match self.groups[first_looked_at..].iter().rposition(takes) {
                 Some(found) => first_looked_at + found,
                 None => {
-                    self.groups.push(Group::of(to, send, bytes.len()));
+                    let is_joined =
+                        is_frame(send) && !starts_segments(send, sends.peek().map(|(_, next)| *next));
+                    self.groups.push(Group::of(to, send, is_joined));
                     self.groups.len() - 1
                 }
             };
@@ -342,6 +344,13 @@ fn is_frame(send: &Outgoing) -> bool {
     matches!(send.lane, Lane::Replication | Lane::Forwarding)
 }
 
+/// Whether a frame is full, or the first of several equal ones that cannot share a datagram, such as fragments.
+fn starts_segments(frame: &Outgoing, next: Option<&Outgoing>) -> bool {
+    let is_long = !frame.ignores_mtu && JOINED_BYTES_MAX < 2 * frame.bytes();
+    frame.bytes() == JOINED_BYTES_MAX
+        || (is_long && next.is_some_and(|next| next.to == frame.to && next.bytes() == frame.bytes()))
+}
+
 /// Sends what the headers point at; returns how many of them were taken, at least one.
 fn hand_over(socket: RawFd, headers: &mut [libc::mmsghdr]) -> io::Result<usize> {
     // SAFETY: the callers have pointed the headers at names, parts, control messages and outbox bytes,
@@ -378,6 +387,19 @@ fn deserves_retry(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_fragments_of_a_frame_leave_as_one_message() {
+        let mut outbox = Outbox::new(crate::metrics::Metrics::default().sheet());
+        for bytes in [900, 900, 900, 700, 100] {
+            outbox
+                .send(Lane::Replication, ([127, 0, 0, 1], 1).into(), |out| out.resize(out.len() + bytes, 0));
+        }
+        let mut sender = BatchSender::new(Segmentation::ON, Arc::default());
+        sender.group(&outbox, outbox.datagrams(&Lane::ALL));
+        let groups = sender.groups.iter().map(|group| (group.datagrams, group.is_joined));
+        assert!(groups.eq([(3, false), (2, true)]));
+    }
 
     #[test]
     fn only_what_the_device_cannot_do_ends_the_putting_together() {
