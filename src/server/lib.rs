@@ -285,7 +285,7 @@ impl Server {
                 disk: storage.disk.clone(),
                 segments: files.map(|files| (files, storage.backups.clone())),
                 round: Default::default(),
-                inlet: frame_inlet::FrameInlet::new(inlet.clone()),
+                inlet: frame_inlet::FrameInlet::new(inlet.clone(), node.metrics().sheet()),
                 clock,
                 data_plane: Arc::clone(&data_threads.shared),
             }),
