@@ -4,7 +4,7 @@ use super::Replica;
 use super::claims::Claim;
 use super::commit_queue::CommitQueue;
 use crate::ids::{MemberId, RequestKey};
-use crate::log::{Entry, Log, LogState};
+use crate::log::{Entry, Log, LogState, Reservation};
 use crate::storage::Cursor;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
@@ -145,6 +145,20 @@ impl Replica {
         if let Some(log) = &self.local_log {
             log.append(entry);
         }
+    }
+
+    /// The same for an entry that concerns only one partition. Call it under that partition's lock.
+    #[inline]
+    pub(crate) fn note_for(&self, partition: u16, entry: &Entry<'_>) {
+        if let Some(log) = &self.local_log {
+            log.append_unchanged(self.engine.shard_of(partition), entry);
+        }
+    }
+
+    /// Reserves space in the local log for a batch that changes about this many records.
+    #[inline]
+    pub(crate) fn reserve_log(&self, records: impl FnOnce() -> usize) -> Option<Reservation> {
+        self.local_log.as_ref().map(|log| log.reserve(records()))
     }
 
     /// Appends the state of strict mode to the log, and has it fsynced soon. Returns the offset after it.

@@ -1,10 +1,13 @@
 //! The log buffer: striped for appends, and merged into one sequence of batches for the writer.
 //!
-//! An append locks one stripe and draws its log offset from an atomic counter under that lock. A merge locks all
-//! stripes just long enough to swap their contents out, so it sees a range of offsets without gaps. The log thus has one
-//! total order, whichever stripes the entries took: an append that returns before another starts precedes it.
+//! An append locks one stripe and advances the log's end under that lock, unless its thread has a [`Reservation`]. A merge locks
+//! all stripes just long enough to swap their contents out, and sorts the entries by [`Position`].
+//!
+//! Invariant: an append that returns before another starts precedes it. The only exception is a pair of entries for different
+//! stripes in the reservations of two threads, whose batches are concurrent.
 
 use super::format::BATCH_HEAD_BYTES;
+use super::reservation::{Reservation, Reserved};
 use super::{Entry, Geometry};
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
@@ -18,15 +21,26 @@ const STRIPES: usize = 32;
 /// The append that fills a stripe this far merges, which keeps stripes small while the writer waits for the disk.
 const STRIPE_BYTES: usize = 12 << 10;
 
+/// Where an entry comes from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    /// It concerns only this storage shard, so it may use reserved space.
+    Shard(usize),
+    /// It is ordered against all other entries.
+    Other { stripe: usize },
+}
+
 /// Lock order: `merged`, then the stripes in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     geometry: Geometry,
     stripes: Box<[CachePadded<Mutex<Stripe>>; STRIPES]>,
-    /// Bytes ever appended.
+    /// Bytes ever appended or reserved.
     end: CachePadded<AtomicU64>,
     /// The epoch of new entries. It changes only while all stripes are locked.
     epoch: AtomicU64,
+    /// Counts the merges, under the same locks.
+    merges: AtomicU64,
     merged: CachePadded<Mutex<Merged>>,
 }
 
@@ -36,10 +50,19 @@ struct Stripe {
     marks: Vec<Mark>,
 }
 
+/// The order of an entry in the log.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    /// The log's end when the entry was appended. It is durable once this offset is.
+    end: u64,
+    /// Orders the entries with one `end`: a Lamport clock over their threads and stripes. It is 0 for the entry that set `end`.
+    rank: u32,
+}
+
 /// Describes one encoded entry of a stripe.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    offset: u64,
+    position: Position,
     /// A record's version time, else 0.
     time: u64,
     bytes: u32,
@@ -70,7 +93,7 @@ pub(super) struct Batch {
     pub(super) epoch: u64,
     /// Space for the batch header, then the entries.
     pub(super) bytes: Vec<u8>,
-    /// The log offset after its last entry.
+    /// No later batch has an entry up to this log offset.
     pub(super) end: u64,
     pub(super) latest: u64,
     pub(super) wiped_at: u64,
@@ -81,8 +104,16 @@ impl Buffer {
         Self { geometry, ..Self::default() }
     }
 
+    pub(super) fn reserve(&self, records: usize) -> Reservation {
+        Reservation::new(std::ptr::from_ref(self).addr(), records)
+    }
+
     /// Returns the entry's epoch.
-    pub(super) fn append(&self, stripe: usize, entry: &Entry<'_>) -> u64 {
+    pub(super) fn append(&self, source: Source, entry: &Entry<'_>) -> u64 {
+        let (stripe, reserved) = match source {
+            Source::Shard(shard) => (shard, Reserved::load(std::ptr::from_ref(self).addr())),
+            Source::Other { stripe } => (stripe, None),
+        };
         let (time, changes_data) = match entry {
             Entry::Record { version, .. } => (version.time, true),
             Entry::Gone { .. } | Entry::Forgotten { .. } => (0, true),
@@ -97,14 +128,31 @@ impl Buffer {
         let start = stripe.bytes.len();
         entry.encode(&mut stripe.bytes);
         let bytes = (stripe.bytes.len() - start) as u32;
-        let offset = self.end.fetch_add(bytes.into(), Ordering::AcqRel);
-        stripe.marks.push(Mark { offset, time, bytes, changes_data });
+        let position = match reserved {
+            None => self.advance(bytes),
+            Some(mut reserved) => {
+                let position = match reserved.spend(self.merges.load(Ordering::Relaxed), bytes, changes_data)
+                {
+                    0 => Position { end: self.end(), rank: reserved.rank.max(stripe.rank()) + 1 },
+                    more_bytes => self.advance(more_bytes),
+                };
+                reserved.rank = position.rank;
+                reserved.store();
+                position
+            }
+        };
+        stripe.marks.push(Mark { position, time, bytes, changes_data });
         let (epoch, is_full) = (self.epoch.load(Ordering::Relaxed), STRIPE_BYTES <= stripe.bytes.len());
         drop(stripe);
         if is_full && let Some(mut merged) = self.merged.try_lock() {
             self.merge(&mut merged, |epoch| epoch);
         }
         epoch
+    }
+
+    #[inline]
+    fn advance(&self, bytes: u32) -> Position {
+        Position { end: self.end.fetch_add(bytes.into(), Ordering::AcqRel) + u64::from(bytes), rank: 0 }
     }
 
     #[inline]
@@ -173,6 +221,7 @@ impl Buffer {
         let locked = self.stripes.each_ref().map(|stripe| stripe.lock());
         let epoch = self.epoch.load(Ordering::Relaxed);
         self.epoch.store(next_epoch(epoch), Ordering::Relaxed);
+        self.merges.fetch_add(1, Ordering::Relaxed);
         let mut count = 0;
         for mut stripe in locked.into_iter().filter(|stripe| !stripe.marks.is_empty()) {
             std::mem::swap(&mut *stripe, &mut taken[count]);
@@ -185,6 +234,10 @@ impl Buffer {
 }
 
 impl Stripe {
+    fn rank(&self) -> u32 {
+        self.marks.last().map_or(0, |mark| mark.position.rank)
+    }
+
     fn clear(&mut self) {
         if 4 * STRIPE_BYTES < self.bytes.capacity() {
             *self = Self::default();
@@ -194,32 +247,65 @@ impl Stripe {
     }
 }
 
+/// A tournament tree with one leaf per stripe. Node `n` holds the minimum of nodes `2n` and `2n + 1`.
+struct Tournament([u64; 2 * STRIPES]);
+
+impl Tournament {
+    fn least(&self) -> u64 {
+        self.0[1]
+    }
+
+    #[inline]
+    fn set(&mut self, leaf: usize, mut key: u64) {
+        let mut node = STRIPES + leaf % STRIPES;
+        for _ in 0..STRIPES.ilog2() {
+            self.0[node] = key;
+            key = key.min(self.0[node ^ 1]);
+            node /= 2;
+        }
+        self.0[node] = key;
+    }
+}
+
 impl Merged {
-    /// Appends the entries of non-empty stripes in offset order.
+    /// Appends the entries of non-empty stripes in the order of their positions.
     fn interleave(&mut self, stripes: &[Stripe], epoch: u64, batch_bytes_max: usize) {
-        // For each stripe, the offset of its next entry, and the marks and bytes consumed.
-        let (mut offsets, mut consumed) = ([0; STRIPES], [(0, 0); STRIPES]);
-        let offsets = &mut offsets[..stripes.len()];
-        offsets.iter_mut().zip(stripes).for_each(|(offset, stripe)| *offset = stripe.marks[0].offset);
-        for _ in 0..stripes.iter().map(|stripe| stripe.marks.len()).sum() {
-            let next = offsets.iter().position(|offset| *offset == self.end).expect("offsets have no gaps");
+        // The position and the stripe of an entry as one number. A merge covers far less than 4 GiB.
+        let base = self.end;
+        let key_of = |stripe: usize, index: usize| {
+            stripes[stripe].marks.get(index).map_or(u64::MAX, |Mark { position, .. }| {
+                ((position.end - base) << u32::BITS)
+                    + u64::from(position.rank) * STRIPES as u64
+                    + stripe as u64
+            })
+        };
+        let mut heads = Tournament([u64::MAX; 2 * STRIPES]);
+        (0..stripes.len()).for_each(|stripe| heads.set(stripe, key_of(stripe, 0)));
+        // For each stripe, the marks and bytes consumed.
+        let mut consumed = [(0, 0); STRIPES];
+        while heads.least() != u64::MAX {
+            let next = heads.least() as usize % STRIPES;
             let (stripe, (index, start)) = (&stripes[next], consumed[next]);
             let mark = stripe.marks[index];
             let end = start + mark.bytes as usize;
             self.push(epoch, mark, &stripe.bytes[start..end], batch_bytes_max);
             consumed[next] = (index + 1, end);
-            offsets[next] = stripe.marks.get(index + 1).map_or(u64::MAX, |mark| mark.offset);
+            heads.set(next, key_of(next, index + 1));
         }
     }
 
     fn push(&mut self, epoch: u64, mark: Mark, entry: &[u8], batch_bytes_max: usize) {
         self.latest = self.latest.max(mark.time);
-        self.end += u64::from(mark.bytes);
+        self.end = mark.position.end;
         if mark.changes_data {
             self.data_end = self.end;
         }
         let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < batch_bytes_max;
         if !self.batches.back().is_some_and(has_room) {
+            if let Some(full) = self.batches.back_mut() {
+                // It may end in the middle of the entries that share this offset.
+                full.end = full.end.min(self.end - 1);
+            }
             let bytes =
                 self.recycled.pop().unwrap_or_else(|| Vec::with_capacity(BATCH_HEAD_BYTES + self.last_bytes));
             self.batches.push_back(Batch::new(epoch, bytes));
@@ -242,63 +328,4 @@ impl Batch {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::RequestKey;
-
-    #[test]
-    fn written_buffers_are_reused_up_to_the_limit() {
-        let buffer = Buffer::default();
-        let batch_bytes = buffer.geometry.batch_bytes_max();
-        (0..5).for_each(|_| buffer.recycle(vec![7; 100], 2 * batch_bytes));
-        assert_eq!(buffer.merged.lock().recycled.len(), 2);
-        buffer.append(0, &done(0, 1));
-        let batch = buffer.take(false).unwrap();
-        assert_eq!(
-            (batch.bytes.capacity(), batch.entry_bytes() as u64),
-            (batch_bytes + LAST_ENTRY_BYTES, buffer.end())
-        );
-    }
-
-    fn done(thread: usize, time: u64) -> Entry<'static> {
-        Entry::Done { request: RequestKey(thread as u128), time, status: 0 }
-    }
-
-    #[test]
-    fn concurrent_appends_keep_their_order_and_epoch_across_stripes() {
-        let buffer = &Buffer::default();
-        let (mut written, mut end) = ([const { Vec::new() }; 4], 0);
-        let appended = std::thread::scope(|scope| {
-            let threads = [0, 1, 2, 3].map(|thread| {
-                let append = move |time| {
-                    if time % 5_000 == 0 {
-                        buffer.change_epoch(|epoch| epoch + 1);
-                    }
-                    (time, buffer.append(time as usize % 7, &done(thread, time)))
-                };
-                scope.spawn(move || (0..50_000).map(append).collect::<Vec<_>>())
-            });
-            while !threads.iter().all(|thread| thread.is_finished()) || end < buffer.end() {
-                let batch = buffer.take(true).expect("it must return one");
-                end += batch.entry_bytes() as u64;
-                assert_eq!(batch.end, end);
-                let mut bytes = &batch.bytes[BATCH_HEAD_BYTES..];
-                while let Ok(Some(Entry::Done { request, time, .. })) = Entry::decode(&mut bytes) {
-                    written[request.0 as usize].push((time, batch.epoch));
-                }
-            }
-            threads.map(|thread| thread.join().expect("no panic"))
-        });
-        assert!(appended == written);
-    }
-
-    #[test]
-    fn a_wipeout_is_not_recorded_with_earlier_entries() {
-        let buffer = Buffer::default();
-        buffer.append(1, &done(0, 0));
-        buffer.raise_times(0, 9);
-        assert_eq!(buffer.take(false).map(|batch| batch.wiped_at), Some(0));
-        buffer.append(2, &done(0, 0));
-        assert_eq!(buffer.take(false).map(|batch| batch.wiped_at), Some(9));
-    }
-}
+mod tests;

@@ -24,6 +24,7 @@ mod pins;
 mod quarantine;
 mod remote;
 mod repair;
+mod reservation;
 mod salvage;
 mod scrub;
 mod space;
@@ -47,6 +48,7 @@ pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
 pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use quarantine::ScrubTotals;
 pub use repair::{MISSING_MAX, RepairPlan, RepairedSlots};
+pub use reservation::Reservation;
 pub use salvage::{Salvaged, salvage};
 pub use scrub::{Flaw, SCRUB_PAUSE, ScrubStep, Scrubber};
 pub use space::Space;
@@ -55,7 +57,7 @@ pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;
-use buffer::{Batch, Buffer};
+use buffer::{Batch, Buffer, Source};
 use parking_lot::Mutex;
 use quarantine::{Extent, Quarantine};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -262,18 +264,29 @@ impl Log {
         self.partitions_log2
     }
 
+    /// Reserves space for a batch that this thread is about to store. A wrong number of `records` costs only speed. Not for a
+    /// [remote](Log::remote) log, whose offsets must have no gaps.
+    pub fn reserve(&self, records: usize) -> Reservation {
+        self.buffer.reserve(records)
+    }
+
     /// Appends an entry that comes from no storage shard, and returns its epoch.
     #[inline]
     pub fn append(&self, entry: &Entry<'_>) -> u64 {
         // All workers log request outcomes, so those are spread over the stripes.
         let stripe = if let Entry::Done { request, .. } = entry { request.0 as usize } else { 0 };
-        self.append_from(stripe, entry)
+        self.append_change(Source::Other { stripe }, entry)
     }
 
     /// Appends an entry and returns its epoch. Call it under the shard's lock, which orders the changes of a record.
     #[inline]
     pub fn append_from(&self, shard: usize, entry: &Entry<'_>) -> u64 {
-        let epoch = self.append_unchanged(shard, entry);
+        self.append_change(Source::Shard(shard), entry)
+    }
+
+    #[inline]
+    fn append_change(&self, source: Source, entry: &Entry<'_>) -> u64 {
+        let epoch = self.push(source, entry);
         if let Some(sync) = &self.sync {
             sync.note(entry, self.end());
         }
@@ -283,8 +296,13 @@ impl Log {
     /// [`Log::append_from`] for compaction. Reads do not wait for the entry, because an earlier one says the same.
     #[inline]
     pub fn append_unchanged(&self, shard: usize, entry: &Entry<'_>) -> u64 {
+        self.push(Source::Shard(shard), entry)
+    }
+
+    #[inline]
+    fn push(&self, source: Source, entry: &Entry<'_>) -> u64 {
         match self.replayed.load(Ordering::Acquire) {
-            IS_READ => self.buffer.append(shard, entry),
+            IS_READ => self.buffer.append(source, entry),
             epoch => epoch,
         }
     }
@@ -309,7 +327,7 @@ impl Log {
         self.buffer.raise_times(time, 0);
     }
 
-    /// Bytes that are appended but not written.
+    /// Bytes that are appended or reserved, but not written.
     #[inline]
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
@@ -473,8 +491,8 @@ impl Log {
         self.buffer.change_epoch(|epoch| epoch + 1)
     }
 
-    fn note_written(&self, bytes: usize) {
-        self.written.fetch_add(bytes as u64, Ordering::Release);
+    fn note_written(&self, end: u64) {
+        self.written.store(end, Ordering::Release);
     }
 
     fn note_durable(&self, end: u64) {

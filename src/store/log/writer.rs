@@ -350,7 +350,7 @@ impl Writer {
         match (outcome, then) {
             (Outcome::NoRoom, _) => self.refused_at = Some(now),
             (Outcome::Done, Then::Nothing) => {}
-            (Outcome::Done, Then::Written(bytes)) => log.note_written(bytes),
+            (Outcome::Done, Then::Written(_)) => log.note_written(self.written),
             (Outcome::Done, Then::Made(slot)) => {
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);

@@ -26,6 +26,10 @@ impl Shared {
         mut try_start: impl FnMut(&mut Turn<'_>, &Op<'_>) -> bool,
     ) -> u64 {
         let (mut declined, mut declined_keys) = (0, PerRequest::<(u16, &Key)>::new());
+        let is_stored_here = |op: &&Op<'_>| {
+            op.client.mutates && turn.view.replicas_of(op.partition).first() == Some(&turn.view.me())
+        };
+        let _reservation = self.replica.reserve_log(|| ops.iter().filter(is_stored_here).count());
         for (index, op) in ops.iter().enumerate() {
             if index % STAGE_REQUESTS == 0 {
                 self.prefetch_stage(turn, &ops[index..]);

@@ -157,6 +157,7 @@ impl Strict {
 
     #[inline(never)]
     pub(super) fn on_bundle(&self, turn: &mut Turn<'_>, from: Sender, mut bodies: Bundled<'_>) {
+        let _reservation = self.shared.replica.reserve_log(|| bodies.clone().count());
         self.batching(turn, |turn, output| {
             while self.prefetch_bodies(turn, bodies.clone().take(STAGE_KEYS)) {
                 for bytes in bodies.by_ref().take(STAGE_KEYS) {
@@ -189,6 +190,7 @@ impl Strict {
 
     /// Starts loading what requests for these keys will touch.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = (u16, &'a Key)>) {
+        let keys = keys.inspect(|(partition, _)| self.slots.prefetch(*partition));
         self.shared.replica.prefetch(&keys.collect::<Stage<_>>());
     }
 }

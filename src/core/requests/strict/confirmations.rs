@@ -54,6 +54,7 @@ impl Strict {
 
     pub(super) fn on_confirm(&self, now: Instant, confirmed: &[(u16, Epoch, Sequence)]) {
         let (mut bytes, mut kib, mut was_window_full) = (0, 0, false);
+        confirmed.iter().for_each(|(partition, ..)| self.slots.prefetch(*partition));
         for &(partition, epoch, sequence) in confirmed {
             let Some(mut slot) = self.slots.get(partition) else { continue };
             was_window_full |= WINDOW_MAX <= slot.link.unconfirmed().len();

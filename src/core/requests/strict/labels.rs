@@ -177,7 +177,9 @@ impl Strict {
 
     fn log_label(&self, partition: u16, slot: &Slot) {
         let replica = &self.shared.replica;
-        let Some(log) = replica.log().filter(|_| self.ramcloud.is_none()) else { return };
+        if !replica.keeps_data() || self.ramcloud.is_some() {
+            return;
+        }
         let Label { position, content, is_lower_bound } = slot.label;
         let mut note = [LABEL; 28];
         note[1] = content as u8 | if is_lower_bound { LOWER_BOUND } else { 0 };
@@ -185,6 +187,6 @@ impl Strict {
         note[4..12].copy_from_slice(&position.epoch.to_le_bytes());
         note[12..20].copy_from_slice(&position.sequence.to_le_bytes());
         note[20..].copy_from_slice(&replica.digest(partition).root().to_le_bytes());
-        log.append_unchanged(partition.into(), &Entry::StrictNote { note: &note });
+        replica.note_for(partition, &Entry::StrictNote { note: &note });
     }
 }

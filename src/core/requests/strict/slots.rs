@@ -7,6 +7,7 @@ use super::compare::Label;
 use super::completions::Completions;
 use super::link::{Link, Sequence};
 use super::message::Write;
+use crate::storage::cache_lines::prefetch_all;
 use crate::time::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -139,6 +140,12 @@ impl Slots {
 
     pub(super) fn bytes(&self) -> usize {
         size_of_val(&*self.slots)
+    }
+
+    /// Starts loading a partition's slot.
+    #[inline]
+    pub(super) fn prefetch(&self, partition: u16) {
+        self.slots.get(usize::from(partition)).into_iter().for_each(prefetch_all);
     }
 
     /// Locks a partition that this node has computed.

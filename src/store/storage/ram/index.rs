@@ -3,7 +3,7 @@
 //! A full bucket overflows by double hashing and counts the entries that passed it, so removal needs no markers.
 //! An entry keeps its position until the index is resized, which scan cursors rely on.
 
-use super::pool::prefetch;
+use crate::storage::cache_lines::prefetch;
 
 const BUCKET_ENTRIES: usize = 12;
 /// The memory per entry just after the index has doubled.

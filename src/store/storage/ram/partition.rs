@@ -6,9 +6,9 @@
 use super::KeyHasher;
 use super::index::Index;
 use super::layout::Header;
-use super::pool::prefetch;
 use super::slabs::Slabs;
 use super::tombstone_index::{Entry, TombstoneIndex};
+use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::{Digest, leaf_of};
 use crate::storage::{PartitionSize, Tombstone};
 use violet_client::Key;

@@ -8,7 +8,7 @@
 
 mod page_table;
 
-pub(super) use page_table::{PageTable, SPARE_PAGES_MAX, prefetch};
+pub(super) use page_table::{PageTable, SPARE_PAGES_MAX};
 
 use crate::storage::Budget;
 use crate::storage::chunks::{CHUNK_BYTES, Chunks};

@@ -3,10 +3,10 @@
 //! Entries are applied in small groups. The log bytes, index buckets and old records of a group are prefetched before
 //! they are needed, so that their cache misses overlap.
 
-use super::pool::prefetch;
 use super::{FREED_MAX, Place, Ram, Shard};
 use crate::ids::Version;
 use crate::log::{Entry, Location, SegmentBytes};
+use crate::storage::cache_lines::prefetch;
 use crate::storage::{Logged, Record, Written};
 use violet_client::Key;
 

@@ -9,7 +9,8 @@ use super::layout::{
     self, ADDRESS_BYTES, HEAD_BYTES_MAX, HEAD_BYTES_MIN, Header, PIECE_BYTES_MIN, UNIT_BYTES,
 };
 use super::min_tree::{MinTree, NEVER};
-use super::pool::{PAGE_BYTES, PageTable, Pool, SPARE_PAGES_MAX, prefetch};
+use super::pool::{PAGE_BYTES, PageTable, Pool, SPARE_PAGES_MAX};
+use crate::storage::cache_lines::prefetch;
 use std::iter::StepBy;
 use std::ops::Range;
 use std::sync::Arc;
