@@ -474,7 +474,7 @@ impl Conversation {
         *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
-    /// The prefix of a sealed request. The session key covers both versions, so nobody else can change this decision.
+    /// The prefix of a sealed request. The session key covers both versions, so an attacker cannot change this decision.
     fn sealed_prefix<'a>(&self, request: &'a [u8]) -> Option<&'a [u8]> {
         let version = self.own.newest.min(self.peer?.newest);
         let sealed = self.sealed_requests.filter(|sealed| sealed.since <= version)?;
