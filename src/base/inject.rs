@@ -44,6 +44,8 @@ pub struct Bugs {
     pub late_forwards_are_grouped: bool,
     /// A memcached command is merged into a request that was already sent.
     pub sent_requests_are_merged: bool,
+    /// A write from a client stream that needs no other node gets no completion record.
+    pub streamed_writes_are_not_recorded: bool,
     /// A grouped request overtakes an earlier one for the same key.
     pub batches_reorder_a_key: bool,
     /// Time in receive queues counts toward the RTT.

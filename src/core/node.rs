@@ -590,6 +590,10 @@ impl Node {
         self.requests.shared.access.cluster_key().clone()
     }
 
+    pub(crate) fn access(&self) -> &Access {
+        &self.requests.shared.access
+    }
+
     /// Recently logged events.
     #[must_use]
     pub fn events(&self) -> &Recent {

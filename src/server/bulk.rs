@@ -30,7 +30,7 @@ use crate::peer::bulk::{BulkKey, NONCE_BYTES};
 use crate::time::{Duration, Instant};
 use answering::Answering;
 use asking::Asking;
-use mio::net::TcpListener;
+use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 pub(super) use node_plane::NodePlane;
 use rand::TryRng;
@@ -72,6 +72,8 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     }
     /// A member has answered a request of this node.
     fn on_response(&self, _from: MemberId) {}
+    /// Takes over a connection that has begun as a client stream.
+    fn on_client_stream(&self, _stream: TcpStream) {}
     /// Takes a streamed peer frame, whose own tag is yet to be verified; `false` if the sender may not send one.
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
     /// Appends the response to a request; `false` when the request has no meaning.
@@ -269,7 +271,7 @@ impl Tools {
 }
 
 /// `None` when the system has no randomness, and then there can be no connection.
-fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
+pub(super) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
     let mut nonce = [0; NONCE_BYTES];
     SysRng.try_fill_bytes(&mut nonce).ok()?;
     Some(nonce)
@@ -289,6 +291,8 @@ enum Turn {
 enum End {
     /// The other side has hung up, or it was idle for long.
     Closed,
+    /// It is the stream of a client.
+    ClientStream,
     /// Not of a member, or changed on the way.
     Forged,
     /// Too long a frame.
@@ -308,7 +312,7 @@ enum End {
 impl End {
     fn metric(self) -> Option<Metric> {
         match self {
-            Self::Closed => None,
+            Self::Closed | Self::ClientStream => None,
             Self::Forged => Some(Metric::BulkForged),
             Self::TooLarge => Some(Metric::BulkTooLarge),
             Self::Unknown => Some(Metric::BulkRefusedUnknown),

@@ -1,4 +1,4 @@
-//! The sockets of memcached clients. Any thread may serve one: the listener or a worker for its input, and whichever has the
+//! The sockets of memcached clients and client streams. Any thread may serve one: the listener or a worker for its input, and whichever has the
 //! node's reply for its output.
 //!
 //! Invariant: no call blocks, and a connection with work left is in the ready list or has a deadline.
@@ -33,19 +33,23 @@ const KEPT_BYTES_MAX: usize = 3 << 19;
 const WRITE_RETRY_EVERY: Duration = Duration::from_millis(200);
 /// While there is no room for a large buffer, stalled connections that hold some are closed this often.
 const STALL_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// The low bits of a connection's ID are its index in the table.
-pub(super) const INDEX_BITS: u32 = 16;
+/// The low bits of a connection's ID are its index in the table, which holds up to 65,536 memcached connections and the streams.
+pub(super) const INDEX_BITS: u32 = 17;
 
 /// All connections of a node.
 pub(super) struct Connections {
-    node: Arc<Node>,
-    options: Options,
+    pub(super) node: Arc<Node>,
+    pub(super) options: Options,
     clock: Clock,
     /// Wakes the listener. It is set when that starts.
     pub(super) shared: OnceLock<Arc<Shared>>,
     /// Lock order: a connection, then this or `ready`.
     pub(super) table: RwLock<Vec<Option<Arc<Entry>>>>,
+    /// The open memcached connections, and the open client streams.
     pub(super) count: AtomicUsize,
+    pub(super) stream_count: AtomicUsize,
+    /// Streams that the bulk thread has accepted, until the listener polls them.
+    new_streams: Mutex<Vec<TcpStream>>,
     /// The connections that can proceed without an event of their socket.
     ready: Mutex<Vec<Arc<Entry>>>,
     /// The earliest deadline of any connection, or zero if one is ready.
@@ -96,7 +100,7 @@ impl Scratch {
 }
 
 impl Entry {
-    pub(super) fn new(id: u64, stream: TcpStream, now: Instant) -> Self {
+    pub(super) fn new(id: u64, stream: TcpStream, connection: Connection) -> Self {
         Self {
             id,
             is_readable: false.into(),
@@ -105,7 +109,7 @@ impl Entry {
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
             weight: 1.into(),
-            socket: Mutex::new(Some((stream, Connection::new(id, now)))),
+            socket: Mutex::new(Some((stream, connection))),
         }
     }
 
@@ -155,6 +159,8 @@ impl Connections {
             shared: OnceLock::new(),
             table: RwLock::default(),
             count: 0.into(),
+            stream_count: 0.into(),
+            new_streams: Mutex::default(),
             ready: Mutex::default(),
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
@@ -163,6 +169,17 @@ impl Connections {
             is_draining: false.into(),
             is_drained: false.into(),
         }
+    }
+
+    /// Passes a client stream to the listener.
+    pub(super) fn adopt(&self, stream: TcpStream) {
+        self.new_streams.lock().push(stream);
+        self.wake_at(Instant::ZERO);
+    }
+
+    /// The streams that were adopted. Call it after [`Connections::take_due`], which clears their wake-up.
+    pub(super) fn take_new_streams(&self) -> Vec<TcpStream> {
+        std::mem::take(&mut self.new_streams.lock())
     }
 
     fn room(&self) -> Room {
@@ -279,12 +296,17 @@ impl Connections {
     }
 
     fn close_locked(&self, entry: &Entry, socket: &mut Option<(TcpStream, Connection)>) {
-        let Some((stream, _)) = socket.take() else { return };
+        let Some((stream, connection)) = socket.take() else { return };
         // The client may be gone already.
         let _ = stream.shutdown(Shutdown::Write);
         self.account(entry, 0);
         self.table.write()[entry.id as usize % (1 << INDEX_BITS)] = None;
-        self.count.fetch_sub(1, Relaxed);
+        self.count_of(&connection).fetch_sub(1, Relaxed);
+    }
+
+    /// The counter of the connections of this kind.
+    pub(super) fn count_of(&self, connection: &Connection) -> &AtomicUsize {
+        if connection.is_stream() { &self.stream_count } else { &self.count }
     }
 
     /// When [`Connections::take_due`] should be called.

@@ -229,7 +229,7 @@ pub(super) struct Runner {
     pub(super) readers: Option<ReadQueue>,
     /// Takes the frames that are too long for a datagram.
     pub(super) streams: Option<Streams>,
-    /// Set with `memcached`.
+    /// The TCP clients.
     pub(super) connections: Option<Arc<Connections>>,
     pub(super) scratch: Scratch,
 }

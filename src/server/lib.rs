@@ -39,7 +39,6 @@ mod listener;
 mod loading;
 pub mod local_cluster;
 pub mod logging;
-mod memcached_port;
 mod moved;
 mod names;
 mod own_addresses;
@@ -48,6 +47,7 @@ mod readers;
 mod resources;
 mod sockets;
 pub mod startup;
+mod tcp_clients;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -90,7 +90,6 @@ use job::{DataPlane, Job, JobInlet, Runner, Shared};
 use listener::{Intended, Listener, ReceiveLane};
 use loading::{Loaded, load_to_fit};
 use logging::stderr;
-use memcached_port::MemcachedPort;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use own_addresses::OwnAddresses;
@@ -105,6 +104,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
+use tcp_clients::TcpClients;
 use transport::{Means, Receiver, Sender};
 use worker::Worker;
 
@@ -167,7 +167,7 @@ pub struct Server {
     workers: usize,
     is_steered: bool,
     data_threads: DataThreads,
-    connections: Option<Arc<Connections>>,
+    connections: Arc<Connections>,
     controller: JoinHandle<()>,
     bulk: Bulk,
     readers: Option<Readers>,
@@ -200,8 +200,7 @@ impl Server {
             crate::descriptors::raise_limit(config.memcached.map_or(0, |_| config.memcached_connections));
         let (sockets, bulk_listener) = open(plan(config, workers))?;
         let bind = |address| {
-            bulk::bind(address, memcached_port::BACKLOG)
-                .map_err(|error| StartError::Memcached(address, error))
+            bulk::bind(address, tcp_clients::BACKLOG).map_err(|error| StartError::Memcached(address, error))
         };
         let memcached_listener = config.memcached.map(bind).transpose()?;
         few_descriptors.iter().for_each(|text| warn(text));
@@ -236,17 +235,15 @@ impl Server {
         let disk_waker = disk.as_ref().map_or_else(|| Parker::new().unparker().clone(), Disk::waker);
         let reads = (!reader_senders.is_empty()).then(readers::queue);
         let (backup_parker, readers) = (Parker::new(), reads.as_ref().map(|(queue, _)| queue.clone()));
-        let connections =
-            config.memcached.map(|_| Arc::new(Connections::new(Arc::clone(&node), config, clock)));
+        let connections = Arc::new(Connections::new(Arc::clone(&node), config, clock));
         let (streams, frames) = bulk::Streams::new();
         let storage = Storage {
             disk: disk_waker,
             backups: backup_parker.unparker().clone(),
             readers,
             streams: Some(streams),
-            connections,
+            connections: Some(Arc::clone(&connections)),
         };
-        let memcached = memcached_listener.zip(storage.connections.clone());
         let open_slots = disk.as_ref().map(|disk| Arc::clone(&disk.open_slots));
         let mut disk_runners =
             disk_senders.drain(..).map(|senders| runner(config, clock, &metrics, (senders, &storage)));
@@ -257,8 +254,7 @@ impl Server {
         disk.iter().zip(disk_runners).for_each(|(disk, runner)| disk.send_with(runner));
         let parts = Parts {
             storage: storage.clone(),
-            memcached: memcached
-                .map(|(listener, connections)| MemcachedPort::new(listener, connections, config, boot.seed)),
+            tcp: Some(TcpClients::new(memcached_listener, Arc::clone(&connections), config, boot.seed)),
             lanes,
             gossip: gossip_inlet,
             senders,
@@ -284,6 +280,7 @@ impl Server {
                 open_slots,
                 disk: storage.disk.clone(),
                 segments: files.map(|files| (files, storage.backups.clone())),
+                connections: Arc::clone(&connections),
                 round: Default::default(),
                 inlet: frame_inlet::FrameInlet::new(inlet.clone(), node.metrics().sheet()),
                 clock,
@@ -324,7 +321,7 @@ impl Server {
             workers,
             is_steered,
             data_threads,
-            connections: storage.connections.clone(),
+            connections,
             controller,
             bulk,
             readers,
@@ -383,7 +380,7 @@ impl Server {
     /// Closes the memcached port, and waits up to [`DRAIN_TIME_MAX`] for the commands that it has received. Those need the
     /// cluster, so this comes before [`Server::leave`].
     pub fn drain(&self) {
-        while self.connections.as_ref().is_some_and(|connections| !connections.poll_drain()) {
+        while !self.connections.poll_drain() {
             std::thread::sleep(drain::CHECK_EVERY);
         }
     }
@@ -436,7 +433,7 @@ struct Storage {
 struct Parts<'a> {
     lanes: Vec<ReceiveLane>,
     gossip: GossipInlet,
-    memcached: Option<MemcachedPort>,
+    tcp: Option<TcpClients>,
     storage: Storage,
     /// One set for each worker, and one for the listener.
     senders: Vec<SendSockets>,
@@ -524,7 +521,7 @@ fn start_data_plane<P: DataPlane>(
         receive_bytes: config.receive_buffer_kib * 1024,
         flooders_were_served: false,
         has_received: false,
-        memcached: parts.memcached,
+        tcp: parts.tcp,
     };
     let mut threads = vec![spawn("v-listener".into(), move || listener.run())?];
     let outbox_bytes_max =

@@ -27,8 +27,8 @@ use super::controller::GossipInlet;
 use super::floods::Floods;
 use super::is_gossip;
 use super::job::{self, DataPlane, Job, JobInlet, Runner, Shared};
-use super::memcached_port::{FIRST_TOKEN, MemcachedPort};
 use super::sockets::FLOODERS_SHARE;
+use super::tcp_clients::{FIRST_TOKEN, TcpClients};
 use super::{job_size, transport};
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -108,7 +108,7 @@ pub(super) struct Listener<P> {
     /// Something has come since the lanes were last taken for ready. Were they so with nothing in any of them, each would
     /// keep the others ready for ever.
     pub(super) has_received: bool,
-    pub(super) memcached: Option<MemcachedPort>,
+    pub(super) tcp: Option<TcpClients>,
 }
 
 impl<P: DataPlane> Listener<P> {
@@ -120,13 +120,13 @@ impl<P: DataPlane> Listener<P> {
         for (index, lane) in self.lanes.iter_mut().enumerate() {
             self.poll.registry().register(lane.receiver.socket_mut(), Token(index), Interest::READABLE)?;
         }
-        self.memcached.iter_mut().try_for_each(|port| port.register(self.poll.registry()))?;
+        self.tcp.iter_mut().try_for_each(|port| port.register(self.poll.registry()))?;
         let mut events = Events::with_capacity(EVENTS_MAX);
         while !self.shared.is_stopping() {
             self.sleep(&mut events)?;
             self.serve_connections();
             while self.serve_lanes() && !self.shared.is_stopping() {
-                if self.memcached.is_some() {
+                if self.tcp.as_ref().is_some_and(TcpClients::is_active) {
                     self.wait(&mut events, Some(Duration::ZERO))?;
                     self.serve_connections();
                 }
@@ -154,10 +154,10 @@ impl<P: DataPlane> Listener<P> {
 
     fn port_deadline(&self) -> Instant {
         // Connections stay in the list only while the job channel is full.
-        let deadline = |port: &MemcachedPort| {
+        let deadline = |port: &TcpClients| {
             if port.due.is_empty() { port.deadline() } else { self.now + TICK_INTERVAL_MIN }
         };
-        self.memcached.as_ref().map_or(Instant::FAR, deadline)
+        self.tcp.as_ref().map_or(Instant::FAR, deadline)
     }
 
     fn wait(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
@@ -171,7 +171,7 @@ impl<P: DataPlane> Listener<P> {
             match event.token() {
                 WAKER => {}
                 ALARM => self.alarm.rang(),
-                Token(FIRST_TOKEN..) => self.memcached.iter_mut().for_each(|port| port.on_event(event)),
+                Token(FIRST_TOKEN..) => self.tcp.iter_mut().for_each(|port| port.on_event(event)),
                 Token(lane) => self.lanes[lane].is_ready = true,
             }
         }
@@ -181,7 +181,7 @@ impl<P: DataPlane> Listener<P> {
     /// Splits the memcached connections that have work into jobs of equal weight. The listener runs the last job, and those
     /// that would only wait in the channel.
     fn serve_connections(&mut self) {
-        let Some(port) = &mut self.memcached else { return };
+        let Some(port) = self.tcp.as_mut().filter(|port| port.is_active()) else { return };
         port.collect(self.runner.clock.now(), self.poll.registry(), &self.runner.outbox);
         let (due, takes_part) = (&mut port.due, 0 < self.inline_batch);
         let total = due.iter().map(|entry| entry.weight()).sum();

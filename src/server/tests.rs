@@ -4,6 +4,7 @@
 
 mod connections;
 mod floods;
+mod streams;
 mod transport;
 
 use super::batch::Batch;
@@ -107,7 +108,7 @@ impl Bench {
                 streams: None,
                 connections: None,
             },
-            memcached: None,
+            tcp: None,
             lanes,
             gossip: inlet,
             senders,

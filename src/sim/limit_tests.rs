@@ -6,6 +6,7 @@ mod batches;
 mod pacing;
 mod sessions;
 mod slices;
+mod streams;
 mod strict;
 mod strict_batches;
 

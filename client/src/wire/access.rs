@@ -26,7 +26,7 @@ use super::{Format, MessageId, Response, Status, Value, protobuf};
 pub const HEADER_BYTES: usize = SIGNED_BYTES + MAC_BYTES;
 /// The part of the header before the MAC.
 const SIGNED_BYTES: usize = 33;
-const MAC_BYTES: usize = 16;
+pub(super) const MAC_BYTES: usize = 16;
 /// The last byte is an invalid protobuf tag, so a sealed request never parses as an envelope.
 const MAGIC: &[u8; 7] = b"\xf5VAuth\x06";
 const COMMAND: u8 = 0x2a;
@@ -185,7 +185,7 @@ impl AccessKey {
         Self(Arc::new(Hmac::new_from_slice(secret).expect("HMAC takes keys of any length")))
     }
 
-    fn mac(&self, header: &[u8], request: &[u8]) -> Hmac<Sha256> {
+    pub(super) fn mac(&self, header: &[u8], request: &[u8]) -> Hmac<Sha256> {
         Hmac::clone(&self.0).chain_update(header).chain_update(request)
     }
 }

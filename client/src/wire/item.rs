@@ -16,7 +16,7 @@ pub const COMMAND: u32 = 0x2b;
 pub const NAME_BYTES_MAX: usize = 250;
 /// The maximum length of a value in a datagram.
 pub const VALUE_BYTES_MAX: usize = 59_000;
-/// The maximum length of a value on the memcached port.
+/// The maximum length of a value on a [stream](super::stream) or the memcached port.
 pub const LARGE_VALUE_BYTES_MAX: usize = 1 << 20;
 /// The stored item does not allow the command: it exists (`Add`), has another token, is no number, or would grow too long.
 pub const CONFLICT: Status = Status::Other(0x40);
@@ -137,6 +137,20 @@ pub fn key_of(name: &[u8]) -> Result<Key, Status> {
 impl<'a> Command<'a> {
     /// Appends the request. The name must be valid for [`key_of`].
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
+        let (bytes, value) = (self.encoded_bytes(), |out: &mut Vec<u8>| self.encode_value(out));
+        match format {
+            Format::Raw => raw::encode_with_value(&request, bytes, out, value),
+            Format::Protobuf => protobuf::encode_with_value(&request, &[], bytes, out, value),
+        }
+    }
+
+    /// The length of the request's value.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        HEAD_BYTES + self.name.len() + self.value.bytes.len()
+    }
+
+    pub(super) fn encode_value(&self, out: &mut Vec<u8>) {
         let (kind, expiry) = match self.expiry {
             Expiry::Never => (0, 0),
             Expiry::AfterMs(ms) => (1, ms),
@@ -144,21 +158,13 @@ impl<'a> Command<'a> {
             Expiry::Keep => (3, 0),
         };
         let options = kind << 1 | if self.initial.is_some() { CREATES } else { 0 };
-        let value = |out: &mut Vec<u8>| {
-            out.extend([self.verb as u8, options, u8::try_from(self.name.len()).unwrap_or(0)]);
-            out.extend_from_slice(&self.value.version.to_le_bytes());
-            for number in [expiry, self.token, self.delta, self.initial.unwrap_or(0)] {
-                out.extend_from_slice(&number.to_le_bytes());
-            }
-            out.extend_from_slice(self.name);
-            out.extend_from_slice(self.value.bytes);
-        };
-        let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
-        let bytes = HEAD_BYTES + self.name.len() + self.value.bytes.len();
-        match format {
-            Format::Raw => raw::encode_with_value(&request, bytes, out, value),
-            Format::Protobuf => protobuf::encode_with_value(&request, &[], bytes, out, value),
+        out.extend([self.verb as u8, options, u8::try_from(self.name.len()).unwrap_or(0)]);
+        out.extend_from_slice(&self.value.version.to_le_bytes());
+        for number in [expiry, self.token, self.delta, self.initial.unwrap_or(0)] {
+            out.extend_from_slice(&number.to_le_bytes());
         }
+        out.extend_from_slice(self.name);
+        out.extend_from_slice(self.value.bytes);
     }
 
     /// Decodes a request whose command number is [`COMMAND`], and returns its key too.
@@ -170,8 +176,16 @@ impl<'a> Command<'a> {
             Format::Raw => datagram.get(RAW_LENGTH_AT..).and_then(raw::long_value),
             Format::Protobuf => protobuf::value_of_request(datagram),
         };
-        let (head, rest) =
-            value.and_then(<[u8]>::split_first_chunk::<HEAD_BYTES>).ok_or(Status::Malformed)?;
+        Self::decode_value(value.ok_or(Status::Malformed)?)
+    }
+
+    /// The same for only the value of the request.
+    ///
+    /// # Errors
+    /// The status to answer with.
+    #[inline]
+    pub fn decode_value(value: &'a [u8]) -> Result<(Key, Self), Status> {
+        let (head, rest) = value.split_first_chunk::<HEAD_BYTES>().ok_or(Status::Malformed)?;
         let [verb, options, name_bytes, a, b, c, d, ref numbers @ ..] = *head;
         let number = |index: usize| u64::from_le_bytes(numbers.as_chunks().0[index]);
         let verb = *Verb::ALL.get(usize::from(verb)).ok_or(Status::UnknownCommand)?;

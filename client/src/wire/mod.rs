@@ -15,8 +15,10 @@ pub mod item;
 pub mod placement;
 pub mod protobuf;
 pub mod raw;
+pub mod scan;
 pub mod session;
 pub mod siblings;
+pub mod stream;
 pub mod text_parts;
 
 use std::fmt;

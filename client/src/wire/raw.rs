@@ -209,7 +209,7 @@ pub fn decode_response(command: u32, datagram: &[u8]) -> Result<Response<'_>, Re
             response.membership_count = Some(number().ok_or(ResponseError::Malformed)?);
         }
         Some(Operation::Shutdown | Operation::Wipeout | Operation::IsAlive | Operation::Leave) => {}
-        _ if command == item::COMMAND => {
+        _ if matches!(command, item::COMMAND | super::scan::COMMAND) => {
             response.value =
                 Some(Value { bytes: long_value(rest).ok_or(ResponseError::Malformed)?, version: 0 });
         }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
 
+use super::native::Stream;
 use super::order::Access;
 use super::output::Buffers;
 use super::pipeline::Pipeline;
@@ -17,7 +18,9 @@ use crate::replica::numbers::token_of;
 use crate::requests::Requests;
 use crate::requests::op::LocalCommand;
 use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
 use violet_client::wire::item::{Reply, Verb, key_of};
+use violet_client::wire::stream::{IDLE_MAX, Nonce};
 use violet_client::{Status, Value};
 
 /// The input that a connection buffers, unless one command is longer.
@@ -41,7 +44,9 @@ pub struct Context<'a> {
 /// The state of one connection.
 #[derive(Debug, Default)]
 pub struct Connection {
-    /// It selects the protocol.
+    /// Set for a native client.
+    stream: Option<Box<Stream>>,
+    /// Otherwise this selects the protocol.
     first_byte: Option<u8>,
     state: State,
     input: Vec<u8>,
@@ -64,6 +69,31 @@ impl Connection {
         let mut progress = Progress::default();
         progress.renew(now);
         Self { needed: 1, progress, pipeline: Pipeline::new(id), ..Self::default() }
+    }
+
+    /// The same new connection as the stream of a native client, which has sent the first four bytes. `nonce` must be random.
+    #[must_use]
+    pub fn into_stream(mut self, node: &Node, options: &Options, from: SocketAddr, nonce: Nonce) -> Self {
+        let stream = Stream::open(
+            self.progress.last(),
+            from,
+            nonce,
+            node.access(),
+            options,
+            self.pipeline.output.tail(),
+        );
+        Self { stream: Some(Box::new(stream)), ..self }
+    }
+
+    /// Whether its client is a native one.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// When it is closed for being idle. Memcached clients expect their connections to stay open.
+    fn expires_at(&self) -> Instant {
+        if self.is_stream() { self.progress.last() + IDLE_MAX } else { Instant::FAR }
     }
 
     /// How many bytes [`Connection::receive`] takes now.
@@ -103,22 +133,27 @@ impl Connection {
         outbox: &mut Outbox,
         scratch: &mut Vec<u8>,
     ) {
+        if self.expires_at() <= now {
+            (self.state, self.pipeline) = (State::Closed, Pipeline::default());
+        }
         let (input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
         self.is_blocked = false;
         context.node.serve(now, outbox, |requests, turn| {
             while self.state != State::Closed && self.needed <= input.len() - consumed {
-                match parse(
-                    self.state,
-                    self.first_byte.unwrap_or(0),
-                    &input[consumed..],
-                    context.options,
-                    &mut name,
-                ) {
+                let rest = &input[consumed..];
+                let parsed = match &mut self.stream {
+                    Some(stream) => stream.parse(now, rest, context.options),
+                    None => parse(self.state, self.first_byte.unwrap_or(0), rest, context.options, &mut name),
+                };
+                match parsed {
                     Err(needed) => self.needed = needed,
                     Ok(step) if self.start(&step, context, requests, turn, scratch) => {
                         (self.state, self.needed, self.is_in_multi_get) = (step.next, 1, step.is_quiet_read);
                         self.progress.renew(now);
                         consumed += step.consumed;
+                        self.stream
+                            .iter_mut()
+                            .for_each(|stream| stream.on_started(&requests.shared.access, turn));
                     }
                     Ok(_) => {
                         self.is_blocked = true;
@@ -174,14 +209,16 @@ impl Connection {
             pipeline.push_done(style, echo, &status.into());
             return true;
         }
-        let order = context.options.order;
+        let is_memcached = self.stream.is_none();
+        let order = if is_memcached { context.options.order } else { MemcachedOrder::PerKey };
         let text;
         let outcome = match &step.action {
             Action::Item(command) => {
                 let key = key_of(command.name).expect("the parsers check the length");
                 let access = Access::of(key, command, self.state.follows_touch(), turn.now);
                 if pipeline.conflicts(&access, order) {
-                    let is_merged = requests.allows_merging(turn)
+                    let is_merged = is_memcached
+                        && requests.allows_merging(turn)
                         && pipeline.try_merge(context.node, turn.view, step, &access, command);
                     if is_merged {
                         Requests::note_merged(turn);
@@ -189,14 +226,21 @@ impl Connection {
                     return is_merged;
                 }
                 let local = LocalCommand { key: &key, command, token: token_of(pipeline.next_hash()) };
-                let Some(outcome) = requests.execute_alone(turn, local, scratch) else {
+                // A write that may be retried needs a completion record.
+                let needs_record = step.retry_id().is_some()
+                    && !inject!(context.node.replica(), streamed_writes_are_not_recorded);
+                let outcome = if needs_record { None } else { requests.execute_alone(turn, local, scratch) };
+                let Some(outcome) = outcome else {
                     pipeline.push_command(turn.view, step, access, local);
                     return true;
                 };
                 if !pipeline.may_hold(None, outcome.reply.value.bytes.len(), context.room) {
                     return false;
                 }
-                read_metric(command.verb, outcome.status).into_iter().for_each(|it| turn.outbox.count(it));
+                read_metric(command.verb, outcome.status)
+                    .filter(|_| is_memcached)
+                    .into_iter()
+                    .for_each(|it| turn.outbox.count(it));
                 let value = outcome.reply.value.bytes;
                 if pipeline.prefers_attaching(value.len()) && command.verb == Verb::Get {
                     if let Some(at) = pipeline.push_without_value(style, echo, &outcome) {
@@ -221,7 +265,10 @@ impl Connection {
                 Outcome { status: Status::Success, reply: Reply { value, ..Reply::default() } }
             }
             Action::Answer(status) => {
-                turn.outbox.count_many(Metric::MemcachedInvalid, (*status != Status::Success).into());
+                turn.outbox.count_many(
+                    Metric::MemcachedInvalid,
+                    (is_memcached && *status != Status::Success).into(),
+                );
                 (*status).into()
             }
         };
@@ -233,7 +280,7 @@ impl Connection {
     pub fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<Metric> {
         let (verb, status) = self.pipeline.on_reply(now, datagram, room)?;
         self.unblock(now);
-        read_metric(verb, status)
+        read_metric(verb, status).filter(|_| !self.is_stream())
     }
 
     /// The bytes to send to the client. There are several parts only while a buffer is borrowed.
@@ -283,7 +330,7 @@ impl Connection {
     /// When [`Connection::advance`] is due even so.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.pipeline.deadline().min(self.poll_at.unwrap_or(Instant::FAR))
+        self.pipeline.deadline().min(self.poll_at.unwrap_or(Instant::FAR)).min(self.expires_at())
     }
 
     /// Whether the socket can be closed.

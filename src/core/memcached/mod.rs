@@ -1,7 +1,7 @@
-//! Memcached's text, meta and binary protocols, without I/O.
+//! Memcached's text, meta and binary protocols, and the streams of native clients, without I/O.
 //!
 //! A [`Connection`] parses its client's bytes into item commands, runs them through the node's front end, and formats the
-//! results in order. The three dialects share [`Action`] and [`Style`]. See docs/internals/items.md.
+//! results in order. The four dialects share [`Action`] and [`Style`]. See docs/internals/items.md.
 //!
 //! Invariant: a command that the cluster has not answered is reported as a server error, never as a miss.
 
@@ -10,6 +10,7 @@ mod connection;
 mod dry_run;
 mod merge;
 mod meta;
+mod native;
 mod order;
 mod output;
 mod pipeline;
@@ -28,8 +29,8 @@ pub use room::Room;
 use crate::config::{Config, MemcachedOrder};
 use crate::requests::shared::items::Outcome;
 use crate::time::{Duration, Instant};
-use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED};
-use violet_client::{Refusal, Status};
+use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Verb};
+use violet_client::{MessageId, Refusal, Status};
 
 /// Clients enable features by this.
 const VERSION: &str = "1.6.0-violet";
@@ -93,6 +94,7 @@ enum Style {
     Text(text::Style),
     Meta(meta::Style),
     Binary(binary::Style),
+    Native,
 }
 
 /// What a client asks for.
@@ -131,6 +133,13 @@ impl State {
 impl<'a> Step<'a> {
     fn new(action: Action<'a>, style: Style, consumed: usize) -> Self {
         Self { action, style, echo: &[], consumed, next: State::Command, is_quiet_read: false }
+    }
+
+    /// The ID of a write that its client may retry.
+    #[inline]
+    fn retry_id(&self) -> Option<MessageId> {
+        let is_write = || matches!(self.action, Action::Item(command) if command.verb != Verb::Get);
+        (matches!(self.style, Style::Native) && is_write()).then(|| native::id_of(self.echo))
     }
 
     fn skip(consumed: usize, next: State) -> Self {
@@ -172,6 +181,7 @@ impl Style {
     ) {
         match self {
             Self::NoReply | Self::Part => {}
+            Self::Native => native::format(echo, outcome, out, push_value),
             Self::Text(style) => text::format(style, echo, outcome, out, push_value),
             Self::Meta(style) => meta::format(style, echo, outcome, out, push_value),
             Self::Binary(style) => binary::format(style, echo, outcome, out, push_value),

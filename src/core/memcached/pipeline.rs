@@ -161,7 +161,8 @@ impl Pipeline {
         access: Access,
         local: LocalCommand<'_>,
     ) {
-        let (id, to) = (self.next_id(), ReplyTo::Connection(self.connection));
+        let id = step.retry_id().unwrap_or_else(|| self.next_id());
+        let to = ReplyTo::Connection(self.connection);
         let op = Box::new(OwnedOp::of_item(view, to, id, *local.key, local.command));
         self.push_request(step, id, Request::Item { access, op });
     }
@@ -326,16 +327,19 @@ impl Pipeline {
         let index = self.slots.iter().position(is_it)?;
         let reply = response.value.unwrap_or_default().bytes;
         let may_hold = self.may_hold(Some(index), reply.len(), room);
+        let is_native = self.slots[index].style == Style::Native;
         let waiting = self.slots[index].waiting_mut()?;
         self.window.on_exchange(waiting.request.op().map_or(0, OwnedOp::datagram_bytes) + reply.len());
         let verb = waiting.request.verb();
         let prompt = PROMPT_MAX + PROMPT_PER_BYTE * reply.len() as u32;
         let delay = waiting.started.map_or(Duration::ZERO, |at| now.since(at).saturating_sub(prompt));
         let used = Budget { delay: waiting.budget.delay + delay, ..waiting.budget };
-        let is_lost = reply.is_empty() && verb.counts();
+        let is_lost = reply.is_empty() && verb.counts() && !is_native;
         let may_hold = may_hold || (waiting.started.is_some() && reply.len() <= waiting.large_bytes);
         self.large_bytes = if OUTPUT_BYTES_MAX < reply.len() { reply.len() } else { 0 };
         match response.status {
+            // The memcached port activates the format itself, and waits for that.
+            NOT_ACTIVATED if is_native => self.finish(index, NOT_ACTIVATED, &[]),
             Status::Overload | NOT_ACTIVATED => waiting.refusal = response.status,
             // Only a read has a large reply, so it can be repeated.
             _ if !may_hold => {

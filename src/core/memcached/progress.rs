@@ -55,6 +55,11 @@ impl Progress {
         self.paid_until = self.paid_until.max((from + bought).min(now + lead_max));
     }
 
+    /// When the client last made progress.
+    pub(super) fn last(&self) -> Instant {
+        self.paid_until
+    }
+
     pub(super) fn is_stalled(&self, now: Instant) -> bool {
         self.paid_until + STALLED_AFTER <= now
     }

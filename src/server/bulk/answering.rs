@@ -103,6 +103,8 @@ impl<P: BulkPlane> Answering<P> {
         tools.count(Metric::BulkAccepted, 1);
         self.connections
             .insert(token, Inbound { pipe, step: Step::Unproven, from: None, has_request: false });
+        // A client stream usually has its first bytes here already, and then takes no place of a member.
+        self.drive(token, tools);
     }
 
     /// Answers a request of this node to itself.
@@ -115,6 +117,13 @@ impl<P: BulkPlane> Answering<P> {
     pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) {
         let Some(mut inbound) = self.connections.remove(&token) else { return };
         match self.go_on(token, &mut inbound, tools) {
+            Err(End::ClientStream) => {
+                return inbound
+                    .pipe
+                    .into_stream(tools)
+                    .into_iter()
+                    .for_each(|it| self.plane.on_client_stream(it));
+            }
             Err(end) => return self.close(&inbound, end, tools),
             Ok(Turn::MayGoOn) => tools.ready.push_back(token),
             Ok(Turn::Waits) => {}

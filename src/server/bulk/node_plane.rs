@@ -6,11 +6,13 @@ use crate::log::slot_name;
 use crate::node::Node;
 use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
+use crate::server::connections::Connections;
 use crate::server::frame_inlet::FrameInlet;
 use crate::server::free_space::filesystem;
 use crate::server::job::Shared;
 use crate::server::readers::OpenSlots;
 use crossbeam_utils::sync::Unparker;
+use mio::net::TcpStream;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
@@ -39,6 +41,7 @@ pub(crate) struct NodePlane {
     pub(crate) data_plane: Arc<Shared>,
     /// Takes streamed frames to the workers.
     pub(crate) inlet: FrameInlet,
+    pub(crate) connections: Arc<Connections>,
     pub(crate) clock: Clock,
 }
 
@@ -55,6 +58,10 @@ impl BulkPlane for NodePlane {
 
     fn on_response(&self, from: MemberId) {
         self.node.note_bulk_delivery(from);
+    }
+
+    fn on_client_stream(&self, stream: TcpStream) {
+        self.connections.adopt(stream);
     }
 
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool {

@@ -13,6 +13,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Token};
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use violet_client::wire::stream::MAGIC;
 
 impl From<Fault> for End {
     fn from(fault: Fault) -> Self {
@@ -31,6 +32,8 @@ pub(super) struct Pipe {
     /// The body of a request, which follows `out`.
     request: Vec<u8>,
     written_bytes: usize,
+    /// The first bytes, which tell a client stream from a member.
+    magic: Vec<u8>,
     /// When what is going on must be over.
     pub(super) deadline: Instant,
 }
@@ -48,7 +51,15 @@ impl Pipe {
         let _ = stream.set_nodelay(true);
         tools.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE).ok()?;
         let talk = talk.with_sealed_requests(STREAMED_FRAMES);
-        Some(Self { stream, talk, out: Vec::new(), request: Vec::new(), written_bytes: 0, deadline })
+        Some(Self {
+            stream,
+            talk,
+            out: Vec::new(),
+            request: Vec::new(),
+            written_bytes: 0,
+            magic: Vec::new(),
+            deadline,
+        })
     }
 
     /// Whether a connection that was begun is there.
@@ -85,6 +96,11 @@ impl Pipe {
         Ok(())
     }
 
+    /// Its socket, for another thread's poll.
+    pub(super) fn into_stream(mut self, tools: &Tools) -> Option<TcpStream> {
+        tools.registry.deregister(&mut self.stream).ok().map(|()| self.stream)
+    }
+
     /// The conversation.
     pub(super) fn talk(&mut self) -> &mut Conversation {
         &mut self.talk
@@ -113,7 +129,9 @@ impl Pipe {
 
     /// Reads a piece; `None` when nothing is there.
     pub(super) fn read(&mut self, tools: &mut Tools) -> Result<Option<Heard>, End> {
-        let wanted = self.talk.wanted().min(tools.scratch.len());
+        let missing_magic = MAGIC.len() - self.magic.len();
+        let wanted =
+            if 0 < missing_magic { missing_magic } else { self.talk.wanted().min(tools.scratch.len()) };
         loop {
             let body = self.talk.body_buffer();
             let is_in_place = body.is_some();
@@ -125,6 +143,10 @@ impl Pipe {
                 Ok(0) => return Err(End::Closed),
                 Ok(bytes) => {
                     tools.count(Metric::BulkBytesIn, bytes);
+                    self.magic.extend_from_slice(&tools.scratch[..bytes.min(missing_magic)]);
+                    if self.magic == MAGIC {
+                        return Err(End::ClientStream);
+                    }
                     return Ok(Some(self.talk.feed(if is_in_place {
                         &[]
                     } else {

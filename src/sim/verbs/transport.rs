@@ -1,4 +1,4 @@
-//! Sends one command of the [verb load](super) at a time, as a datagram with the client library's retries or to the memcached port.
+//! Sends one command of the [verb load](super) at a time, as a datagram with the client library's retries, to the memcached port, or on a stream.
 
 use super::history::{Answer, Command, KeyHistory, Kind};
 use super::pick;
@@ -8,7 +8,7 @@ use crate::sim::world::{BEGIN, World};
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
 use violet_client::wire::session::SessionId;
-use violet_client::wire::{Context, Siblings};
+use violet_client::wire::{Context, Siblings, stream};
 use violet_client::{
     Exchange, Format, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value,
 };
@@ -39,6 +39,12 @@ enum Channel {
     Memcached {
         session: usize,
         touches: bool,
+    },
+    /// The command is sent again if the stream ends without a result before `start_by`.
+    Stream {
+        session: usize,
+        id: MessageId,
+        start_by: Instant,
     },
 }
 
@@ -71,6 +77,11 @@ impl Caller {
                 session: world.send_memcached(key.calls[call].node, text.as_bytes()),
                 touches: false,
             }
+        } else if self.entry == Entry::Session && call % 2 == 1 {
+            let start_by = world.now + stream::START_WITHIN;
+            let session =
+                world.send_stream(key.calls[call].node, &stream_request(key, call, id, stream::START_WITHIN));
+            Channel::Stream { session, id, start_by }
         } else {
             native(Exchange::of_item(&item_command(key, call, value), format, id, &policy))
         };
@@ -121,7 +132,19 @@ impl Caller {
                 Step::WaitUntil(_) => return,
                 Step::Done => native_answer(exchange.outcome(), key.kind, key.calls[*call].command),
             },
-            Channel::Memcached { session, .. } if !world.sessions[*session].is_closed => return,
+            Channel::Memcached { session, .. } | Channel::Stream { session, .. }
+                if !world.sessions[*session].is_closed =>
+            {
+                return;
+            }
+            Channel::Stream { session, id, start_by } => {
+                let answer = stream_answer(&world.sessions[*session].received, key.calls[*call].command);
+                if answer == Answer::Unknown && world.now < *start_by {
+                    let retry = stream_request(key, *call, *id, start_by.since(world.now));
+                    return *session = world.send_stream(pick(&mut self.rng, world), &retry);
+                }
+                answer
+            }
             Channel::Memcached { session, touches } => {
                 let answer = memcached_answer(&String::from_utf8_lossy(&world.sessions[*session].received));
                 if *touches && answer != Answer::Unknown {
@@ -214,6 +237,25 @@ fn memcached_answer(reply: &str) -> Answer {
         ["EXISTS" | "NOT_STORED"] => Answer::Conflict,
         [] | ["SERVER_ERROR", ..] => Answer::Unknown,
         _ => panic!("unexpected memcached reply {reply:?}"),
+    }
+}
+
+fn stream_request(key: &KeyHistory, call: usize, id: MessageId, start_by: Duration) -> Vec<u8> {
+    let (text, mut request) = (value_of(call), Vec::new());
+    let command = item_command(key, call, Value { bytes: text.as_bytes(), version: 0 });
+    stream::encode_request(id, start_by, &command, &mut request);
+    request
+}
+
+fn stream_answer(received: &[u8], command: Command) -> Answer {
+    let body = received.get(stream::GREETING_BYTES + stream::LENGTH_BYTES..);
+    match (body.and_then(stream::decode_reply).map(|(_, result)| result), command) {
+        (Some(Ok(reply)), Command::Increment) if reply.value.bytes.is_empty() => Answer::Executed,
+        (Some(Ok(reply)), Command::Get | Command::Increment) => found(reply.value.bytes, reply.token),
+        (Some(Ok(_)), _) => Answer::Done,
+        (Some(Err(Status::NoSuchKey)), _) => Answer::Missing,
+        (Some(Err(CONFLICT)), _) => Answer::Conflict,
+        _ => Answer::Unknown,
     }
 }
 

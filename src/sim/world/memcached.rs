@@ -33,8 +33,23 @@ pub struct Session {
 impl World {
     /// Connects to a node, sends these commands and ends the input. Returns the index in [`World::sessions`].
     pub fn send_memcached(&mut self, node: usize, commands: &[u8]) -> usize {
+        let connection = Connection::new(self.sessions.len() as u64, self.hosts[node].local(self.now));
+        self.open_session(node, connection, commands)
+    }
+
+    /// The same for a client stream. Its nonce is all zeros.
+    pub fn send_stream(&mut self, node: usize, requests: &[u8]) -> usize {
+        let host = &self.hosts[node];
+        let mut connection = Connection::new(self.sessions.len() as u64, host.local(self.now));
+        if let Some(process) = &host.process {
+            let options = Options::new(host.config(), Instant::ZERO, 0);
+            connection = connection.into_stream(&process.node, &options, host.address, <_>::default());
+        }
+        self.open_session(node, connection, requests)
+    }
+
+    fn open_session(&mut self, node: usize, mut connection: Connection, commands: &[u8]) -> usize {
         let (index, host) = (self.sessions.len(), &self.hosts[node]);
-        let mut connection = Connection::new(index as u64, host.local(self.now));
         connection.receive(host.local(self.now), commands);
         connection.end_input();
         let (boot, wake_at) = (host.boots, self.now);
@@ -93,7 +108,7 @@ impl World {
         session.is_closed = connection.is_finished();
         let deadline = if connection.may_advance() { now } else { connection.deadline() };
         let node_deadline = self.now + process.node.next_deadline().since(now);
-        if deadline != Instant::FAR {
+        if deadline != Instant::FAR && !session.is_closed {
             session.wake_at = self.now + deadline.since(now);
             self.push(self.now + deadline.since(now), Event::Session { index, reply: None });
         }

@@ -8,8 +8,8 @@
 //! fragments, and all but the last have one length, so GSO sends them together. The checksum is that of the whole entry. It
 //! separates the replies to different attempts, which may have read different values.
 
-use super::{PADDING, REPLY_HEAD_BYTES, REQUESTS_MAX, replies};
-use crate::wire::{Format, MESSAGE_ID_BYTES, protobuf};
+use super::{PADDING, REPLY_HEAD_BYTES, REQUESTS_MAX, SPLIT_MAGIC, replies, split_reply_id};
+use crate::wire::{Format, MESSAGE_ID_BYTES, MessageId, protobuf};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -17,6 +17,8 @@ use std::ops::Range;
 pub const KEY: &[u8] = b"pieces";
 /// The offset of that field in the raw format.
 pub(super) const RAW_KEY_AT: usize = MESSAGE_ID_BYTES + 1;
+/// The start of a [`limited_read_id`].
+const READ_MAGIC: [u8; SPLIT_MAGIC.len()] = *b"\xf5VRead";
 /// Added to the place of a piece.
 const IS_PIECE: usize = 0x80;
 const HEADER_BYTES: usize = 8;
@@ -24,6 +26,25 @@ const HEADER_BYTES: usize = 8;
 const PADDING_DIVISOR: usize = 4;
 /// The incomplete replies that a client keeps. The oldest is dropped, and its request is retried.
 const PARTIALS_MAX: usize = REQUESTS_MAX;
+
+/// An ID for a single read. If its reply exceeds `datagram_bytes`, the node sends it in pieces, as the only entry of a batch reply
+/// with the ID [`batch_id_of`] this one. To any other server it is an ordinary ID.
+#[must_use]
+pub fn limited_read_id(datagram_bytes: u16, number: u64) -> MessageId {
+    let mut id = split_reply_id(datagram_bytes, number);
+    id.0[..READ_MAGIC.len()].copy_from_slice(&READ_MAGIC);
+    id
+}
+
+/// The ID of the pieces that answer a [`limited_read_id`]; `None` for any other ID.
+#[must_use]
+#[inline]
+pub fn batch_id_of(mut id: MessageId) -> Option<MessageId> {
+    id.0.starts_with(&READ_MAGIC).then(|| {
+        id.0[..SPLIT_MAGIC.len()].copy_from_slice(&SPLIT_MAGIC);
+        id
+    })
+}
 
 /// What happens to an entry that does not fit the rest of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -111,6 +111,18 @@ impl Access {
         &self.keys.cluster[0]
     }
 
+    /// The keys that may sign the requests of a client stream; none if those need no MAC.
+    pub(crate) fn stream_keys(&self) -> impl Iterator<Item = &AccessKey> {
+        let AccessKeys { client, cluster, .. } = &self.keys;
+        client.iter().chain(cluster).filter(|_| !client.is_empty())
+    }
+
+    /// Counts and logs a stream with a wrong MAC.
+    pub(crate) fn refuse_stream(&self, now: Instant, from: SocketAddr, outbox: &mut Outbox) {
+        outbox.count(Metric::StreamsRefused);
+        self.audit.log(now, Incident::Refused(None, Refusal::WrongClientKey), from, outbox);
+    }
+
     /// Checks a datagram and removes its seal. Returns `None` if it was refused or dropped.
     pub(crate) fn admit<'a>(
         &self,
@@ -220,7 +232,10 @@ impl Access {
                     | Operation::Unknown(batch::COMMAND)
             )
         );
-        if is_extension || batch::reply_datagram_bytes(id).is_some() {
+        if is_extension
+            || batch::reply_datagram_bytes(id).is_some()
+            || batch::pieces::batch_id_of(id).is_some()
+        {
             self.refuse(now, &request, Refusal::SourceUnverified, outbox);
             return None;
         }

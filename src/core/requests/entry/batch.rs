@@ -7,18 +7,41 @@ use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
-use crate::requests::op::{Client, Decoded, ReplyRoute, ReplyTo, decode_into};
+use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
-use violet_client::wire::batch::pieces::Overflow;
+use crate::time::Instant;
+use violet_client::wire::batch::pieces::{self, Overflow};
 use violet_client::{Status, wire};
 
 impl Requests {
+    /// Runs a read with a [limited ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.
+    #[inline(never)]
+    pub(super) fn on_limited_read(&self, turn: &mut Turn<'_>, op: &Op<'_>, received_at: Instant) {
+        if self.shared.batches.is_full() {
+            return self.shared.shed(turn, &op.client, Metric::ShedPending);
+        }
+        // A retry runs again, and the batch of the first attempt takes its reply.
+        let token = RequestKey::of(op.datagram).short();
+        let reply_to = ReplyTo::BatchSlot { batch: token, place: 0 };
+        let read = Op { client: Client { reply_to, needs_proxy: true, ..op.client }, ..*op };
+        turn.outbox.count(Metric::BatchedRequests);
+        self.protocol.submit(
+            turn,
+            &[read],
+            received_at,
+            Some(Batch::new(token, op.client, Overflow::Cut, 1)),
+        );
+    }
+
     #[inline(never)]
     pub(super) fn on_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, sender: &Client) {
         let (shared, received_at) = (&*self.shared, datagram.received_at);
         turn.outbox.take_up(received_at).count(Metric::RequestsOther);
         let requests = match wire::batch::requests(sender.format, datagram.bytes) {
+            Ok(_) if pieces::batch_id_of(sender.id).is_some() => {
+                return shared.answer_status(turn, sender, Status::Malformed);
+            }
             Ok(requests) => requests,
             Err(status) => return shared.answer_status(turn, sender, status),
         };

@@ -8,6 +8,7 @@ use crate::outbox::Datagram;
 use crate::requests::access::Trust;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
 use violet_client::Status;
+use violet_client::wire::batch::pieces;
 
 impl Requests {
     /// Handles a client datagram. Returns a request that concerns the whole node, which the caller must answer.
@@ -50,6 +51,8 @@ impl Requests {
                 if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);
+                } else if pieces::batch_id_of(op.client.id).is_some() && !op.client.mutates {
+                    self.on_limited_read(turn, op, datagram.received_at);
                 } else {
                     self.protocol.submit(turn, std::slice::from_ref(op), datagram.received_at, None);
                 }

@@ -5,22 +5,39 @@
 use super::Batch;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
+use crate::requests::op::Client;
 use crate::requests::shared::Shared;
-use violet_client::wire::batch::pieces;
+use violet_client::wire::batch::{self, pieces};
 use violet_client::{Response, Status, Value};
 
 impl Shared {
-    pub(super) fn end_batch(
+    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: &Batch) {
+        let Batch { client, replies, required, .. } = ended;
+        turn.outbox.require(*required);
+        turn.outbox.count(Metric::Answered);
+        let Some(id) = pieces::batch_id_of(client.id) else {
+            return self.send_batch_reply(turn, client, ended);
+        };
+        // It is a single read, whose reply is wrapped only if it must be split.
+        match batch::replies(replies).find_map(|(_, reply)| reply) {
+            Some(reply) if Some(reply.len()) <= batch::reply_datagram_bytes(id) => {
+                self.deliver(turn, &client.reply_to, client.asked, |out| out.extend_from_slice(reply));
+            }
+            Some(_) => self.send_batch_reply(turn, &Client { id, ..*client }, ended),
+            None => self.reply(turn, client, &Response::of_status(client.id, Status::InvalidValue)),
+        }
+    }
+
+    fn send_batch_reply(
         &self,
         turn: &mut Turn<'_>,
-        Batch { client, replies, required, overflow, .. }: &Batch,
+        client: &Client,
+        Batch { replies, overflow, .. }: &Batch,
     ) {
-        turn.outbox.require(*required);
         let send = |turn: &mut Turn<'_>, bytes: &[u8]| {
             let value = Some(Value { bytes, version: 0 });
             self.reply(turn, client, &Response { value, ..Response::of_status(client.id, Status::Success) });
         };
-        turn.outbox.count(Metric::Answered);
         let Some(room) = client.value_bytes_max().filter(|room| *room < replies.len()) else {
             return send(turn, replies);
         };

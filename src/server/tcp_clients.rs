@@ -1,11 +1,13 @@
-//! The listener's part of the memcached port: it accepts connections, and collects those that have work.
+//! The listener's part of the memcached port and of client streams: it admits connections, and collects those that have work.
 //!
-//! Invariant: a connection beyond `memcached-connections` or outside `allow-clients` is closed before any byte is read.
+//! Invariant: a connection beyond its limit or outside `allow-clients` is closed before any command is read.
 
+use super::bulk::new_nonce;
 use super::connections::{Connections, Entry, INDEX_BITS};
 use super::drain::Drain;
 use crate::config::{Config, Networks};
 use crate::descriptors::Port;
+use crate::memcached::Connection;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
@@ -17,11 +19,15 @@ use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use violet_client::wire::stream::Greeting;
+use violet_client::{Refusal, Status};
 
 /// The token of the listening socket. Those of the connections follow it, and the lanes' are below.
 pub(super) const FIRST_TOKEN: usize = 16;
 /// Connections that the kernel keeps until they are accepted.
 pub(super) const BACKLOG: i32 = 1_024;
+/// The most client streams.
+pub(super) const STREAMS_MAX: usize = 512;
 /// Connections accepted before others get their turn.
 const ACCEPTS_A_ROUND_MAX: usize = 64;
 /// How long nothing is accepted after the system had no file descriptor or memory for it.
@@ -30,8 +36,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// The listening socket and the connections to serve.
-pub(super) struct MemcachedPort {
-    /// `None` from the start of the drain.
+pub(super) struct TcpClients {
+    /// The memcached port; `None` if there is none, and from the start of the drain.
     listener: Option<TcpListener>,
     drain: Option<Drain>,
     pub(super) connections: Arc<Connections>,
@@ -46,17 +52,18 @@ pub(super) struct MemcachedPort {
     pub(super) due: Vec<Arc<Entry>>,
 }
 
-impl MemcachedPort {
+impl TcpClients {
     pub(super) fn new(
-        listener: TcpListener,
+        listener: Option<TcpListener>,
         connections: Arc<Connections>,
         config: &Config,
         seed: u64,
     ) -> Self {
         let (allowed, connections_max) = (config.allow_clients.clone(), config.memcached_connections);
-        let (accept_at, scan_at) = (Instant::ZERO, Instant::ZERO);
+        let (accept_at, scan_at) =
+            (if listener.is_some() { Instant::ZERO } else { Instant::FAR }, Instant::ZERO);
         Self {
-            listener: Some(listener),
+            listener,
             drain: None,
             connections,
             allowed,
@@ -72,6 +79,15 @@ impl MemcachedPort {
         self.listener
             .iter_mut()
             .try_for_each(|it| registry.register(it, Token(FIRST_TOKEN), Interest::READABLE))
+    }
+
+    /// Whether there is any socket to poll or work to do. A node that has only UDP clients skips both.
+    #[inline]
+    pub(super) fn is_active(&self) -> bool {
+        self.listener.is_some()
+            || 0 < self.connections.stream_count.load(Relaxed)
+            || !self.due.is_empty()
+            || self.deadline() != Instant::FAR
     }
 
     /// Takes an event whose token is at least [`FIRST_TOKEN`].
@@ -92,7 +108,7 @@ impl MemcachedPort {
         }
     }
 
-    /// When [`MemcachedPort::collect`] should be called without an event.
+    /// When [`TcpClients::collect`] should be called without an event.
     pub(super) fn deadline(&self) -> Instant {
         self.drain.as_ref().map_or(self.accept_at, |drain| drain.check_at).min(self.connections.deadline())
     }
@@ -104,6 +120,10 @@ impl MemcachedPort {
             Metric::MemcachedStalled,
             self.connections.take_due(now, (&mut self.scan_at, &mut self.due)),
         );
+        for stream in self.connections.take_new_streams() {
+            let is_accepted = self.admit_stream(now, registry, stream).is_some();
+            outbox.count(if is_accepted { Metric::StreamsAccepted } else { Metric::StreamsRefused });
+        }
         if self.drain.is_none() && self.connections.is_draining() {
             // Connections in the backlog may have delivered commands already.
             self.accept_at = now;
@@ -140,12 +160,43 @@ impl MemcachedPort {
         mut stream: TcpStream,
         from: SocketAddr,
     ) -> Option<()> {
-        (self.allowed.is_empty() || self.allowed.contains(from.ip())).then_some(())?;
+        self.allows(from).then_some(())?;
         if self.connections_max <= self.connections.count.load(Relaxed) || !Port::Memcached.admits(&stream) {
             // It is closed whether or not it gets the reason.
             let _ = stream.write(b"ERROR Too many open connections\r\n");
             return None;
         }
+        self.insert(registry, stream, |id| Connection::new(id, now))
+    }
+
+    fn admit_stream(&mut self, now: Instant, registry: &Registry, mut stream: TcpStream) -> Option<()> {
+        let (from, nonce, connections) =
+            (stream.peer_addr().ok()?, new_nonce()?, Arc::clone(&self.connections));
+        let has_room =
+            connections.stream_count.load(Relaxed) < STREAMS_MAX && Port::Memcached.admits(&stream);
+        if self.allows(from) && has_room && !connections.is_draining() {
+            return self.insert(registry, stream, |id| {
+                Connection::new(id, now).into_stream(&connections.node, &connections.options, from, nonce)
+            });
+        }
+        let status = if self.allows(from) { Status::Overload } else { Refusal::SourceNotAllowed.status() };
+        let mut greeting = Vec::new();
+        Greeting { status, value_bytes_max: 0, nonce }.encode(&mut greeting);
+        let _ = stream.write(&greeting);
+        None
+    }
+
+    fn allows(&self, from: SocketAddr) -> bool {
+        self.allowed.is_empty() || self.allowed.contains(from.ip())
+    }
+
+    /// Adds a socket to the poll and the table. `open` gets its ID.
+    fn insert(
+        &mut self,
+        registry: &Registry,
+        mut stream: TcpStream,
+        open: impl FnOnce(u64) -> Connection,
+    ) -> Option<()> {
         stream.set_nodelay(true).ok()?;
         SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
         let table = &mut *self.connections.table.write();
@@ -155,8 +206,10 @@ impl MemcachedPort {
             .ok()?;
         self.serial = self.serial.wrapping_add(1);
         table.resize(table.len().max(index + 1), None);
-        table[index] = Some(Arc::new(Entry::new(self.serial << INDEX_BITS | index as u64, stream, now)));
-        self.connections.count.fetch_add(1, Relaxed);
+        let id = self.serial << INDEX_BITS | index as u64;
+        let connection = open(id);
+        self.connections.count_of(&connection).fetch_add(1, Relaxed);
+        table[index] = Some(Arc::new(Entry::new(id, stream, connection)));
         Some(())
     }
 }

@@ -1,0 +1,185 @@
+//! Client streams and limited reads: the two ways for a value that does not fit a packet.
+
+use super::*;
+use crate::memcached::{Connection, Context, Options, Room};
+use crate::sim::host::CLIENT_KEY;
+use violet_client::wire::batch::{self, pieces};
+use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use violet_client::wire::stream::{self, GREETING_BYTES, IDLE_MAX, Signer};
+use violet_client::{AccessKey, Refusal};
+
+fn command(verb: Verb, bytes: &[u8]) -> Command<'_> {
+    let initial = verb.counts().then_some(1);
+    Command {
+        verb,
+        name: &[b'n'; 250],
+        value: Value { bytes, version: 0 },
+        delta: 1,
+        initial,
+        ..Command::default()
+    }
+}
+
+fn streamed(id: u8, verb: Verb, bytes: &[u8]) -> Vec<u8> {
+    let mut request = Vec::new();
+    stream::encode_request(
+        MessageId([0x80 + id; 16]),
+        stream::START_WITHIN,
+        &command(verb, bytes),
+        &mut request,
+    );
+    request
+}
+
+impl Cluster {
+    /// The value or the failure of each request.
+    fn stream(&mut self, node: usize, requests: &[Vec<u8>]) -> Vec<Result<Vec<u8>, Status>> {
+        let session = self.0.send_stream(node, &requests.concat());
+        while !self.0.sessions[session].is_closed {
+            self.0.run_for(Duration::from_millis(10));
+        }
+        let mut rest = &self.0.sessions[session].received[GREETING_BYTES..];
+        let next = || {
+            let (length, after) = rest.split_first_chunk()?;
+            let (body, after) = after.split_at(u32::from_le_bytes(*length) as usize);
+            rest = after;
+            Some(stream::decode_reply(body).unwrap().1.map(|reply| reply.value.bytes.to_vec()))
+        };
+        std::iter::from_fn(next).collect()
+    }
+}
+
+fn with_items(mode: &[(&str, &str)]) -> Cluster {
+    Cluster::new(4, &[&[("format", "2"), ("memory-mib", "64")], mode].concat())
+}
+
+#[test]
+fn a_stream_carries_the_longest_value_of_each_mode() {
+    for (mode, limit) in
+        [(DEFAULT, LARGE_VALUE_BYTES_MAX), (STRICT, LARGE_VALUE_BYTES_MAX), (BACKUPS, VALUE_BYTES_MAX)]
+    {
+        let (mut cluster, get) = (with_items(mode), streamed(0, Verb::Get, &[]));
+        let sets = [0, 1, 200, 0]
+            .map(|excess| streamed(excess % 100, Verb::Set, &vec![excess; limit + usize::from(excess)]));
+        // The third is not even read, so it ends the stream.
+        assert_eq!(
+            cluster.stream(0, &sets),
+            [Ok(vec![]), Err(Status::InvalidValue), Err(Status::InvalidValue)]
+        );
+        for node in 0..4 {
+            assert!(cluster.stream(node, &[get.clone(), get.clone()]) == vec![Ok(vec![0; limit]); 2]);
+        }
+    }
+}
+
+#[test]
+fn a_write_that_is_retried_on_another_stream_executes_once() {
+    let increments = [1, 2].map(|id| streamed(id, Verb::Increment, &[]));
+    let results = [b"1", b"2"].map(|digits| Ok(digits.to_vec()));
+    for mode in [DEFAULT, STRICT, BACKUPS] {
+        let mut cluster = with_items(mode);
+        (0..4).for_each(|node| assert_eq!(cluster.stream(node, &increments), results));
+    }
+    for streamed_writes_are_not_recorded in [false, true] {
+        let mut cluster =
+            Cluster::with_bugs(1, DEFAULT, Bugs { streamed_writes_are_not_recorded, ..Bugs::default() });
+        assert_eq!(cluster.stream(0, &increments), results);
+        assert_eq!(cluster.stream(0, &increments) == results, !streamed_writes_are_not_recorded);
+    }
+}
+
+#[test]
+fn a_stream_needs_the_client_key_for_every_request() {
+    let mut cluster = Cluster::new(1, &[("format", "2"), ("client-key-file", "simulated")]);
+    let signed = |key: &[u8], nonce| {
+        let mut signer = Signer::new(AccessKey::client(key).unwrap(), [nonce; 16]);
+        let (proof, mut set) = (signer.proof().to_vec(), streamed(1, Verb::Set, b"v"));
+        signer.sign(&mut set);
+        [proof, set]
+    };
+    let [proof, set] = signed(CLIENT_KEY, 0);
+    let altered = [&set[..set.len() - 1], b"w"].concat();
+    for (requests, accepted) in [
+        (vec![set.clone()], 0),
+        (signed(b"an unrelated client key", 0).to_vec(), 0),
+        (signed(CLIENT_KEY, 1).to_vec(), 0),
+        (vec![proof.clone(), altered, set.clone()], 1),
+        (vec![proof, set.clone(), set], 2),
+    ] {
+        assert_eq!(cluster.node(0).replica().usage().keys, 0);
+        let expected = [vec![Ok(vec![]); accepted], vec![Err(Refusal::WrongClientKey.status())]].concat();
+        assert_eq!(cluster.stream(0, &requests), expected);
+    }
+    assert_eq!(cluster.count(0, Metric::StreamsRefused), 5);
+}
+
+#[test]
+fn a_request_that_has_waited_through_a_pause_does_not_run() {
+    let mut cluster = Cluster::new(1, DEFAULT);
+    let now = cluster.0.now;
+    let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
+    cluster.capture(0, |node, outbox| {
+        let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
+        let resumed = now + stream::START_WITHIN + Duration::from_millis(1);
+        connection.receive(resumed, &streamed(1, Verb::Set, b"v"));
+        let context = Context { node, options, connections: 0, room: Room::Ample };
+        connection.advance(&context, resumed, outbox, &mut Vec::new());
+        let reply = stream::decode_reply(&connection.output()[GREETING_BYTES + stream::LENGTH_BYTES..]);
+        assert_eq!((reply.unwrap().1, node.replica().usage().keys), (Err(stream::TOO_LATE), 0));
+    });
+}
+
+#[test]
+fn an_idle_stream_is_closed() {
+    let mut cluster = Cluster::new(1, DEFAULT);
+    let now = cluster.0.now;
+    let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
+    cluster.capture(0, |node, outbox| {
+        let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
+        connection.on_sent(now, GREETING_BYTES);
+        assert_eq!(connection.deadline(), now + IDLE_MAX);
+        for idle in [IDLE_MAX / 2, IDLE_MAX] {
+            let context = Context { node, options, connections: 0, room: Room::Ample };
+            connection.advance(&context, now + idle, outbox, &mut Vec::new());
+            assert_eq!(connection.is_finished(), idle == IDLE_MAX);
+        }
+    });
+}
+
+#[test]
+fn a_limited_read_is_split_only_above_its_limit() {
+    for mode in [DEFAULT, STRICT] {
+        let mut cluster = with_items(mode);
+        for (number, bytes) in (0..).zip([1_000, 1_200, 58_000, VALUE_BYTES_MAX]) {
+            assert_eq!(cluster.stream(0, &[streamed(number, Verb::Set, &vec![7; bytes])]), [Ok(vec![])]);
+            cluster.0.run_for(Duration::from_millis(100));
+            for node in 0..4 {
+                let (id, mut get) = (pieces::limited_read_id(1_232, (bytes + node) as u64), Vec::new());
+                command(Verb::Get, &[]).encode(Format::Protobuf, id, &mut get);
+                let (mut reassembly, mut reply) = (pieces::Reassembly::default(), Vec::new());
+                for (_, datagram) in cluster.ask(node, get) {
+                    assert!(datagram.len() <= 1_232);
+                    let response =
+                        wire::decode_response(Format::Protobuf, batch::COMMAND, &datagram).unwrap();
+                    if (1_200..VALUE_BYTES_MAX).contains(&bytes) {
+                        assert_eq!(Some(response.id), pieces::batch_id_of(id));
+                        reassembly
+                            .replies(response.value.unwrap().bytes)
+                            .for_each(|(_, it)| reply = it.unwrap().into());
+                    } else {
+                        reply = datagram;
+                    }
+                }
+                let response = wire::decode_response(Format::Protobuf, wire::item::COMMAND, &reply).unwrap();
+                let length =
+                    response.value.map(|it| wire::item::Reply::decode(it.bytes).unwrap().value.bytes.len());
+                let expected = if bytes < VALUE_BYTES_MAX {
+                    (Status::Success, Some(bytes))
+                } else {
+                    (Status::InvalidValue, None)
+                };
+                assert_eq!((response.id, (response.status, length)), (id, expected));
+            }
+        }
+    }
+}
