@@ -348,6 +348,15 @@ clients-check: build ## Test the memcached port with memccapable and Python, PHP
 bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (5 minutes); needs both on PATH
 	exec python3 -B tests/clients/bench.py --violet $(VIOLET)
 
+.PHONY: bench-python
+bench-python: build $(DIR)/redis-py/installed ## Compare the Python client with redis-py, which it installs in DIR (15 seconds); needs redis-server on PATH
+	exec $(DIR)/redis-py/bin/python -B client/tests/languages/bench_python.py --violet $(VIOLET)
+
+$(DIR)/redis-py/installed:
+	python3 -m venv $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check redis==8.2.1
+	@touch $@
+
 .PHONY: jar portable-check
 jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
 	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java

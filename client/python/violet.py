@@ -4,14 +4,14 @@
     import violet
 
     with violet.Client("127.0.0.1:4410,127.0.0.1:4411") as client:
-        client.put("greeting", "hello")
+        client.set("greeting", "hello", ttl=60)
         client.get("greeting")      # b"hello", and None for a key that does not exist
         client.remove("greeting")   # True, and False for a key that does not exist
-        client.set("session", "data", ttl=60)
         client.increment("visits", initial=1)
 
 A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
 server, which gets through NAT, and then at the others. A client is safe to share between threads and across a fork.
+`AsyncClient` has the same methods for asyncio.
 
 As a program:  python3 violet.py --servers LIST get KEY
 """
@@ -22,12 +22,14 @@ import collections
 import contextlib
 import enum
 import errno
+import functools
 import hmac
 import ipaddress
 import math
 import os
 import random
 import re
+import selectors
 import socket
 import struct
 import sys
@@ -36,9 +38,11 @@ import time
 import warnings
 from typing import (
     Any,
+    AsyncIterator,
     Callable,
     Deque,
     Dict,
+    Generic,
     Iterable,
     Iterator,
     List,
@@ -53,18 +57,27 @@ from typing import (
 )
 
 __all__ = [
+    "AsyncClient",
     "CONFLICT",
+    "Cas",
+    "CasResult",
     "Client",
     "ClientKeyError",
+    "Closed",
     "ITEM_KEY_BYTES_MAX",
     "ITEM_VALUE_BYTES_MAX",
     "Item",
     "KEY_BYTES_MAX",
+    "LARGE_VALUE_BYTES_MAX",
     "LengthError",
     "NOT_ACTIVATED",
+    "NoStream",
     "NumberLost",
+    "Op",
     "Overloaded",
     "Refused",
+    "SCAN_DISABLED",
+    "SCAN_INCOMPLETE",
     "ServersError",
     "Siblings",
     "SomeFailed",
@@ -78,9 +91,13 @@ KEY_BYTES_MAX = 32
 VALUE_BYTES_MAX = 10_000
 ITEM_KEY_BYTES_MAX = 250
 ITEM_VALUE_BYTES_MAX = 59_000
+# The limit on a stream. Those above apply to plain commands, and to item commands in a datagram.
+LARGE_VALUE_BYTES_MAX = 1 << 20
 
 # The values of `Refused.status` that only item commands cause.
 CONFLICT, NOT_ACTIVATED = 0x40, 0x41
+# Those that only a scan causes.
+SCAN_DISABLED, SCAN_INCOMPLETE = 0x42, 0x43
 
 # Seconds for which a reply is awaited after each attempt. As many attempts as waits.
 WAITS = (0.15, 0.45, 1.35, 2.5, 2.0)
@@ -97,11 +114,57 @@ _SILENT_FOR = 10.0
 _RESEND_AGE_MAX = 7.6
 # The shortest time between two rounds of host name lookups, in seconds. A long list gets 0.05 s per entry.
 _REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST = 1.0, 0.05
-# How often a call that waits for a silent server checks for new addresses.
-_REFRESH_POLL_INTERVAL = 0.05
+# How often a waiting call checks for new addresses and for `close`.
+_POLL_INTERVAL = 0.05
+
+# The shortest first timeout. A node relays its reply only to a second copy that comes at least 80 ms after the first.
+_FIRST_WAIT_MIN = 0.09
+# The bounds of later timeouts, and the most that measured round trips can ask for.
+_WAIT_MIN, _WAIT_MAX, _RTT_TIMEOUT_MAX = 0.05, 2.0, 1.0
+# The share of a deadline for one attempt, and for a first attempt on a path that is known to be slow.
+_ATTEMPT_SHARE, _SLOW_ATTEMPT_SHARE = 0.18, 0.4
+# Without explicit waits, so many batches time out before their requests are sent alone.
+_BATCH_ATTEMPTS_MAX = 3
+# Seconds between rounds of probes to silent servers, and the probes in a round.
+_PROBE_INTERVAL, _PROBES_MAX = 1.0, 16
+# Concurrent calls of an AsyncClient in one event loop. Each needs a socket; further ones wait.
+_ASYNC_CALLS_MAX = 64
+
+# A short-lived client does not fetch the placement.
+_ROUTE_AFTER_REQUESTS = 64
+# Seconds until the placement is fetched again, after a success and otherwise.
+_PLACEMENT_INTERVAL, _PLACEMENT_RETRY_INTERVAL = 30.0, 5.0
+# 4,096 members, and 65,536 partitions with 16 replicas.
+_PLACEMENT_BYTES_MAX = 8 + 4_096 * 19 + (32 << 16)
+# BLAKE3 in Python costs as much as several hops, so a long key is hashed only after so many single calls.
+_HASH_AFTER_USES = 8
+# A call with fewer requests per member is not routed, because that would only split its batches.
+_ROUTED_BATCH_REQUESTS_MIN = 16
+# The long keys whose hashes or uses are remembered. A full table is cleared.
+_LONG_KEYS_MAX = 8_192
+
+_STREAM_MAGIC = b"VltS"
+# Magic, code, longest value and nonce.
+_GREETING = struct.Struct("<4sBI16s")
+_STREAM_REPLY_BYTES_MAX = LARGE_VALUE_BYTES_MAX + 320
+# The code for an attempt that could not start in time, and was not executed.
+_TOO_LATE = 0x44
+# Seconds within which all attempts of a streamed write must start, or the only attempt of a slow upload.
+_START_WITHIN, _SLOW_START_WITHIN = 5.0, 120.0
+# Seconds for which a stream is reused after its last reply, and after its greeting: `start_by_ms` has 32 bits.
+_STREAM_IDLE_MAX, _STREAM_AGE_MAX = 5.0, 86_400.0
+# Seconds without a greeting before values fall back to datagrams, which covers one lost SYN; and for how long they do.
+_STREAM_OPEN_WAIT, _STREAM_RETRY_INTERVAL = 1.5, 10.0
+# A stream takes no further request while so many, or so many bytes, are unanswered.
+_STREAM_REQUESTS_MAX, _STREAM_WINDOW_BYTES = 64, 256 << 10
+# The streams of one call, and the attempts of one request on them.
+_STREAMS_MAX, _STREAM_ATTEMPTS_MAX = 8, 10
+# A stream's timeout allows for sending and replicating its values at this rate.
+_STREAM_BYTES_PER_SECOND = 1 << 20
 
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
+_IS_ALIVE, _GET_PLACEMENT, _SCAN = 6, 0x28, 0x2C
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
 
@@ -116,7 +179,18 @@ _NETWORK_DATAGRAM_BYTES = 1_232
 # Below macOS's default limit of 9,216 bytes.
 _LOOPBACK_DATAGRAM_BYTES = 8_192
 # The most that a batch adds to its entries, and that an entry of its reply adds to the value.
-_BATCH_OVERHEAD_BYTES, _REPLY_OVERHEAD_BYTES = 37, 49
+_BATCH_OVERHEAD_BYTES, _REPLY_OVERHEAD_BYTES = 45, 49
+# The most that a datagram adds to an item command.
+_ITEM_OVERHEAD_BYTES = 37
+# How Violet starts the payload of a reply with a value, and writes that of a miss, up to the tag of the checksum.
+_HIT, _MISS = b"\x08\x00\x12", b"\x08\x01\x19"
+_SHORTEST_REPLY_BYTES = 31
+_CHECKSUM = struct.Struct("<Q")
+_ONE_BYTE = [bytes([number]) for number in range(0x80)]
+# Checksum and length of the whole entry, and offset.
+_PIECE = struct.Struct("<IHH")
+# Incomplete entries that a call keeps. The oldest is dropped, and its request is retried.
+_PARTIALS_MAX = 64
 # Seconds without batches after a server answered only single requests. It may just have been starting.
 _BATCH_RETRY_INTERVAL = 10.0
 
@@ -137,6 +211,7 @@ _DRAIN_MAX = 1_024
 
 _SESSION_MAGIC = b"\xf5VS"
 _SPLIT_MAGIC = b"\xf5VBtch"
+_READ_MAGIC = b"\xf5VRead"
 _SEAL_MAGIC = b"\xf5VAuth\x06"
 _SEAL_BYTES = 49
 _COOKIE_BYTES = 16
@@ -161,6 +236,8 @@ _EXPLANATIONS = {
     **_REFUSALS,
     CONFLICT: "conflict: the key has siblings, or a counter's value is not a number",
     NOT_ACTIVATED: "record format 2 is not active; run `violet-client activate`, or set format=2",
+    SCAN_DISABLED: "scans are not allowed; set scan=on on the nodes",
+    SCAN_INCOMPLETE: "the scan cannot be completed, because some keys may be on no reachable node",
 }
 
 # Verb, options, key length, flags, TTL in milliseconds, token, delta and initial value.
@@ -180,6 +257,8 @@ _LIST_BYTES_MAX = 4 << 20
 Text = Union[str, bytes, bytearray, memoryview]
 Address = Tuple[str, int]
 Answer = TypeVar("Answer")
+Pairs = Union[Mapping[Any, Text], Iterable[Tuple[Text, Text]]]
+_AnyCall = TypeVar("_AnyCall", bound="_Call")
 
 
 class Status(enum.IntEnum):
@@ -221,6 +300,24 @@ class Item(NamedTuple):
     ttl: Optional[float]
 
 
+class Cas(enum.Enum):
+    """How a compare-and-set ended."""
+
+    STORED = "stored"
+    CHANGED = "changed"
+    MISSING = "missing"
+
+
+class CasResult(NamedTuple):
+    """The result of `cas`. It is true, and has the new token, only if the value was stored."""
+
+    outcome: Cas
+    token: Optional[int] = None
+
+    def __bool__(self) -> bool:
+        return self.outcome is Cas.STORED
+
+
 class Siblings(NamedTuple):
     """The concurrent values of a key, newest first, and the context with which a write replaces them."""
 
@@ -252,6 +349,14 @@ class Overloaded(VioletError):
     """The servers asked to wait more often than a client does, or not to come back."""
 
 
+class Closed(VioletError, ValueError):
+    """The client is closed. If that happened during the call, the request may have been executed."""
+
+
+class NoStream(VioletError):
+    """A value needs a stream, which the nodes do not offer. Nothing was changed."""
+
+
 class Refused(VioletError):
     """A server answered with an error: `status` is a `Status`, or a number that has no name here."""
 
@@ -264,6 +369,11 @@ class Refused(VioletError):
         status = self.status
         name = status.name.lower().replace("_", " ") if isinstance(status, Status) else "code %d" % status
         return "%s answered: %s" % (self.server, _EXPLANATIONS.get(status, name))
+
+
+class _ScanUnknown(Refused):
+    def __str__(self) -> str:
+        return super().__str__() + "; a node of the cluster has no scan, so upgrade it"
 
 
 class NumberLost(VioletError):
@@ -288,40 +398,97 @@ class SomeFailed(VioletError):
         return "%s; number %d: %s" % (failed, place + 1, self.errors[place])
 
 
-class Client:
-    """A client of a cluster.
+class Op(Generic[Answer]):
+    """An entry of `batch`. Each static method checks the arguments of the `Client` method that has its name."""
 
-    `servers` is the path of a file with a HOST:PORT a line, as `violet cluster` writes it, or the text
-    "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
-    warning. `waits` are the seconds for which a reply is awaited after each attempt.
+    __slots__ = ("_command", "_key", "_value", "_conclude")
 
-    A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
+    def __init__(
+        self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[["_Reply"], Answer]
+    ) -> None:
+        self._command, self._key, self._value, self._conclude = command, key, value, conclude
 
-    Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
-    hard limit on each call, in seconds. `datagram_bytes` limits batches and their replies (512 to 59,000); the default
-    is 1,232, which needs no IP fragments, and 8,192 on loopback.
+    @staticmethod
+    def get(key: Text) -> "Op[Optional[bytes]]":
+        key = _key(key, ITEM_KEY_BYTES_MAX)
+        if len(key) <= KEY_BYTES_MAX:
+            return Op(_GET, key, None, _value)
+        return Op(_ITEM, key, _item_get_head(len(key)) + key, _item_value)
 
-    Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 32 bytes, a value 0 to 10,000.
+    @staticmethod
+    def get_item(key: Text) -> "Op[Optional[Item]]":
+        return _item_op(_Verb.GET, _found_item, key)
 
-    The item methods, `get_item` to `decrement`, need record format 2. They take keys of up to 250 bytes and values of
-    up to 59,000; a key of up to 32 bytes is the same as for `get` and `put`. A `ttl` is in seconds, and None means no
-    expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
-    fail on a key that `put_with_context` wrote.
+    @staticmethod
+    def set(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[int]":
+        return _item_op(_Verb.SET, _new_token, key, value, ttl=ttl, flags=flags)
 
-    Every call raises LengthError, TimedOut, Overloaded or Refused when it has no result.
-    """
+    @staticmethod
+    def add(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[Optional[int]]":
+        return _item_op(_Verb.ADD, _token_if_added, key, value, ttl=ttl, flags=flags)
+
+    @staticmethod
+    def replace(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[Optional[int]]":
+        return _item_op(_Verb.REPLACE, _token_if_replaced, key, value, ttl=ttl, flags=flags)
+
+    @staticmethod
+    def cas(key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[CasResult]":
+        return _item_op(_Verb.SET, _cas_result, key, value, ttl=ttl, flags=flags, token=_token(token))
+
+    @staticmethod
+    def touch(key: Text, ttl: Optional[float]) -> "Op[bool]":
+        return _item_op(_Verb.TOUCH, _was_there, key, ttl=ttl)
+
+    @staticmethod
+    def increment(
+        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> "Op[Optional[int]]":
+        return _item_op(_Verb.INCREMENT, _number, key, ttl=ttl, delta=delta, initial=initial)
+
+    @staticmethod
+    def decrement(
+        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> "Op[Optional[int]]":
+        return _item_op(_Verb.DECREMENT, _number, key, ttl=ttl, delta=delta, initial=initial)
+
+    @staticmethod
+    def remove(key: Text) -> "Op[bool]":
+        key = _key(key, ITEM_KEY_BYTES_MAX)
+        if len(key) <= KEY_BYTES_MAX:
+            return Op(_REMOVE, key, None, _was_there)
+        return _item_op(_Verb.REMOVE, _was_there, key)
+
+    @staticmethod
+    def remove_item(key: Text, token: Optional[int] = None) -> "Op[bool]":
+        return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None else _token(token))
+
+    @staticmethod
+    def put(key: Text, value: Text) -> "Op[None]":
+        key, value = _key(key, ITEM_KEY_BYTES_MAX), _bytes(value)
+        if len(key) <= KEY_BYTES_MAX and len(value) <= VALUE_BYTES_MAX:
+            return Op(_PUT, key, value, _succeed)
+        return _item_op(_Verb.SET, _succeed, key, value)
+
+    def _request(self) -> "_Request":
+        return _Request(self._command, self._key, self._value, self._conclude)
+
+
+class _BaseClient:
+    """What the calls of a client share: its options, its sockets, and what it knows about the servers."""
 
     def __init__(
         self,
         servers: Union[str, "os.PathLike[str]", Iterable[Union[str, Address]]],
-        waits: Sequence[float] = WAITS,
+        waits: Optional[Sequence[float]] = None,
         *,
         client_key_file: Union[None, str, "os.PathLike[str]"] = None,
         client_key: Optional[Text] = None,
         deadline: Optional[float] = None,
         datagram_bytes: Optional[int] = None,
+        routing: bool = True,
     ) -> None:
-        self._waits = tuple(waits)
+        self._is_adaptive = waits is None
+        self._waits = WAITS if waits is None else tuple(waits)
         if not self._waits:
             raise ValueError("waits is empty; give one timeout per attempt")
         if deadline is not None and not 0 < deadline:
@@ -340,6 +507,12 @@ class Client:
         self._lookup: Optional[threading.Thread] = None
         # When batches may be tried next; never if the servers reject them.
         self._batches_from = -math.inf
+        # The same for item commands in batches, and for streams where a datagram would do.
+        self._item_batches_from = self._streams_from = -math.inf
+        self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
+        self._router = _Router() if routing and self._is_adaptive else None
+        self._probe_from = self._answered_at = -math.inf
+        self._per_thread = threading.local()
         # Addresses of servers that did not reply, and until when they are asked after the others.
         self._silent: Dict[Any, float] = {}
         # Each call takes a channel and puts it back. No lock is needed, so none can be left held by a fork.
@@ -351,153 +524,18 @@ class Client:
         """The servers that have an address, as HOST:PORT."""
         return [str(server) for server in self._servers]
 
-    def get(self, key: Text) -> Optional[bytes]:
-        """Returns the value of a key, None when there is no such key."""
-        return _value(self._ask(_Request(_GET, _key(key))))
-
-    def put(self, key: Text, value: Text) -> None:
-        """Stores a value under a key, in place of what is there."""
-        _succeed(self._ask(_Request(_PUT, _key(key), _checked_value(value))))
-
-    def remove(self, key: Text) -> bool:
-        """Removes a key. Returns whether it was there."""
-        return _was_there(self._ask(_Request(_REMOVE, _key(key))))
-
-    def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
-        """Returns the values of many keys in their order, None for a key that does not exist.
-
-        This and the next two methods send many requests in one datagram. Each is executed by itself, and those
-        for the same key in the order given. They raise SomeFailed when some have no result.
-        """
-        return self._ask_many([_Request(_GET, key) for key in _keys(keys)], _value)
-
-    def put_many(self, values: Union[Mapping[Text, Text], Iterable[Tuple[Text, Text]]]) -> None:
-        """Stores many values: a dict, or pairs of a key and its value."""
-        pairs = values.items() if isinstance(values, Mapping) else values
-        requests = [_Request(_PUT, _key(key), _checked_value(value)) for key, value in pairs]
-        self._ask_many(requests, _succeed)
-
-    def remove_many(self, keys: Iterable[Text]) -> List[bool]:
-        """Removes many keys. Returns for each whether it was there."""
-        return self._ask_many([_Request(_REMOVE, key) for key in _keys(keys)], _was_there)
-
-    def get_item(self, key: Text) -> Optional[Item]:
-        """Returns a value with its flags, token and remaining TTL, or None if the key does not exist."""
-        reply = self._ask(_item_request(_Verb.GET, key))
-        return _item(reply) if _was_there(reply) else None
-
-    def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
-        """Stores an item and returns its token."""
-        return _item(self._ask(_item_request(_Verb.SET, key, value, ttl=ttl, flags=flags))).token
-
-    def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
-        """Stores an item unless the key exists. Returns its token, or None if nothing was stored."""
-        reply = self._ask(_item_request(_Verb.ADD, key, value, ttl=ttl, flags=flags))
-        return None if reply.status == CONFLICT else _item(reply).token
-
-    def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
-        """Stores an item if the key exists. Returns its token, or None if nothing was stored."""
-        reply = self._ask(_item_request(_Verb.REPLACE, key, value, ttl=ttl, flags=flags))
-        return _item(reply).token if _was_there(reply) else None
-
-    def compare_and_set(
-        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
-    ) -> Optional[int]:
-        """Stores an item if the key still has this token. Returns the new token, or None if nothing was stored."""
-        reply = self._ask(_item_request(_Verb.SET, key, value, ttl=ttl, flags=flags, token=_token(token)))
-        return _item(reply).token if _has_matched(reply) else None
-
-    def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
-        """Removes an item; with a token, only if it still has that token. Returns whether it was removed."""
-        return _has_matched(self._ask(_item_request(_Verb.REMOVE, key, token=0 if token is None else _token(token))))
-
-    def touch(self, key: Text, ttl: Optional[float]) -> bool:
-        """Gives an item a new TTL and keeps its token. Returns whether it exists."""
-        return _was_there(self._ask(_item_request(_Verb.TOUCH, key, ttl=ttl)))
-
-    def increment(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
-    ) -> Optional[int]:
-        """Adds to a decimal number, modulo 2**64, and returns the result.
-
-        A missing key is created with `initial` and `ttl`, and `delta` is not applied. Without `initial` it stays
-        missing, and the result is None. An existing key keeps its expiry.
-
-        Raises Refused with the status CONFLICT if the value is not a number, and NumberLost if only the result is lost.
-        """
-        return _number(self._ask(_item_request(_Verb.INCREMENT, key, ttl=ttl, delta=delta, initial=initial)))
-
-    def decrement(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
-    ) -> Optional[int]:
-        """As `increment`, but subtracts, and stops at 0."""
-        return _number(self._ask(_item_request(_Verb.DECREMENT, key, ttl=ttl, delta=delta, initial=initial)))
-
-    def get_siblings(self, key: Text) -> Siblings:
-        """Returns the concurrent values of a key, which are none if it does not exist, and their context."""
-        reply = self._ask(_Request(_GET_SIBLINGS, _key(key)))
-        return _siblings(reply) if _was_there(reply) else Siblings([], b"")
-
-    def put_with_context(self, key: Text, value: Text, context: bytes) -> bytes:
-        """Replaces the values that `context` covers, and keeps the others as siblings. An empty context covers none.
-
-        Returns a context for this write alone, which may be empty after a retry. The value and the context together
-        have at most 9,998 bytes.
-        """
-        context = _checked_value(context, _CONTEXT_BYTES_MAX, "context")
-        value = _checked_value(value, VALUE_BYTES_MAX - 2 - len(context))
-        reply = self._ask(_Request(_PUT_WITH_CONTEXT, _key(key), struct.pack("<H", len(context)) + context + value))
-        _succeed(reply)
-        return _siblings(reply).context if reply.value else b""
-
-    def close(self) -> None:
-        """Closes the sockets. A closed client can send nothing more."""
+    def _close(self) -> None:
         self._is_closed = True
         while True:
             try:
                 idle = self._idle.pop()
             except IndexError:
                 return
-            idle.socket.close()
-
-    def __enter__(self) -> "Client":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def _ask(self, request: "_Request") -> "_Reply":
-        self._run([request])
-        return request.result()
-
-    def _ask_many(self, requests: List["_Request"], conclude: Callable[["_Reply"], Answer]) -> List[Answer]:
-        if requests:
-            self._run(requests)
-        results: List[Any] = []
-        errors: Dict[int, VioletError] = {}
-        for place, request in enumerate(requests):
-            try:
-                results.append(conclude(request.result()))
-            except VioletError as error:
-                results.append(None)
-                errors[place] = error
-        if errors:
-            raise SomeFailed(results, errors)
-        return results
-
-    def _run(self, requests: List["_Request"]) -> None:
-        """Gives each request its reply or an error."""
-        channel = self._take_channel()
-        try:
-            _Call(self, channel, requests).run()
-        finally:
-            self._idle.append(channel)
-            if self._is_closed:
-                self.close()
+            idle.close()
 
     def _take_channel(self) -> "_Channel":
         if self._is_closed:
-            raise ValueError("the client is closed")
+            raise Closed("the client is closed")
         while True:
             try:
                 channel = self._idle.pop()
@@ -506,13 +544,29 @@ class Client:
             if channel.process == os.getpid() and channel.family == self._servers[0].family:
                 return channel
             # A forked process must not read its parent's replies, or repeat its IDs and counters.
-            channel.socket.close()
+            channel.close()
 
     def _turns(self) -> List["_Server"]:
-        """The servers in random order, the silent ones last."""
-        servers = random.sample(self._servers, len(self._servers))
-        now = time.monotonic()
-        return sorted(servers, key=lambda server: now < self._silent.get(server.address, 0.0))
+        """The servers from a random one on, the silent ones last."""
+        servers = self._servers
+        start = int(random.random() * len(servers))
+        servers = servers[start:] + servers[:start]
+        if self._silent:
+            now = time.monotonic()
+            answering = [server for server in servers if self._silent.get(server.address, 0.0) <= now]
+            # Otherwise the server after a silent one would get its share too.
+            random.shuffle(answering)
+            return list(dict.fromkeys(answering + servers))
+        return servers
+
+    def _current_waits(self) -> Tuple[float, ...]:
+        if self._is_adaptive:
+            return _schedule(round(self._round_trips.timeout * 100), self._deadline)
+        return self._waits
+
+    def _suspect(self, server: "_Server", now: float) -> None:
+        """Asks a server last: until it answers a probe or, with explicit waits, for a while."""
+        self._silent[server.address] = math.inf if self._is_adaptive else now + _SILENT_FOR
 
     def _refresh(self, now: float) -> None:
         """Starts a round of lookups, unless one is running or the last began too recently."""
@@ -533,6 +587,400 @@ class Client:
         servers = _in_one_family(_servers_of(self._hosts))
         if servers != self._servers:
             self._servers = servers
+
+
+class Client(_BaseClient):
+    """A client of a cluster.
+
+    `servers` is the path of a file with a HOST:PORT a line, as `violet cluster` writes it, or the text
+    "HOST:PORT,HOST:PORT", or a list of "HOST:PORT" or (host, port). A host without an address is left out, with a
+    warning. `waits` are the seconds for which a reply is awaited after each attempt. Without them, timeouts
+    follow the measured RTT and the deadline, and requests go to their key's replicas unless `routing` is false.
+
+    A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
+
+    Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
+    hard limit on each call, in seconds. `datagram_bytes` limits datagrams, replies included (512 to 59,000); the
+    default is 1,232, which needs no IP fragments, and 8,192 on loopback.
+
+    Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 250 bytes, and a value up to 1 MiB.
+
+    `get`, `put`, `remove` and their `_many` forms work on any server with keys of up to 32 bytes and values of up to
+    10,000. Longer ones and the item methods need record format 2. A `ttl` is in seconds, and None means no
+    expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
+    fail on a key that `put_with_context` wrote.
+
+    Every call raises a VioletError when it has no result.
+    """
+
+    def get(self, key: Text) -> Optional[bytes]:
+        """Returns the value of a key, None when there is no such key."""
+        return self._ask(Op.get(key))
+
+    def put(self, key: Text, value: Text) -> None:
+        """Stores a value under a key, in place of what is there."""
+        self._ask(Op.put(key, value))
+
+    def remove(self, key: Text) -> bool:
+        """Removes a key. Returns whether it was there."""
+        return self._ask(Op.remove(key))
+
+    def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
+        """Returns the values of many keys in their order, None for a key that does not exist.
+
+        This and the next three methods send many requests in one datagram. Each is executed by itself, and those
+        for the same key in the order given. They raise SomeFailed when some have no result.
+        """
+        return self._run(_ReadCall, _keys(keys)).results()
+
+    def set_many(self, values: Pairs, *, ttl: Optional[float] = None, flags: int = 0) -> List[int]:
+        """Stores many items: a dict, or pairs of a key and its value. Returns their tokens."""
+        return self._ask_many(Op.set(key, value, ttl=ttl, flags=flags) for key, value in _pairs(values))
+
+    def put_many(self, values: Union[Mapping[Text, Text], Iterable[Tuple[Text, Text]]]) -> None:
+        """Stores many values: a dict, or pairs of a key and its value."""
+        self._ask_many(Op.put(key, value) for key, value in _pairs(values))
+
+    def remove_many(self, keys: Iterable[Text]) -> List[bool]:
+        """Removes many keys. Returns for each whether it was there."""
+        return self._ask_many(map(Op.remove, _keys(keys)))
+
+    def batch(self, operations: Iterable[Op[Any]]) -> List[Any]:
+        """Runs any mix of operations, and returns the result or the VioletError of each.
+
+        It is not atomic. Operations on the same key run in the order given.
+        """
+        return self._run(_Call, _requests(operations)).results_or_errors()
+
+    def scan(self, prefix: Text = b"") -> Iterator[bytes]:
+        """Yields every key with this prefix that exists throughout the scan, in no order and possibly twice.
+
+        Each page is one call, with its own deadline.
+        """
+        page = _Page(b"", [])
+        while True:
+            page = self._ask(_scan_op(prefix, page.cursor))
+            yield from page.keys
+            if not page.cursor:
+                return
+
+    def get_item(self, key: Text) -> Optional[Item]:
+        """Returns a value with its flags, token and remaining TTL, or None if the key does not exist."""
+        return self._ask(Op.get_item(key))
+
+    def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
+        """Stores an item and returns its token."""
+        return self._ask(Op.set(key, value, ttl=ttl, flags=flags))
+
+    def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        """Stores an item unless the key exists. Returns its token, or None if nothing was stored."""
+        return self._ask(Op.add(key, value, ttl=ttl, flags=flags))
+
+    def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        """Stores an item if the key exists. Returns its token, or None if nothing was stored."""
+        return self._ask(Op.replace(key, value, ttl=ttl, flags=flags))
+
+    def cas(self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0) -> CasResult:
+        """Stores an item if the key still has this token. The result tells a changed key from a missing one."""
+        return self._ask(Op.cas(key, value, token, ttl=ttl, flags=flags))
+
+    def compare_and_set(
+        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+    ) -> Optional[int]:
+        """Stores an item if the key still has this token. Returns the new token, or None if nothing was stored."""
+        return self.cas(key, value, token, ttl=ttl, flags=flags).token
+
+    def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
+        """Removes an item; with a token, only if it still has that token. Returns whether it was removed."""
+        return self._ask(Op.remove_item(key, token))
+
+    def touch(self, key: Text, ttl: Optional[float]) -> bool:
+        """Gives an item a new TTL and keeps its token. Returns whether it exists."""
+        return self._ask(Op.touch(key, ttl))
+
+    def increment(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        """Adds to a decimal number, modulo 2**64, and returns the result.
+
+        A missing key is created with `initial` and `ttl`, and `delta` is not applied. Without `initial` it stays
+        missing, and the result is None. An existing key keeps its expiry.
+
+        Raises Refused with the status CONFLICT if the value is not a number, and NumberLost if only the result is lost.
+        """
+        return self._ask(Op.increment(key, delta, initial=initial, ttl=ttl))
+
+    def decrement(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        """As `increment`, but subtracts, and stops at 0."""
+        return self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
+
+    def get_siblings(self, key: Text) -> Siblings:
+        """Returns the concurrent values of a key, which are none if it does not exist, and their context."""
+        return self._ask(Op(_GET_SIBLINGS, _key(key), None, _found_siblings))
+
+    def put_with_context(self, key: Text, value: Text, context: bytes) -> bytes:
+        """Replaces the values that `context` covers, and keeps the others as siblings. An empty context covers none.
+
+        Returns a context for this write alone, which may be empty after a retry. The value and the context together
+        have at most 9,998 bytes.
+        """
+        return self._ask(_put_with_context_op(key, value, context))
+
+    def close(self) -> None:
+        """Closes the sockets, and ends running calls with Closed. A closed client can send nothing more."""
+        self._close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _ask(self, operation: Op[Answer]) -> Answer:
+        request = operation._request()
+        self._run(_Call, [request])
+        answer: Answer = request.conclude(request.result())
+        return answer
+
+    def _ask_many(self, operations: Iterable[Op[Answer]]) -> List[Answer]:
+        return self._run(_Call, _requests(operations)).results()
+
+    def _run(self, kind: Callable[..., _AnyCall], work: List[Any]) -> _AnyCall:
+        """Runs a call until each request has its reply or an error."""
+        call = kind(self, self._take_channel(), work)
+        try:
+            while call.unfinished:
+                timeout = call.advance()
+                if not call.unfinished:
+                    break
+                if call.streams is None:
+                    call.receive(timeout)
+                else:
+                    _wait(call.interests(), timeout)
+                    call.poll()
+        finally:
+            call.end()
+        return call
+
+
+class AsyncClient(_BaseClient):
+    """A client for asyncio, with the arguments and methods of `Client`. A cancelled write may still be executed.
+
+    The constructor blocks while it reads files and resolves names. The event loop must have `add_reader`.
+    """
+
+    async def get(self, key: Text) -> Optional[bytes]:
+        return await self._ask(Op.get(key))
+
+    async def put(self, key: Text, value: Text) -> None:
+        await self._ask(Op.put(key, value))
+
+    async def remove(self, key: Text) -> bool:
+        return await self._ask(Op.remove(key))
+
+    async def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
+        return (await self._run(_ReadCall, _keys(keys))).results()
+
+    async def set_many(self, values: Pairs, *, ttl: Optional[float] = None, flags: int = 0) -> List[int]:
+        return await self._ask_many(Op.set(key, value, ttl=ttl, flags=flags) for key, value in _pairs(values))
+
+    async def put_many(self, values: Pairs) -> None:
+        await self._ask_many(Op.put(key, value) for key, value in _pairs(values))
+
+    async def remove_many(self, keys: Iterable[Text]) -> List[bool]:
+        return await self._ask_many(map(Op.remove, _keys(keys)))
+
+    async def batch(self, operations: Iterable[Op[Any]]) -> List[Any]:
+        return (await self._run(_Call, _requests(operations))).results_or_errors()
+
+    async def scan(self, prefix: Text = b"") -> AsyncIterator[bytes]:
+        page = _Page(b"", [])
+        while True:
+            page = await self._ask(_scan_op(prefix, page.cursor))
+            for key in page.keys:
+                yield key
+            if not page.cursor:
+                return
+
+    async def get_item(self, key: Text) -> Optional[Item]:
+        return await self._ask(Op.get_item(key))
+
+    async def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
+        return await self._ask(Op.set(key, value, ttl=ttl, flags=flags))
+
+    async def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        return await self._ask(Op.add(key, value, ttl=ttl, flags=flags))
+
+    async def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+        return await self._ask(Op.replace(key, value, ttl=ttl, flags=flags))
+
+    async def cas(
+        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+    ) -> CasResult:
+        return await self._ask(Op.cas(key, value, token, ttl=ttl, flags=flags))
+
+    async def compare_and_set(
+        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+    ) -> Optional[int]:
+        return (await self.cas(key, value, token, ttl=ttl, flags=flags)).token
+
+    async def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
+        return await self._ask(Op.remove_item(key, token))
+
+    async def touch(self, key: Text, ttl: Optional[float]) -> bool:
+        return await self._ask(Op.touch(key, ttl))
+
+    async def increment(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        return await self._ask(Op.increment(key, delta, initial=initial, ttl=ttl))
+
+    async def decrement(
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+    ) -> Optional[int]:
+        return await self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
+
+    async def get_siblings(self, key: Text) -> Siblings:
+        return await self._ask(Op(_GET_SIBLINGS, _key(key), None, _found_siblings))
+
+    async def put_with_context(self, key: Text, value: Text, context: bytes) -> bytes:
+        return await self._ask(_put_with_context_op(key, value, context))
+
+    async def close(self) -> None:
+        self._close()
+
+    async def __aenter__(self) -> "AsyncClient":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _ask(self, operation: Op[Answer]) -> Answer:
+        request = operation._request()
+        await self._run(_Call, [request])
+        answer: Answer = request.conclude(request.result())
+        return answer
+
+    async def _ask_many(self, operations: Iterable[Op[Answer]]) -> List[Answer]:
+        return (await self._run(_Call, _requests(operations))).results()
+
+    async def _run(self, kind: Callable[..., _AnyCall], work: List[Any]) -> _AnyCall:
+        # Importing it takes longer than all the rest of this module, which blocking programs should not pay for.
+        import asyncio
+
+        loop, queued_at = asyncio.get_running_loop(), time.monotonic()
+        slots = getattr(self._per_thread, "slots", None)
+        if slots is None or slots.loop is not loop:
+            slots = self._per_thread.slots = _Slots(loop)
+        async with slots:
+            call = kind(self, self._take_channel(), work)
+            try:
+                call.backdate(queued_at)
+                while call.unfinished:
+                    timeout = call.advance()
+                    if call.unfinished:
+                        await _wait_in_loop(loop, call.interests(), timeout)
+                        call.poll()
+            finally:
+                call.end()
+        return call
+
+
+class _Slots:
+    """Limits the concurrent calls in one event loop.
+
+    Unlike the semaphore of Python 3.8 it is fair, so a call waits only for calls whose deadlines precede its own.
+    """
+
+    def __init__(self, loop: Any) -> None:
+        self.loop = loop
+        self.free = _ASYNC_CALLS_MAX
+        self.waiters: Deque[Any] = collections.deque()
+
+    async def __aenter__(self) -> None:
+        if self.free:
+            self.free -= 1
+            return
+        waiter = self.loop.create_future()
+        self.waiters.append(waiter)
+        try:
+            await waiter
+        except BaseException:
+            if waiter.done() and not waiter.cancelled():
+                await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        while self.waiters:
+            waiter = self.waiters.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
+                return
+        self.free += 1
+
+
+def _wait(interests: Dict[int, int], timeout: float) -> None:
+    """Blocks until one of these file descriptors has one of its selector events."""
+    with selectors.DefaultSelector() as selector:
+        for descriptor, events in interests.items():
+            selector.register(descriptor, events)
+        selector.select(timeout)
+
+
+async def _wait_in_loop(loop: Any, interests: Dict[int, int], timeout: float) -> None:
+    """As `_wait`, in an event loop."""
+    ready = loop.create_future()
+
+    def wake() -> None:
+        if not ready.done():
+            ready.set_result(None)
+
+    timer = loop.call_later(timeout, wake)
+    try:
+        for descriptor, events in interests.items():
+            loop.add_reader(descriptor, wake)
+            if events & selectors.EVENT_WRITE:
+                loop.add_writer(descriptor, wake)
+        await ready
+    finally:
+        timer.cancel()
+        for descriptor, events in interests.items():
+            loop.remove_reader(descriptor)
+            if events & selectors.EVENT_WRITE:
+                loop.remove_writer(descriptor)
+
+
+class _RoundTrips:
+    """Estimates a timeout from round-trip times, as TCP does. Racing threads may lose a sample."""
+
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self.mean = self.deviation = 0.0
+
+    def add(self, seconds: float) -> None:
+        mean = self.mean or seconds
+        self.deviation += (abs(seconds - mean) - self.deviation) / 4
+        self.mean = mean + (seconds - mean) / 8
+        self.timeout = 1.25 * self.mean + 4 * self.deviation
+
+    def back_off(self, seconds: float) -> None:
+        """Notes a reply that may belong to any attempt. The timeout covers it until the next sample."""
+        self.timeout = max(self.timeout, 1.25 * seconds)
+
+
+@functools.lru_cache(maxsize=256)
+def _schedule(timeout_centiseconds: int, deadline: float) -> Tuple[float, ...]:
+    """The timeouts of all attempts. They last as long as WAITS, or beyond the deadline."""
+    timeout, share = min(timeout_centiseconds / 100, _RTT_TIMEOUT_MAX), deadline * _ATTEMPT_SHARE
+    first = max(min(_FIRST_WAIT_MIN, share), min(timeout, deadline * _SLOW_ATTEMPT_SHARE))
+    waits, wait = [first, min(max(timeout, _WAIT_MIN), share)], first
+    while sum(waits) < min(sum(WAITS), 2 * deadline):
+        waits.append(min(wait, share, _WAIT_MAX))
+        wait *= 2
+    waits[-1] -= max(sum(waits) - sum(WAITS), 0.0)
+    return tuple(waits)
 
 
 class _Host:
@@ -582,6 +1030,11 @@ class _Channel:
         self.session = _Session()
         self.client_key = client_key
         self.grants: Dict[Any, _Grant] = {}
+        # The stream that the last call left idle.
+        self.stream: Optional[_Stream] = None
+        # Requests that no call waits for. Whichever call has this channel reads their replies.
+        self.probes: Dict[bytes, _Server] = {}
+        self.download: Optional[_Download] = None
         # It is not connected, because any member may reply.
         self.socket = socket.socket(family, socket.SOCK_DGRAM)
         if family == socket.AF_INET6:
@@ -593,8 +1046,14 @@ class _Channel:
                     self.socket.setsockopt(socket.SOL_SOCKET, option, size)
                     break
         self.socket.bind(("", 0))
+        self.socket.settimeout(0.0)
         # The kernel's bookkeeping can take three times as much of the buffer as the data.
         self.window_bytes = min(self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 4, _WINDOW_BYTES_MAX)
+
+    def close(self) -> None:
+        self.socket.close()
+        if self.stream is not None:
+            self.stream.socket.close()
 
     def send(self, datagram: bytes, server: _Server, now: float) -> None:
         """Sends a datagram, sealed if the server has issued a cookie."""
@@ -677,17 +1136,29 @@ class _Request:
     is_alone = False
     # It is a write with an attempt that timed out.
     may_have_executed = False
-    was_in_silent_batch = False
+    # The server that did not answer its last batch.
+    silent_batch_server: Optional[_Server] = None
+    batch_timeouts = 0
+    first_sent_at = 0.0
+    # The replica to try first.
+    route: Optional[_Server] = None
+    is_streamed = False
+    # Attempts on streams, and those of them that are known not to have been executed.
+    streamed = too_late = 0
+    # It travels in IP fragments, because no stream could be opened.
+    has_fallen_back = False
     # It was resent early because the server list changed.
     was_redirected = False
 
-    def __init__(self, command: int, key: bytes, value: Optional[bytes] = None) -> None:
-        self.command, self.key, self.value = command, key, value
+    def __init__(self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[[_Reply], Any]) -> None:
+        self.command, self.key, self.value, self.conclude = command, key, value, conclude
+        if command == _ITEM and value:
+            self.is_write = value[0] != _Verb.GET
+        else:
+            self.is_write = command not in (_GET, _GET_SIBLINGS, _SCAN)
 
-    def is_write(self) -> bool:
-        if self.command == _ITEM and self.value:
-            return self.value[0] != _Verb.GET
-        return self.command not in (_GET, _GET_SIBLINGS)
+    def item_value_bytes(self) -> int:
+        return len(self.value or b"") - _ITEM_REQUEST.size - len(self.key)
 
     def server(self) -> _Server:
         return self.servers[self.turn % len(self.servers)]
@@ -703,31 +1174,33 @@ class _Request:
 class _Flight:
     """One attempt: a datagram that awaits replies. It is a batch if it has several requests."""
 
-    def __init__(self, id: bytes, datagram: bytes, requests: List[_Request], wait: float, cost: int) -> None:
-        self.id, self.datagram, self.requests, self.wait, self.cost = id, datagram, requests, wait, cost
-        self.server = requests[0].server()
+    def __init__(self, id: bytes, datagram: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
+        self.id, self.datagram, self.requests, self.server, self.wait = id, datagram, requests, server, wait
+        self.cost = 0
+        self.send_by = math.inf
         self.is_batch = 1 < len(requests)
         self.unanswered = len(requests)
         self.challenges = 0
         self.sent_at = 0.0
 
-    def remaining(self) -> List[_Request]:
-        return [request for request in self.requests if request.flight is self]
-
 
 class _Call:
-    """Runs requests of one command through a sliding window.
+    """Runs requests through a sliding window.
 
     A request waits in the queue, leaves in a flight, and returns to the front of the queue if that times out. Replies
     are matched by the request's own ID, so a late one still counts.
+
+    Both clients drive it alike: `advance`, wait for the sockets, `poll`, and at last `end`.
     """
 
-    def __init__(self, client: Client, channel: _Channel, requests: List[_Request]) -> None:
+    def __init__(self, client: _BaseClient, channel: _Channel, requests: List[_Request]) -> None:
         self.client, self.channel, self.requests = client, channel, requests
-        self.is_write = requests[0].is_write()
+        self.waits = client._current_waits()
+        self.streams: Optional[_Streams] = None
+        self.pieces: Dict[Tuple[int, int], Dict[int, bytes]] = {}
         self.unfinished = len(requests)
         self.queue: Deque[_Request] = collections.deque()
-        # Requests with an ID and no answer; and all with an ID, from the oldest of those on.
+        # Requests with an ID and no answer; and all writes with an ID, from the oldest of those on.
         self.pending: Dict[bytes, _Request] = {}
         self.unacknowledged: Deque[_Request] = collections.deque()
         self.flights: Dict[bytes, _Flight] = {}
@@ -737,12 +1210,18 @@ class _Call:
         self.unresponsive: Set[Any] = set()
         # The client's list as this call last saw it.
         self.servers = client._servers
+        # The longest datagram that needs no IP fragments; 0 on loopback, where any will do.
+        self.packet_bytes = client._datagram_bytes
+        for server in self.servers:
+            if not server.is_loopback:
+                self.packet_bytes = client._datagram_bytes or _NETWORK_DATAGRAM_BYTES
+                break
         # The list has names, and nothing was answered since the last timeout.
         self.is_stalled = False
         self.in_flight_bytes = 0
         self.window_bytes = channel.window_bytes
         # A decaying maximum of the size of a reply; 0 while it is unknown.
-        self.reply_bytes = _REPLY_OVERHEAD_BYTES if self.is_write else 0
+        self.reply_bytes = 0
         self.has_batch_reply = False
         self.overloaded_server = ""
         self.send_error: Optional[OSError] = None
@@ -751,38 +1230,137 @@ class _Call:
         self.answered_at = time.monotonic()
         self.deadline = self.answered_at + client._deadline
         # The time for one batch and one retry schedule. A lone request ends by itself.
-        self.patience = client._waits[0] + sum(client._waits) if 1 < len(requests) else math.inf
+        self.patience = self.full_patience() if 1 < len(requests) else math.inf
+        if len(requests) == 1 and not requests[0].is_write:
+            self.queue.append(requests[0])
+        elif requests:
+            self.enqueue(requests)
+        if client._router is not None:
+            client._router.route(self)
+
+    def full_patience(self) -> float:
+        return self.client._waits[0] + sum(self.client._waits)
+
+    def enqueue(self, requests: List[_Request]) -> None:
+        """Queues the first request of each key that is written, and all others. Selects the writes for a stream."""
+        writes = [request for request in requests if request.is_write]
+        written = {request.key for request in writes}
         last: Dict[bytes, _Request] = {}
         for request in requests:
-            if self.is_write and request.key in last:
+            if request.key in last and request.key in written:
                 last[request.key].successor = request
             else:
                 self.queue.append(request)
             last[request.key] = request
+        if len(writes) == len(requests):
+            self.reply_bytes = _REPLY_OVERHEAD_BYTES
+        room = (self.packet_bytes or math.inf) - _SEAL_BYTES - _ITEM_OVERHEAD_BYTES
+        for request in writes:
+            if request.command == _ITEM:
+                request.is_streamed = room < len(request.value or b"")
+                if ITEM_VALUE_BYTES_MAX < request.item_value_bytes():
+                    request.is_streamed = True
+                    streams = self.use_streams()
+                    streams.unchecked_bytes = max(streams.unchecked_bytes, request.item_value_bytes())
 
-    def run(self) -> None:
-        while self.unfinished:
-            now = time.monotonic()
-            if self.deadline <= now:
-                return self.abandon(TimedOut("no reply within the deadline of %g s" % self.client._deadline))
-            if self.answered_at + self.patience <= now:
-                return self.abandon(self.outage())
-            if self.timer <= now:
-                self.on_timer(now)
-            if self.servers is not self.client._servers:
-                self.on_new_servers()
-            if self.is_stalled:
-                self.client._refresh(now)
-            self.transmit()
+    def use_streams(self) -> "_Streams":
+        if self.streams is None:
+            self.streams, self.patience = _Streams(self), self.full_patience()
+        return self.streams
+
+    def backdate(self, queued_at: float) -> None:
+        """Counts the time for which the call waited to start, so that a long queue fails together in an outage."""
+        self.deadline = queued_at + self.client._deadline
+        if max(queued_at, self.client._answered_at) + self.full_patience() < self.answered_at:
+            self.abandon(TimedOut("no server replied to earlier calls for %g s" % self.full_patience()))
+
+    def advance(self) -> float:
+        """Runs the timers and sends what it can. Returns the seconds until it must be called again."""
+        client, now = self.client, time.monotonic()
+        if client._is_closed:
+            raise Closed("the client is closed")
+        if self.timer <= now or self.deadline <= now or self.answered_at + self.patience <= now:
             # Replies that have already arrived are read before any timer runs, in case this process was paused.
-            for _ in range(_DRAIN_MAX):
-                due = min(self.timer, self.deadline, self.answered_at + self.patience)
-                if self.is_stalled:
-                    due = min(due, now + _REFRESH_POLL_INTERVAL)
-                if not self.unfinished or not self.receive(due):
-                    break
-                if not min(self.timer, self.answered_at + self.patience) <= time.monotonic() < self.deadline:
-                    break
+            self.poll()
+            if self.deadline <= now:
+                self.abandon(TimedOut("no reply within the deadline of %g s%s" % (client._deadline, self.cause())))
+            elif self.answered_at + self.patience <= now:
+                self.abandon(self.outage())
+            if not self.unfinished:
+                return 0.0
+            self.on_timer(now)
+        if self.servers is not client._servers:
+            self.on_new_servers()
+        if self.is_stalled:
+            client._refresh(now)
+        if client._silent and client._is_adaptive and client._probe_from <= now:
+            self.probe(now)
+        if self.streams is None or not self.streams.unchecked_bytes:
+            self.transmit()
+        if self.streams is not None and self.streams.advance(now):
+            return 0.0
+        timeout = min(self.timer, self.deadline, self.answered_at + self.patience) - time.monotonic()
+        return _POLL_INTERVAL if _POLL_INTERVAL < timeout else max(timeout, 0.001)
+
+    def interests(self) -> Dict[int, int]:
+        """The file descriptors to wait for, with their selector events."""
+        interests = {self.channel.socket.fileno(): selectors.EVENT_READ}
+        for stream in self.streams.open if self.streams else ():
+            interests[stream.socket.fileno()] = selectors.EVENT_READ | (selectors.EVENT_WRITE if stream.output else 0)
+        return interests
+
+    def poll(self) -> None:
+        """Handles what the sockets have, without waiting."""
+        for _ in range(_DRAIN_MAX):
+            if not self.unfinished or not self.receive(0.0):
+                break
+        if self.streams is not None:
+            self.streams.poll()
+
+    def end(self) -> None:
+        """Returns the channel to the client, also after an interrupt."""
+        if self.streams is not None:
+            self.streams.end()
+            self.streams = None
+        self.client._idle.append(self.channel)
+        if self.client._is_closed:
+            self.client._close()
+
+    def conclude(self) -> Tuple[List[Any], Dict[int, VioletError]]:
+        """The results and errors, as in SomeFailed."""
+        results: List[Any] = []
+        errors: Dict[int, VioletError] = {}
+        for place, request in enumerate(self.requests):
+            try:
+                results.append(request.conclude(request.result()))
+            except VioletError as error:
+                results.append(None)
+                errors[place] = error
+        return results, errors
+
+    def results(self) -> List[Any]:
+        results, errors = self.conclude()
+        if errors:
+            raise SomeFailed(results, errors)
+        return results
+
+    def results_or_errors(self) -> List[Any]:
+        results, errors = self.conclude()
+        return [errors.get(place, result) for place, result in enumerate(results)]
+
+    def probe(self, now: float) -> None:
+        """Asks silent servers whether they are alive, without waiting for them."""
+        client = self.client
+        client._probe_from = now + _PROBE_INTERVAL
+        members = client._router.members() if client._router else []
+        silent = [server for server in {*self.servers, *members} if server.address in client._silent]
+        # Late replies to the previous round still count, so a server keeps its ID.
+        ids = {server: id for id, server in self.channel.probes.items()}
+        chosen = random.sample(silent, min(len(silent), _PROBES_MAX))
+        self.channel.probes = {ids.get(server) or os.urandom(_ID_BYTES): server for server in chosen}
+        for id, server in self.channel.probes.items():
+            with contextlib.suppress(OSError):
+                self.channel.send(_envelope(id, _payload(_IS_ALIVE)), server, now)
 
     def on_new_servers(self) -> None:
         """Moves pending requests to the new list. Those that wait for a removed or silent server are resent now."""
@@ -793,7 +1371,7 @@ class _Call:
             self.channel.grants.pop(address, None)
         turns = self.client._turns()
         for request in reversed(list(self.pending.values())):
-            request.servers, request.turn, request.was_in_silent_batch = turns, 0, False
+            request.servers, request.turn, request.silent_batch_server = turns, 0, None
             flight = request.flight
             # Resending restarts the timer, so a list that keeps changing could prevent the timeout.
             if flight is not None and not request.was_redirected and not new <= old:
@@ -809,10 +1387,13 @@ class _Call:
                 self.queue.popleft()
             elif first.send_by < time.monotonic():
                 self.finish(first, self.timed_out(first))
-            elif first.id or self.has_room():
-                self.launch(self.select())
-            else:
+            elif not first.id and self.pending and not self.has_room():
                 return
+            elif first.is_streamed:
+                self.start(self.queue.popleft())
+                self.use_streams().add(first)
+            else:
+                self.launch(self.select())
 
     def has_room(self) -> bool:
         """Whether a whole batch of new requests may start. Starting fewer would shrink the batches."""
@@ -821,23 +1402,26 @@ class _Call:
 
     def select(self) -> List[_Request]:
         """Takes the requests for one datagram off the queue, and chooses their server."""
-        has_room, now = self.has_room(), time.monotonic()
         first = self.queue.popleft()
+        has_room = bool(self.queue) and self.has_room()
         self.start(first)
-        first.servers = first.servers or self.client._turns()
-        for turn in range(first.turn, first.turn + len(first.servers)):
-            if first.servers[turn % len(first.servers)].address not in self.unresponsive:
-                first.turn = turn
-                break
-        selected = [first]
-        if first.is_alone or now < self.client._batches_from:
+        first.servers = first.servers or self.turns(first.route)
+        if self.unresponsive:
+            for turn in range(first.turn, first.turn + len(first.servers)):
+                if first.servers[turn % len(first.servers)].address not in self.unresponsive:
+                    first.turn = turn
+                    break
+        selected, now = [first], time.monotonic()
+        if not self.queue or not self.is_batchable(first, now) or now < self.client._batches_from:
             return selected
         # The seal is always allowed for, because a refused batch is resent as it is.
         room = self.datagram_bytes(first.server()) - _SEAL_BYTES - _BATCH_OVERHEAD_BYTES - 2 - len(first.datagram)
-        count_max = min(_BATCH_REQUESTS_MAX, min(_BATCH_BYTES_MAX, self.window_bytes) // max(self.reply_bytes, 1))
+        count_max = self.batch_requests_max()
         while self.queue and len(selected) < count_max:
             request = self.queue[0]
-            if request.answer is not None or request.is_alone or request.send_by < now or not (request.id or has_room):
+            if request.answer is not None or not self.is_batchable(request, now) or not (request.id or has_room):
+                break
+            if request.route is not first.route or request.batch_timeouts != first.batch_timeouts:
                 break
             self.start(request)
             room -= 2 + len(request.datagram)
@@ -847,90 +1431,135 @@ class _Call:
             selected.append(self.queue.popleft())
         return selected
 
+    def turns(self, route: Optional[_Server]) -> List[_Server]:
+        """The servers to try. All listed ones follow a replica, so an unreachable replica fails no request."""
+        turns = self.client._turns()
+        if route is None or route.address in self.client._silent:
+            return turns
+        return [route] + [server for server in turns if server.address != route.address]
+
+    def is_batchable(self, request: _Request, now: float) -> bool:
+        if request.is_alone or request.is_streamed or request.send_by < now:
+            return False
+        return request.command != _ITEM or self.client._item_batches_from <= now
+
+    def batch_requests_max(self) -> int:
+        return min(_BATCH_REQUESTS_MAX, min(_BATCH_BYTES_MAX, self.window_bytes) // max(self.reply_bytes, 1))
+
     def datagram_bytes(self, server: _Server) -> int:
         default = _LOOPBACK_DATAGRAM_BYTES if server.is_loopback else _NETWORK_DATAGRAM_BYTES
         return self.client._datagram_bytes or default
 
     def start(self, request: _Request) -> None:
         """Gives a request its ID, unless it has one."""
-        if not request.id:
-            lag = len(self.unacknowledged)
-            self.identify(request, self.channel.session.next_id(lag) if self.is_write else os.urandom(_ID_BYTES))
+        if request.id:
+            return
+        if request.is_write:
+            self.identify(request, self.channel.session.next_id(len(self.unacknowledged)))
             self.unacknowledged.append(request)
+        else:
+            self.identify(request, os.urandom(_ID_BYTES) if request.command == _GET_SIBLINGS else self.read_id())
+
+    def read_id(self) -> bytes:
+        return _limited_id(_READ_MAGIC, self.packet_bytes) if self.packet_bytes else os.urandom(_ID_BYTES)
 
     def identify(self, request: _Request, id: bytes) -> None:
         self.pending.pop(request.id, None)
         self.pending[id] = request
         request.id = id
-        # An item's key is inside the value field.
-        key = None if request.command == _ITEM else request.key
-        request.datagram = _envelope(id, _payload(request.command, key, request.value))
+        if not request.is_streamed:
+            # An item's key, or a scan's prefix, is inside the value field.
+            key = None if request.command in (_ITEM, _SCAN) else request.key
+            request.datagram = _envelope(id, _payload(request.command, key, request.value))
+
+    def wait(self, attempt: int) -> float:
+        return self.waits[attempt] if attempt < len(self.waits) else self.waits[-1]
 
     def launch(self, requests: List[_Request]) -> None:
-        first, waits = requests[0], self.client._waits
-        id, datagram = first.id, first.datagram
+        first = requests[0]
+        id, datagram, server, wait = first.id, first.datagram, first.server(), self.wait(first.timeouts)
         if 1 < len(requests):
-            id = _SPLIT_MAGIC + struct.pack(">H", self.datagram_bytes(first.server())) + os.urandom(8)
-            datagram = _envelope(id, _payload(_BATCH, value=_batch_value(requests)))
-        reply_bytes = min(len(requests) * (self.reply_bytes or VALUE_BYTES_MAX), _BATCH_BYTES_MAX)
-        cost = max(len(datagram), reply_bytes) + _DATAGRAM_OVERHEAD_BYTES
-        flight = self.flights[id] = _Flight(id, datagram, requests, waits[first.timeouts], cost)
-        self.in_flight_bytes += cost
-        now = time.monotonic()
+            id = _limited_id(_SPLIT_MAGIC, self.datagram_bytes(server))
+            datagram = _batch_datagram(id, _batch_value(requests))
+            if first.batch_timeouts:
+                # A batch skips the second attempt, which is there for NAT.
+                wait = self.wait(first.batch_timeouts + 1)
+        flight, now = _Flight(id, datagram, requests, server, wait), time.monotonic()
         for request in requests:
             request.flight = flight
             request.sent += 1
-            if self.is_write and request.sent == 1:
-                request.send_by = now + _RESEND_AGE_MAX
+            if request.sent == 1:
+                request.first_sent_at = now
+            if request.is_write:
+                request.send_by = request.first_sent_at + _RESEND_AGE_MAX
+                flight.send_by = min(flight.send_by, request.send_by)
+        self.dispatch(flight)
+        if first.timeouts:
+            self.send_copies(flight, first)
+
+    def dispatch(self, flight: _Flight) -> None:
+        """Charges a new flight to the window, and sends it."""
+        reply_bytes = min(flight.unanswered * (self.reply_bytes or VALUE_BYTES_MAX), _BATCH_BYTES_MAX)
+        flight.cost = max(len(flight.datagram), reply_bytes) + _DATAGRAM_OVERHEAD_BYTES
+        self.in_flight_bytes += flight.cost
+        self.flights[flight.id] = flight
         self.send(flight, flight.server)
+
+    def send_copies(self, flight: _Flight, first: _Request) -> None:
         # The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
         if 2 < first.timeouts and 0 < first.turn and 1 < len(first.servers) and first.flight is flight:
             self.send(flight, first.servers[(first.turn - 1) % len(first.servers)])
-        # A schedule of two attempts would otherwise never reach a second server.
-        if len(waits) == 2 and first.timeouts == 1 and 1 < len(first.servers) and first.flight is flight:
+        # A schedule of two attempts would otherwise never reach a second server, and a slow path too late.
+        is_slow = self.client._is_adaptive and self.client._deadline * _ATTEMPT_SHARE < self.waits[0]
+        is_hurried = len(self.waits) == 2 or is_slow
+        if is_hurried and first.timeouts == 1 and 1 < len(first.servers) and first.flight is flight:
             first.turn += 1
             self.send(flight, first.server())
 
     def send(self, flight: _Flight, server: _Server) -> None:
         """Sends a flight's datagram unless it has a write that is too old, and starts its timer."""
-        send_by = min(request.send_by for request in flight.requests)
         flight.sent_at = now = time.monotonic()
         self.timer = min(self.timer, now + flight.wait)
         try:
-            if now <= send_by:
+            if now <= flight.send_by:
                 self.channel.send(flight.datagram, server, now)
         except OSError as error:
+            if _is_interrupt(error):
+                raise
             if error.errno != errno.EMSGSIZE:
                 # Treat it as packet loss: the next attempt may succeed.
                 self.send_error = error
             elif flight.is_batch:
-                self.requeue(flight.remaining(), is_alone=True)
+                self.requeue(self.remaining(flight), is_alone=True)
             else:
                 why = "cannot send %d bytes to %s: %s" % (len(flight.datagram), server, error.strerror)
                 self.finish(flight.requests[0], VioletError(why))
 
-    def receive(self, until: float) -> bool:
+    def receive(self, timeout: float) -> bool:
         """Handles one datagram. Returns False if none arrived in time."""
-        self.channel.socket.settimeout(min(max(until - time.monotonic(), 0.001), 60.0))
+        if timeout != self.channel.socket.gettimeout():
+            self.channel.socket.settimeout(timeout)
         try:
             datagram, sender = self.channel.socket.recvfrom(_DATAGRAM_BYTES_MAX)
-        except OSError:
+        except OSError as error:
+            if _is_interrupt(error):
+                raise
             # A timeout, or Windows reports an ICMP error.
             return False
         if len(datagram) == _ID_BYTES + 1 and datagram.startswith(_SEAL_MAGIC):
             # "Unknown command" from a node without access control.
             self.channel.grants.pop(sender, None)
             return True
-        reply = _decode_reply(datagram, _joined(sender[0].replace("::ffff:", ""), sender[1]))
+        reply = _decode_reply(datagram, _sender_name(sender))
         if reply is None:
             return True
         flight, request = self.flights.get(reply.id), self.pending.get(reply.id)
-        # Any member may reply on behalf of the server that was asked.
-        for address in [sender, flight.server.address] if flight and flight.is_batch else [sender]:
-            self.unresponsive.discard(address)
-            # A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
-            if request is None or request.timeouts == 0:
-                self.client._silent.pop(address, None)
+        if flight is None and self.on_background_reply(reply):
+            return True
+        if flight is not None and flight.is_batch:
+            self.client._round_trips.add(time.monotonic() - flight.sent_at)
+        if self.client._silent or self.unresponsive:
+            self.on_sign_of_life(sender, flight, request)
         if reply.status in _REFUSALS:
             if flight is not None:
                 self.on_refusal(flight, reply, sender)
@@ -940,38 +1569,104 @@ class _Call:
             self.on_batch_reply(flight, reply)
         return True
 
+    def on_sign_of_life(self, sender: Any, flight: Optional[_Flight], request: Optional[_Request]) -> None:
+        # Any member may reply on behalf of the server that was asked.
+        for address in [sender, flight.server.address] if flight and flight.is_batch else [sender]:
+            self.unresponsive.discard(address)
+            if self.client._is_adaptive and (flight is None or flight.server.address != address):
+                # Its replies arrive, but requests may not reach it. A probe will tell.
+                continue
+            # A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
+            if request is None or request.timeouts == 0:
+                self.client._silent.pop(address, None)
+
+    def on_background_reply(self, reply: _Reply) -> bool:
+        """Handles the reply to a probe, or a page of the placement. Returns False for any other."""
+        router, download = self.client._router, self.channel.download
+        if router is not None and download is not None and download.id == reply.id:
+            router.on_page(self, download, reply)
+            return True
+        server = self.channel.probes.pop(reply.id, None)
+        if server is not None and reply.status != Status.OVERLOAD:
+            self.client._silent.pop(server.address, None)
+        return server is not None
+
     def on_refusal(self, flight: _Flight, refusal: _Reply, sender: Any) -> None:
         # The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
         server = next((server for server in self.client._servers if server.address == sender), flight.server)
         if flight.challenges < _CHALLENGES_MAX and self.channel.accept(refusal, server, time.monotonic()):
             flight.challenges += 1
             self.send(flight, server)
+        elif self.client._router is not None and server not in self.servers:
+            # Only the refusal of a listed server is final.
+            self.unresponsive.add(server.address)
+            self.on_flight_timeout(flight, time.monotonic())
         else:
-            for request in flight.remaining():
+            for request in self.remaining(flight):
                 self.finish(request, refusal)
 
     def on_single_reply(self, request: _Request, reply: _Reply) -> None:
         if reply.status == Status.OVERLOAD:
             return self.on_overload(request, reply)
-        if request.was_in_silent_batch and request.turn == 0 and not self.has_batch_reply:
+        if request.silent_batch_server and request.silent_batch_server == request.server() and not self.has_batch_reply:
             self.client._batches_from = max(self.client._batches_from, time.monotonic() + _BATCH_RETRY_INTERVAL)
-        self.finish(request, reply)
+        self.on_answer(request, reply)
+
+    def measure(self, request: _Request) -> None:
+        if request.timeouts or request.batch_timeouts:
+            self.client._round_trips.back_off(time.monotonic() - request.first_sent_at)
+        elif request.flight is not None and not request.flight.is_batch:
+            self.client._round_trips.add(time.monotonic() - request.flight.sent_at)
+
+    def on_answer(self, request: _Request, reply: _Reply) -> None:
+        # A page of a scan takes several round trips between members.
+        if request.command != _SCAN:
+            self.measure(request)
+        if reply.status == Status.INVALID_VALUE and not request.is_write and request.command in (_GET, _ITEM):
+            self.escalate(request)
+        else:
+            self.finish(request, reply)
+
+    def escalate(self, request: _Request) -> None:
+        """Repeats a read whose value was too long: a plain GET as an item command, and that on a stream."""
+        if request.command == _GET:
+            request.command, request.conclude = _ITEM, _item_value
+            request.value = _item_get_head(len(request.key)) + request.key
+        else:
+            request.is_streamed = True
+        self.answered_at = time.monotonic()
+        request.sent = request.timeouts = request.batch_timeouts = 0
+        # Without a flight, it is already queued or paused.
+        if request.flight is not None:
+            self.requeue([request], is_alone=True)
+        self.identify(request, self.read_id())
 
     def on_batch_reply(self, flight: Optional[_Flight], whole: _Reply) -> None:
         """Handles a batch reply, or one part of it. `flight` is None if it has timed out."""
-        entries = list(_batched_replies(whole.value or b"")) if whole.status == Status.SUCCESS else []
-        unfinished = self.unfinished
+        entries = _batched_replies(whole.value or b"", self.pieces) if whole.status == Status.SUCCESS else []
+        # A part may hold nothing but a piece.
+        if entries or whole.status != Status.SUCCESS or not whole.value:
+            self.on_entries(flight, whole, entries, self.unfinished)
+
+    def on_entries(
+        self, flight: Optional[_Flight], whole: _Reply, entries: List[Tuple[int, bytes]], unfinished: int
+    ) -> None:
+        """Handles the entries of a batch reply. `unfinished` is the count from before that reply."""
         for _, datagram in entries:
             reply = _decode_reply(datagram, whole.server)
             if reply is not None and reply.id in self.pending:
+                request = self.pending[reply.id]
                 self.has_batch_reply, self.client._batches_from = True, -math.inf
                 if reply.status == Status.OVERLOAD:
-                    self.on_overload(self.pending[reply.id], reply)
+                    self.on_overload(request, reply)
+                elif reply.status == Status.UNKNOWN_COMMAND and request.command == _ITEM:
+                    # The node takes item commands only alone. This one counts as omitted.
+                    self.client._item_batches_from = time.monotonic() + _BATCH_RETRY_INTERVAL
                 else:
-                    self.finish(self.pending[reply.id], reply)
+                    self.on_answer(request, reply)
         if whole.status == Status.UNKNOWN_COMMAND:
             self.client._batches_from = math.inf
-        if flight is not None:
+        if flight is not None and flight.unanswered:
             places = {place for place, _ in entries} or range(len(flight.requests))
             omitted = [one for place, one in enumerate(flight.requests) if place in places and one.flight is flight]
             # Without progress, another batch could loop forever.
@@ -983,7 +1678,11 @@ class _Call:
             return
         self.overloaded_server = reply.server
         wait_ms = _UNNAMED_WAIT_MS if reply.overload_wait_ms is None else reply.overload_wait_ms
-        until = time.monotonic() + min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
+        pause = min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
+        if self.client._is_adaptive and request.pauses + 1 < len(request.servers):
+            # The next server has not asked for a pause, and must be reached before the deadline.
+            pause = min(pause, self.client._deadline * _ATTEMPT_SHARE)
+        until = time.monotonic() + pause
         if wait_ms < 0 or request.pauses == _OVERLOAD_ROUNDS_MAX or request.send_by < until:
             return self.finish(request, Overloaded("%s is overloaded" % reply.server))
         self.detach(request)
@@ -999,35 +1698,48 @@ class _Call:
             # these three commands; any other keeps its ID, because a new one could execute it twice. So does a write
             # that another server may have executed.
             if not (self.has_batch_reply or request.may_have_executed) and request.command in (_PUT, _GET, _REMOVE):
-                self.identify(request, os.urandom(_ID_BYTES))
+                self.identify(request, os.urandom(_ID_BYTES) if request.is_write else self.read_id())
             self.requeue([request], is_alone=True)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
         if expired:
             self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
+            if self.patience < math.inf:
+                # A long call uses what it has measured.
+                self.waits = self.client._current_waits()
         for flight in reversed(expired):
             self.on_flight_timeout(flight, now)
         ends = [flight.sent_at + flight.wait for flight in self.flights.values()]
         self.timer = min([*ends, *self.paused.values()], default=math.inf)
 
     def on_flight_timeout(self, flight: _Flight, now: float) -> None:
-        self.client._silent[flight.server.address] = now + _SILENT_FOR
+        self.client._suspect(flight.server, now)
         self.is_stalled = self.client._has_names
-        requests = flight.remaining()
+        requests = self.remaining(flight)
         self.requeue(requests, is_alone=True)
         for request in requests:
-            request.may_have_executed = self.is_write
+            request.may_have_executed = request.is_write
         if flight.is_batch:
             for request in requests:
-                request.was_in_silent_batch = True
+                request.batch_timeouts += 1
+                if self.client._is_adaptive and request.batch_timeouts < _BATCH_ATTEMPTS_MAX:
+                    request.is_alone, request.turn = False, request.turn + 1
+                else:
+                    request.silent_batch_server = flight.server
             return
         [request] = requests
         request.timeouts += 1
-        if request.timeouts == len(self.client._waits) or request.send_by < now:
+        if request.has_fallen_back and min(3, len(self.waits)) <= request.timeouts:
+            # One dead server does not explain this. The path may drop fragments, so the next call tries a stream again.
+            self.client._streams_from = -math.inf
+        if len(self.waits) <= request.timeouts or request.send_by < now:
             self.finish(request, self.timed_out(request))
         elif 1 < request.timeouts:
             # The first retry went to the same server, which then relays the reply itself: that gets through NAT.
             self.unresponsive.add(flight.server.address)
             request.turn += 1
+
+    def remaining(self, flight: _Flight) -> List[_Request]:
+        return [request for request in flight.requests if request.flight is flight]
 
     def requeue(self, requests: List[_Request], is_alone: bool) -> None:
         for request in reversed(requests):
@@ -1044,14 +1756,18 @@ class _Call:
                 del self.flights[flight.id]
                 self.in_flight_bytes -= flight.cost
 
+    def on_progress(self, value_bytes: int, transferred_bytes: int) -> None:
+        """Notes an answer with a value of this length, and widens the window."""
+        self.client._answered_at = self.answered_at = time.monotonic()
+        self.overloaded_server, self.is_stalled = "", False
+        self.reply_bytes = max(self.reply_bytes - self.reply_bytes // 16, _REPLY_OVERHEAD_BYTES + value_bytes)
+        if self.window_bytes < self.channel.window_bytes:
+            self.window_bytes = min(self.window_bytes + transferred_bytes // 4, self.channel.window_bytes)
+
     def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
         if isinstance(answer, _Reply):
-            self.answered_at, self.overloaded_server = time.monotonic(), ""
-            self.is_stalled = False
-            reply_bytes = _REPLY_OVERHEAD_BYTES + len(answer.value or b"")
-            self.reply_bytes = max(self.reply_bytes - self.reply_bytes // 16, reply_bytes)
-            growth = (len(request.datagram) + reply_bytes) // 4
-            self.window_bytes = min(self.window_bytes + growth, self.channel.window_bytes)
+            value_bytes = 0 if request.is_streamed else len(answer.value or b"")
+            self.on_progress(value_bytes, len(request.datagram) + _REPLY_OVERHEAD_BYTES + value_bytes)
         self.detach(request)
         self.paused.pop(request, None)
         del self.pending[request.id]
@@ -1062,24 +1778,738 @@ class _Call:
         if request.successor is not None:
             self.queue.append(request.successor)
 
+    def cause(self) -> str:
+        """What may explain a timeout, as the end of its message."""
+        cause = self.streams.failure if self.streams is not None and self.streams.failure else self.send_error
+        return " (%s)" % cause if cause else ""
+
     def timed_out(self, request: _Request) -> TimedOut:
         asked = ", ".join(str(server) for server in request.servers[: request.turn + 1])
         times = "1 attempt" if request.sent == 1 else "%d attempts" % request.sent
-        why = "" if self.send_error is None else " (%s)" % self.send_error
-        error = TimedOut("no reply from %s after %s%s" % (asked, times, why))
+        error = TimedOut("no reply from %s after %s%s" % (asked, times, self.cause()))
         error.__cause__ = self.send_error
         return error
 
     def outage(self) -> VioletError:
         if self.overloaded_server:
             return Overloaded("%s is overloaded" % self.overloaded_server)
-        why = "" if self.send_error is None else " (%s)" % self.send_error
-        return TimedOut("no server replied for %g s%s" % (self.patience, why))
+        return TimedOut("no server replied for %g s%s" % (self.patience, self.cause()))
 
     def abandon(self, error: VioletError) -> None:
         for request in self.requests:
             if request.answer is None:
                 request.answer = error
+        self.unfinished = 0
+
+
+class _ReadGroup(_Flight):
+    """A batch of reads that have no request objects yet."""
+
+    def __init__(self, id: bytes, datagram: bytes, places: Dict[bytes, int], turns: List[_Server], wait: float) -> None:
+        super().__init__(id, datagram, [], turns[0], wait)
+        self.is_batch, self.unanswered = True, len(places)
+        self.servers = turns
+        self.ids = list(places)
+        # For the ID of each unanswered read, the place of its key in the call.
+        self.places = places
+
+
+class _ReadCall(_Call):
+    """A `get_many`. An object per key would take most of its time, so it sends groups and stores their values directly.
+
+    After anything but a hit or a miss, the rest of a group become ordinary requests with the same IDs.
+    """
+
+    def __init__(self, client: _BaseClient, channel: _Channel, keys: List[bytes]) -> None:
+        super().__init__(client, channel, [])
+        self.keys, self.unfinished = keys, len(keys)
+        self.values: List[Optional[bytes]] = [None] * len(keys)
+        self.errors: Dict[int, VioletError] = {}
+        # The place of each of `requests`, and of the first key that is in no group or request.
+        self.places: List[int] = []
+        self.next_place = 0
+        if 1 < len(keys):
+            self.patience = self.full_patience()
+
+    def transmit(self) -> None:
+        super().transmit()
+        while self.next_place < len(self.keys) and not self.queue and self.has_room():
+            if _FLIGHTS_MAX <= len(self.flights) or self.window_bytes <= self.in_flight_bytes:
+                return
+            count = min(self.batch_requests_max(), len(self.keys) - self.next_place)
+            if 1 < count and max(self.client._batches_from, self.client._item_batches_from) <= time.monotonic():
+                self.launch_group(count)
+            else:
+                self.queue_keys(_BATCH_REQUESTS_MAX)
+                super().transmit()
+
+    def queue_keys(self, count_max: int) -> None:
+        start, self.next_place = self.next_place, min(self.next_place + count_max, len(self.keys))
+        self.queue.extend(map(self.request_for, range(start, self.next_place)))
+
+    def request_for(self, place: int) -> _Request:
+        self.places.append(place)
+        self.requests.append(Op.get(self.keys[place])._request())
+        return self.requests[-1]
+
+    def launch_group(self, count_max: int) -> None:
+        servers, start = self.client._turns(), self.next_place
+        limit = self.datagram_bytes(servers[0])
+        room = limit - _SEAL_BYTES - _BATCH_OVERHEAD_BYTES
+        ids, entries = _read_entries(self.read_id()[:-1], self.keys[start : start + count_max], room)
+        self.next_place += len(ids)
+        id, places = _limited_id(_SPLIT_MAGIC, limit), dict(zip(ids, range(start, self.next_place)))
+        self.dispatch(_ReadGroup(id, _batch_datagram(id, entries), places, servers, self.waits[0]))
+
+    def on_entries(
+        self, flight: Optional[_Flight], whole: _Reply, entries: List[Tuple[int, bytes]], unfinished: int
+    ) -> None:
+        if isinstance(flight, _ReadGroup) and flight.places and entries:
+            entry_bytes = max(len(entries[0][1]), len(whole.value or b"") // len(entries))
+            entries = self.store_values(flight, entries)
+            answered = flight.unanswered - len(flight.places)
+            if answered:
+                flight.unanswered -= answered
+                self.unfinished -= answered
+                self.has_batch_reply = True
+                self.on_progress(entry_bytes, entry_bytes * answered)
+            if not flight.places:
+                del self.flights[flight.id]
+                self.in_flight_bytes -= flight.cost
+            if not entries:
+                return
+        self.expand(flight)
+        super().on_entries(flight, whole, entries, unfinished)
+
+    def store_values(self, group: _ReadGroup, entries: List[Tuple[int, bytes]]) -> List[Tuple[int, bytes]]:
+        """Takes the hits and misses that are encoded as Violet does. Returns the other entries.
+
+        The checksum of the batch reply has covered them.
+        """
+        places, keys, values, others = group.places, self.keys, self.values, []
+        item_head_bytes = _ITEM_REPLY.size
+        for index, entry in entries:
+            id = entry[2:18]
+            if id in places and _SHORTEST_REPLY_BYTES <= len(entry):
+                at = 20 if entry[19] < 0x80 else 21
+                head = entry[at : at + 3]
+                if head == _HIT:
+                    length, at = entry[at + 3], at + 4
+                    if 0x80 <= length:
+                        length, at = length - 0x80 + (entry[at] << 7), at + 1
+                    place = places.pop(id)
+                    start = at if len(keys[place]) <= KEY_BYTES_MAX else at + item_head_bytes
+                    values[place] = entry[start : at + length]
+                    continue
+                if head == _MISS:
+                    del places[id]
+                    continue
+            others.append((index, entry))
+        return others
+
+    def expand(self, flight: Optional[_Flight]) -> None:
+        """Makes a group an ordinary flight."""
+        if not isinstance(flight, _ReadGroup) or not flight.places:
+            return
+        # It keeps the others at their places in the batch.
+        answered = _Request(_GET, b"", None, _value)
+        for id in flight.ids:
+            request = answered
+            if id in flight.places:
+                request = self.request_for(flight.places.pop(id))
+                request.flight, request.servers = flight, flight.servers
+                request.sent, request.first_sent_at = 1, flight.sent_at
+                self.identify(request, id)
+            flight.requests.append(request)
+
+    def remaining(self, flight: _Flight) -> List[_Request]:
+        self.expand(flight)
+        return super().remaining(flight)
+
+    def abandon(self, error: VioletError) -> None:
+        for flight in self.flights.values():
+            self.expand(flight)
+        self.errors = dict.fromkeys(range(self.next_place, len(self.keys)), error)
+        super().abandon(error)
+
+    def conclude(self) -> Tuple[List[Any], Dict[int, VioletError]]:
+        results, errors = super().conclude()
+        for place, result in zip(self.places, results):
+            self.values[place] = result
+        self.errors.update((self.places[index], error) for index, error in errors.items())
+        return self.values, dict(sorted(self.errors.items()))
+
+
+# Streams
+
+
+class _Stream:
+    """A non-blocking TCP connection to one node: its handshake, framing and signatures."""
+
+    def __init__(self, server: _Server, client_key: Optional[bytes], now: float) -> None:
+        self.server, self.client_key = server, client_key
+        self.input, self.output = bytearray(), bytearray(_STREAM_MAGIC)
+        # Unanswered requests, oldest first, and the bytes of their commands.
+        self.requests: Deque[_Request] = collections.deque()
+        self.request_bytes = 0
+        self.nonce = b""
+        self.value_bytes_max = self.frames = 0
+        self.greeted_at = self.progress_at = now
+        self.is_connected = self.is_ready = self.is_stalled = False
+        self.socket = socket.socket(server.family, socket.SOCK_STREAM)
+        self.socket.setblocking(False)
+        with contextlib.suppress(OSError, AttributeError):
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if server.family == socket.AF_INET6:
+                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            # A long queue in the kernel would hide the progress of a slow upload.
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _STREAM_WINDOW_BYTES // 4)
+        try:
+            with contextlib.suppress(BlockingIOError):
+                self.socket.connect(server.address)
+        except BaseException:
+            self.socket.close()
+            raise
+
+    def is_reusable(self, now: float) -> bool:
+        if _STREAM_IDLE_MAX < now - self.progress_at or _STREAM_AGE_MAX < now - self.greeted_at:
+            return False
+        try:
+            self.socket.recv(1)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
+
+    def has_room(self) -> bool:
+        return len(self.requests) < _STREAM_REQUESTS_MAX and self.request_bytes < _STREAM_WINDOW_BYTES
+
+    def push(self, request: _Request, start_by: float, now: float) -> None:
+        if not self.requests:
+            self.progress_at = now
+        self.requests.append(request)
+        self.request_bytes += len(request.value or b"")
+        # The node sent its greeting before `greeted_at`, so its deadline is no later than this one.
+        start_by_ms = max(int((start_by - self.greeted_at) * 1000), 0)
+        self.push_frame(request.id + struct.pack("<I", start_by_ms) + (request.value or b""))
+
+    def push_frame(self, body: bytes) -> None:
+        mac = bytes(16)
+        if self.client_key is not None:
+            signed = _STREAM_MAGIC + self.nonce + struct.pack("<Q", self.frames) + body
+            mac = hmac.digest(self.client_key, signed, "sha256")[:16]
+        self.frames += 1
+        self.output += struct.pack("<I", len(body)) + mac
+        self.output += body
+
+    def transfer(self, now: float) -> None:
+        """Writes and reads what the socket allows. Raises OSError or EOFError if the stream has ended."""
+        try:
+            if self.output:
+                with contextlib.suppress(BlockingIOError):
+                    del self.output[: self.socket.send(self.output[:_STREAM_WINDOW_BYTES])]
+                    self.is_connected, self.progress_at = True, now
+            received = self.socket.recv(_STREAM_WINDOW_BYTES)
+        except OSError as error:
+            # Systems other than Linux report a connection in progress as not connected.
+            if isinstance(error, BlockingIOError) or (error.errno == errno.ENOTCONN and not self.is_connected):
+                return
+            raise
+        if not received:
+            raise EOFError("the node closed the connection")
+        self.input += received
+        self.progress_at, self.is_stalled = now, False
+
+    def replies(self) -> Iterator[Tuple[_Request, _Reply]]:
+        """The complete replies. Raises Refused if the node rejects the stream, and OSError if it is no stream."""
+        if not self.nonce and _GREETING.size <= len(self.input):
+            self.on_greeting()
+        while self.nonce and 4 <= len(self.input):
+            length = int.from_bytes(self.input[:4], "little")
+            if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX:
+                raise OSError(errno.EPROTO, "malformed reply")
+            if len(self.input) < 4 + length:
+                return
+            id, code, value = struct.unpack_from("<16sB%ds" % (length - _ID_BYTES - 1), self.input, 4)
+            del self.input[: 4 + length]
+            status = _STATUSES.get(code, code)
+            if self.requests and self.requests[0].id == id:
+                request = self.requests.popleft()
+                self.request_bytes -= len(request.value or b"")
+                yield request, _Reply(id, status, value, None, self.server.name)
+            elif status != Status.SUCCESS:
+                raise Refused(self.server.name, status)
+            elif self.is_ready:
+                raise OSError(errno.EPROTO, "malformed reply")
+            else:
+                self.is_ready = True
+
+    def on_greeting(self) -> None:
+        magic, code, self.value_bytes_max, nonce = _GREETING.unpack_from(self.input)
+        if magic != _STREAM_MAGIC:
+            raise OSError(errno.EPROTO, "malformed greeting")
+        del self.input[: _GREETING.size]
+        self.nonce, self.greeted_at = nonce, time.monotonic()
+        if code == Status.SUCCESS:
+            self.client_key, self.is_ready = None, True
+        elif code == _CLIENT_KEY_REQUIRED and self.client_key is not None:
+            self.push_frame(b"")
+        else:
+            raise Refused(self.server.name, _STATUSES.get(code, code))
+
+
+class _Streams:
+    """Pipelines the large requests of a call on one stream.
+
+    If that stalls, its requests are repeated on a stream to another server. It stays open, so late replies count.
+    """
+
+    def __init__(self, call: _Call) -> None:
+        self.call, self.client = call, call.client
+        self.open: List[_Stream] = []
+        # An ordered set of the requests that need an attempt.
+        self.waiting: Dict[_Request, None] = {}
+        # The call's longest value. Nothing is sent until a greeting allows it.
+        self.unchecked_bytes = 0
+        # The addresses tried in this round, and the rounds in which all failed.
+        self.tried: Set[Any] = set()
+        self.rounds = 0
+        self.paused_until = -math.inf
+        self.fall_back_at = math.inf
+        self.has_met_old_node = False
+        self.failure = ""
+        idle, call.channel.stream = call.channel.stream, None
+        if idle is not None:
+            if idle.server in call.servers and idle.is_reusable(time.monotonic()):
+                self.open.append(idle)
+            else:
+                idle.socket.close()
+
+    def add(self, request: _Request) -> None:
+        if time.monotonic() < self.client._streams_from and request.is_write and self.fits_datagram(request):
+            self.fall_back(request)
+        else:
+            self.waiting[request] = None
+
+    def advance(self, now: float) -> bool:
+        """Opens streams and hands them requests. Returns whether the call has something new to send."""
+        call, queued, unfinished = self.call, len(self.call.queue), self.call.unfinished
+        for stream in self.open:
+            if self.stalls_at(stream) <= now:
+                stream.is_stalled = True
+                self.on_failure(stream.server, "timed out", now)
+                self.retry(stream.requests)
+        if self.has_work() and self.paused_until <= now:
+            ready = next((stream for stream in self.open if stream.is_ready and not stream.is_stalled), None)
+            if ready is None:
+                self.seek(now)
+            elif self.unchecked_bytes:
+                if ready.value_bytes_max < self.unchecked_bytes:
+                    raise _too_long(self.unchecked_bytes, ready)
+                self.unchecked_bytes = 0
+                return True
+            else:
+                self.feed(ready, now)
+        timers = [self.paused_until, self.fall_back_at, *map(self.stalls_at, self.open)]
+        call.timer = min([call.timer, *(timer for timer in timers if now < timer)])
+        return queued < len(call.queue) or call.unfinished < unfinished
+
+    def has_work(self) -> bool:
+        return bool(self.waiting or self.unchecked_bytes)
+
+    def stalls_at(self, stream: _Stream) -> float:
+        if stream.is_stalled or (stream.is_ready and not stream.requests):
+            return math.inf
+        # Each further stream waits longer, so that a slow cluster does not get many copies.
+        wait = self.call.wait(len(self.open) if 1 < len(self.open) else 0)
+        if stream.requests:
+            # The length of the replies is unknown.
+            wait += max(stream.request_bytes, _STREAM_WINDOW_BYTES) / _STREAM_BYTES_PER_SECOND
+            # A slow transfer has longer gaps, and a second copy would slow it further.
+            wait += max(stream.progress_at - stream.requests[0].first_sent_at, 0.0) / 2
+        return stream.progress_at + min(wait, self.client._deadline * _SLOW_ATTEMPT_SHARE)
+
+    def seek(self, now: float) -> None:
+        """Connects to the next server, unless a handshake is making progress."""
+        self.fall_back_at = min(self.fall_back_at, now + min(_STREAM_OPEN_WAIT, self.client._deadline / 2))
+        if self.fall_back_at <= now:
+            self.on_unavailable(now)
+        if not self.has_work() or not all(stream.is_stalled for stream in self.open):
+            return
+        self.tried.update(stream.server.address for stream in self.open)
+        for server in self.client._turns():
+            if server.address not in self.tried and len(self.open) < _STREAMS_MAX:
+                self.tried.add(server.address)
+                try:
+                    return self.open.append(_Stream(server, self.client._client_key, now))
+                except OSError as error:
+                    self.on_failure(server, str(error), now)
+        if not self.open:
+            self.on_unavailable(now)
+        if len(self.open) < len(self.tried) and self.has_work():
+            self.paused_until = now + self.call.wait(self.rounds)
+            self.rounds += 1
+        self.tried.clear()
+
+    def on_unavailable(self, now: float) -> None:
+        """Sends what fits as datagrams. The rest keeps trying, unless the nodes have no streams."""
+        if any(stream.is_ready for stream in self.open):
+            return
+        self.client._streams_from = now + _STREAM_RETRY_INTERVAL
+        error = NoStream(
+            "a value of over %d bytes needs a stream, but the nodes close TCP connections without a greeting; "
+            "upgrade them" % ITEM_VALUE_BYTES_MAX
+        )
+        if self.has_met_old_node and self.unchecked_bytes:
+            return self.call.abandon(error)
+        for request in list(self.waiting):
+            if self.fits_datagram(request):
+                self.fall_back(request)
+            elif self.has_met_old_node and not request.streamed:
+                self.finish(request, error)
+
+    def fits_datagram(self, request: _Request) -> bool:
+        if request.streamed or request.has_fallen_back:
+            return False
+        # A read that was limited or batched may have failed for its last few bytes.
+        return request.item_value_bytes() <= ITEM_VALUE_BYTES_MAX
+
+    def fall_back(self, request: _Request) -> None:
+        self.waiting.pop(request, None)
+        request.is_streamed, request.has_fallen_back = False, True
+        self.call.identify(request, request.id if request.is_write else os.urandom(_ID_BYTES))
+        self.call.requeue([request], is_alone=True)
+
+    def feed(self, stream: _Stream, now: float) -> None:
+        self.fall_back_at, self.client._streams_from, self.has_met_old_node = math.inf, -math.inf, False
+        while self.waiting and stream.has_room():
+            request = next(iter(self.waiting))
+            del self.waiting[request]
+            if request.streamed and request in stream.requests:
+                continue
+            start_by = self.start_by(request, now)
+            if start_by is not None and request.item_value_bytes() <= stream.value_bytes_max:
+                request.streamed += 1
+                if request.streamed == 1:
+                    request.first_sent_at = now
+                stream.push(request, start_by, now)
+            elif not request.streamed:
+                self.finish(request, _too_long(request.item_value_bytes(), stream))
+            elif not any(request in other.requests for other in self.open):
+                self.finish(request, TimedOut("no result, and no further attempt is allowed" + self.call.cause()))
+
+    def start_by(self, request: _Request, now: float) -> Optional[float]:
+        """Sets and returns the time by which the next attempt must start; None if there must be none."""
+        if request.streamed == _STREAM_ATTEMPTS_MAX:
+            return None
+        if not request.is_write:
+            return now + _SLOW_START_WITHIN
+        if not request.streamed:
+            request.send_by = now + _START_WITHIN
+        elif request.too_late == request.streamed and -math.inf < request.send_by:
+            # No attempt was executed, so a last one may take its time.
+            request.send_by = -math.inf
+            return now + _SLOW_START_WITHIN
+        return request.send_by if now < request.send_by else None
+
+    def poll(self) -> None:
+        for stream in list(self.open):
+            now = time.monotonic()
+            try:
+                stream.transfer(now)
+                if stream.requests:
+                    self.call.answered_at = max(self.call.answered_at, stream.progress_at)
+                was_ready = stream.is_ready
+                for request, reply in stream.replies():
+                    self.on_reply(stream, request, reply, now)
+                if stream.is_ready and not was_ready:
+                    self.paused_until = -math.inf
+            except (OSError, EOFError, Refused) as error:
+                if isinstance(error, OSError) and _is_interrupt(error):
+                    raise
+                self.on_broken(stream, error, now)
+
+    def on_reply(self, stream: _Stream, request: _Request, reply: _Reply, now: float) -> None:
+        if request.answer is not None:
+            return
+        if reply.status == _TOO_LATE:
+            request.too_late += 1
+            self.on_failure(stream.server, "the request arrived too late", now)
+            self.retry([request])
+        elif reply.status == Status.OVERLOAD:
+            self.on_failure(stream.server, "overloaded", now)
+            self.paused_until = now + self.call.wait(request.streamed)
+            self.retry([request])
+            # Each such reply can take 3 s, which must not multiply the call's patience.
+            if request.first_sent_at + self.call.patience < now:
+                request.streamed = _STREAM_ATTEMPTS_MAX
+            if not stream.requests:
+                # Ending the stream moves the next attempt to another server.
+                raise EOFError("overloaded")
+        else:
+            self.client._silent.pop(stream.server.address, None)
+            self.failure, self.paused_until = "", -math.inf
+            self.finish(request, reply)
+
+    def on_broken(self, stream: _Stream, error: Exception, now: float) -> None:
+        self.open.remove(stream)
+        stream.socket.close()
+        self.retry(stream.requests)
+        if stream.is_connected and not stream.nonce:
+            self.has_met_old_node, self.failure = True, "TCP stream to %s: no greeting" % stream.server.name
+            return
+        self.on_failure(stream.server, str(error), now)
+        if isinstance(error, Refused) and error.status in _REFUSALS:
+            if self.unchecked_bytes:
+                self.call.abandon(error)
+            for request in [request for request in self.waiting if not request.streamed]:
+                self.finish(request, error)
+
+    def on_failure(self, server: _Server, why: str, now: float) -> None:
+        self.failure = "TCP stream to %s: %s" % (server, why)
+        self.client._suspect(server, now)
+        self.call.is_stalled = self.client._has_names
+        if self.client._is_adaptive:
+            # If only TCP is blocked, the fallback then knows which servers are alive.
+            self.call.probe(now)
+
+    def retry(self, requests: Iterable[_Request]) -> None:
+        """Puts requests first, because their time is running."""
+        self.waiting = {**{request: None for request in requests if request.answer is None}, **self.waiting}
+
+    def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
+        self.waiting.pop(request, None)
+        self.call.finish(request, answer)
+
+    def end(self) -> None:
+        """Keeps one idle stream for the next call, unless this call was interrupted."""
+        channel = self.call.channel
+        for stream in self.open:
+            if channel.stream is None and stream.is_ready and not stream.requests and not self.call.unfinished:
+                channel.stream = stream
+            else:
+                stream.socket.close()
+
+
+def _too_long(value_bytes: int, stream: _Stream) -> LengthError:
+    allowed = "at most %d are allowed by %s" % (stream.value_bytes_max, stream.server)
+    return LengthError("the value has %d bytes; %s" % (value_bytes, allowed))
+
+
+def _is_interrupt(error: OSError) -> bool:
+    """Whether a signal handler raised this, typically as a TimeoutError, and not the socket."""
+    return error.errno is None and error.args != ("timed out",)
+
+
+# Routing
+
+
+class _Placement:
+    """A partition table. Raises ValueError or struct.error for a malformed one."""
+
+    def __init__(self, table: bytes, listed: List[_Server]) -> None:
+        layout, hash_kind, self.partitions_log2, self.replicas, count = struct.unpack_from("<BBBBH", table)
+        if (layout, hash_kind) != (1, 1) or 16 < self.partitions_log2:
+            raise ValueError("unknown layout")
+        end = 8 + 19 * count
+        self.indices: Tuple[int, ...] = struct.unpack("<%dH" % (self.replicas << self.partitions_log2), table[end:])
+        if count <= max(self.indices):
+            raise ValueError("no such member")
+        known = {server.address: server for server in listed}
+        # None for a member that is down, or that the client's sockets cannot address.
+        self.members: List[Optional[_Server]] = []
+        for ip, port, is_alive in struct.iter_unpack("<16sHB", table[8:end]):
+            member = _member(ipaddress.IPv6Address(ip), port, listed[0].family) if is_alive else None
+            self.members.append(None if member is None else known.get(member.address, member))
+        self.is_fully_replicated = count <= self.replicas
+        # Behind NAT or a load balancer no member is listed, and their addresses may be those of strangers.
+        self.is_reachable = any(member.address in known for member in self.members if member)
+
+    def replicas_of(self, key_hash: int) -> Tuple[int, ...]:
+        start = (key_hash >> 64 - self.partitions_log2) * self.replicas
+        return self.indices[start : start + self.replicas]
+
+
+def _member(ip: ipaddress.IPv6Address, port: int, family: int) -> Optional[_Server]:
+    plain = ip.ipv4_mapped or ip
+    name = _joined(str(plain), port)
+    if family == socket.AF_INET6:
+        return _Server(name, family, (socket.inet_ntop(family, ip.packed), port, 0, 0), plain.is_loopback)
+    return _Server(name, family, (str(plain), port), plain.is_loopback) if ip.ipv4_mapped else None
+
+
+class _Download:
+    """The pages of a placement so far, and the ID of the request for the next."""
+
+    def __init__(self, server: _Server) -> None:
+        self.server = server
+        self.id = self.version = self.table = b""
+        self.challenges = 0
+
+    def request_page(self, call: _Call) -> None:
+        call.channel.download = self
+        self.id = _limited_id(_SPLIT_MAGIC, call.datagram_bytes(self.server))
+        datagram = _envelope(self.id, _payload(_GET_PLACEMENT, struct.pack("<I", len(self.table))))
+        with contextlib.suppress(OSError):
+            call.channel.send(datagram, self.server, time.monotonic())
+
+
+class _Router:
+    """Saves requests a hop where that costs less than the hop. No call waits for the placement."""
+
+    def __init__(self) -> None:
+        self.placement: Optional[_Placement] = None
+        self.requests = 0
+        self.fetch_from = -math.inf
+        self.hashes: Dict[bytes, int] = {}
+        self.uses: Dict[bytes, int] = {}
+
+    def members(self) -> List[_Server]:
+        placement = self.placement
+        return [member for member in placement.members if member] if placement else []
+
+    def route(self, call: _Call) -> None:
+        """Gives the queued requests of a new call their routes, and puts those with the same route together."""
+        self.requests += len(call.queue)
+        if self.fetch_from <= call.answered_at and _ROUTE_AFTER_REQUESTS < self.requests:
+            self.fetch_from = call.answered_at + _PLACEMENT_RETRY_INTERVAL
+            _Download(call.client._turns()[0]).request_page(call)
+        placement = self.placement
+        if placement is None:
+            return
+        if len(call.queue) == 1:
+            call.queue[0].route = self.replica(placement, call.queue[0], is_single=True)
+        elif _ROUTED_BATCH_REQUESTS_MIN * len(placement.members) <= len(call.queue):
+            groups: Dict[Optional[_Server], List[_Request]] = collections.defaultdict(list)
+            for request in call.queue:
+                request.route = self.replica(placement, request, is_single=False)
+                groups[request.route].append(request)
+            call.queue = collections.deque(request for group in groups.values() for request in group)
+
+    def replica(self, placement: _Placement, request: _Request, is_single: bool) -> Optional[_Server]:
+        """The coordinator for a write, and any replica for a read. None leaves the choice to the server list."""
+        if not request.is_write:
+            # Nodes forward batched reads for less than their hashes cost here.
+            if not is_single or request.command == _SCAN or placement.is_fully_replicated:
+                return None
+        key = request.key
+        key_hash = _xxh3(key) if len(key) <= KEY_BYTES_MAX else self.hashes.get(key)
+        if key_hash is None:
+            if is_single:
+                self.count_use(key)
+            return None
+        replicas = placement.replicas_of(key_hash)
+        return placement.members[replicas[0 if request.is_write else int(random.random() * len(replicas))]]
+
+    def count_use(self, key: bytes) -> None:
+        uses = self.uses.pop(key, 0) + 1
+        table = self.uses if uses < _HASH_AFTER_USES else self.hashes
+        if _LONG_KEYS_MAX <= len(table):
+            table.clear()
+        table[key] = uses if table is self.uses else _xxh3(_blake3(key))
+
+    def on_page(self, call: _Call, download: _Download, reply: _Reply) -> None:
+        call.channel.download, page, now = None, reply.value or b"", time.monotonic()
+        if reply.status in _REFUSALS:
+            download.challenges += 1
+            if download.challenges <= _CHALLENGES_MAX and call.channel.accept(reply, download.server, now):
+                download.request_page(call)
+            return
+        if reply.status != Status.SUCCESS or len(page) <= 16:
+            return
+        version, table_bytes, offset = struct.unpack_from("<8sII", page)
+        if offset != len(download.table) or download.version not in (b"", version):
+            return
+        download.version, download.table = version, download.table + page[16:]
+        if len(download.table) < table_bytes <= _PLACEMENT_BYTES_MAX:
+            return download.request_page(call)
+        self.fetch_from = now + _PLACEMENT_INTERVAL
+        with contextlib.suppress(ValueError, struct.error):
+            self.adopt(_Placement(download.table, call.servers), call.client)
+
+    def adopt(self, placement: _Placement, client: _BaseClient) -> None:
+        is_useful = placement.is_reachable and 1 < len(placement.members)
+        listed = {server.address for server in client._servers}
+        old = {member.address for member in self.members()} - listed
+        new = {member.address for member in placement.members if member and is_useful} - listed
+        # A member that is not listed gets no request until it has answered a probe.
+        client._silent.update(dict.fromkeys(new - old, math.inf))
+        self.placement = placement if is_useful else None
+        for address in old - new:
+            client._silent.pop(address, None)
+
+
+_MASK_32, _MASK_64 = (1 << 32) - 1, (1 << 64) - 1
+# The start of XXH3's default secret, as 64-bit words.
+_XXH3_SECRET: Tuple[int, ...] = struct.unpack(
+    "<7Q",
+    bytes.fromhex(
+        "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
+        "cb79e64eccc0e578825ad07dccff7221b8084674f743248e"
+    ),
+)
+_BLAKE3_IV = (0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19)
+_BLAKE3_PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
+_BLAKE3_COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
+_BLAKE3_DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
+_BLAKE3_CHUNK_START, _BLAKE3_CHUNK_END_AND_ROOT = 1, 2 | 8
+
+
+def _xxh3(key: bytes) -> int:
+    """XXH3-64 with seed 0, of 1 to 32 bytes."""
+    length, secret = len(key), _XXH3_SECRET
+    if length <= 3:
+        mixed = key[0] << 16 | key[length >> 1] << 24 | key[-1] | length << 8
+        mixed = (mixed ^ (secret[0] ^ secret[0] >> 32) & _MASK_32) * 0xC2B2AE3D27D4EB4F & _MASK_64
+        mixed = (mixed ^ mixed >> 29) * 0x165667B19E3779F9 & _MASK_64
+        return mixed ^ mixed >> 32
+    if length <= 8:
+        mixed = int.from_bytes(key[-4:] + key[:4], "little") ^ secret[1] ^ secret[2]
+        mixed ^= (mixed << 49 | mixed >> 15) ^ (mixed << 24 | mixed >> 40)
+        mixed = mixed * 0x9FB21C651E98DF25 & _MASK_64
+        mixed = (mixed ^ (mixed >> 35) + length) * 0x9FB21C651E98DF25 & _MASK_64
+        return mixed ^ mixed >> 28
+    if length <= 16:
+        low = int.from_bytes(key[:8], "little") ^ secret[3] ^ secret[4]
+        high = int.from_bytes(key[-8:], "little") ^ secret[5] ^ secret[6]
+        product = low * high
+        mixed = length + int.from_bytes(low.to_bytes(8, "little"), "big") + high + (product ^ product >> 64)
+    else:
+        words = struct.unpack("<4Q", key[:16] + key[-16:])
+        front, back = (words[0] ^ secret[0]) * (words[1] ^ secret[1]), (words[2] ^ secret[2]) * (words[3] ^ secret[3])
+        mixed = length * 0x9E3779B185EBCA87 + (front ^ front >> 64) + (back ^ back >> 64)
+    mixed &= _MASK_64
+    mixed = (mixed ^ mixed >> 37) * 0x165667919E3779F9 & _MASK_64
+    return mixed ^ mixed >> 32
+
+
+def _blake3(name: bytes) -> bytes:
+    """BLAKE3 of one chunk: 1 to 1,024 bytes."""
+    chain: Sequence[int] = _BLAKE3_IV
+    for at in range(0, len(name), 64):
+        block = name[at : at + 64]
+        flags = (_BLAKE3_CHUNK_START if at == 0 else 0) | (_BLAKE3_CHUNK_END_AND_ROOT if len(name) <= at + 64 else 0)
+        state = [*chain, *_BLAKE3_IV[:4], 0, 0, len(block), flags]
+        words: Sequence[int] = struct.unpack("<16I", block.ljust(64, b"\0"))
+        for _ in range(7):
+            _blake3_round(state, iter(words))
+            words = [words[index] for index in _BLAKE3_PERMUTATION]
+        chain = [low ^ high for low, high in zip(state, state[8:])]
+    return struct.pack("<8I", *chain)
+
+
+def _blake3_round(state: List[int], words: Iterator[int]) -> None:
+    for i, j, k, m in _BLAKE3_COLUMNS + _BLAKE3_DIAGONALS:
+        a, b, c, d = state[i], state[j], state[k], state[m]
+        for d_rotation, b_rotation in ((16, 12), (8, 7)):
+            # The multiplication puts two copies of a word side by side, so that a shift rotates it.
+            a = (a + b + next(words)) & _MASK_32
+            d = (d ^ a) * 0x1_0000_0001 >> d_rotation & _MASK_32
+            c = (c + d) & _MASK_32
+            b = (b ^ c) * 0x1_0000_0001 >> b_rotation & _MASK_32
+        state[i], state[j], state[k], state[m] = a, b, c, d
+
+
+# Arguments and results
 
 
 def _bytes(text: Text) -> bytes:
@@ -1100,7 +2530,24 @@ def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
 def _keys(texts: Iterable[Text]) -> List[bytes]:
     if isinstance(texts, (str, bytes, bytearray, memoryview)):
         raise TypeError("this takes a list of keys, not one key")
-    return [_key(text) for text in texts]
+    keys = [text.encode() if type(text) is str else _bytes(text) for text in texts]
+    if keys:
+        _key(min(keys, key=len), ITEM_KEY_BYTES_MAX)
+        _key(max(keys, key=len), ITEM_KEY_BYTES_MAX)
+    return keys
+
+
+def _pairs(values: Pairs) -> Iterable[Tuple[Text, Text]]:
+    return values.items() if isinstance(values, Mapping) else values
+
+
+def _requests(operations: Iterable[Op[Any]]) -> List[_Request]:
+    requests = []
+    for operation in operations:
+        if not isinstance(operation, Op):
+            raise TypeError("a batch takes operations such as Op.get(key), not %s" % type(operation).__name__)
+        requests.append(operation._request())
+    return requests
 
 
 def _checked_value(text: Text, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
@@ -1130,8 +2577,9 @@ def _value(reply: _Reply) -> Optional[bytes]:
 # Items and siblings
 
 
-def _item_request(
+def _item_op(
     verb: _Verb,
+    conclude: Callable[[_Reply], Answer],
     key: Text,
     value: Text = b"",
     *,
@@ -1140,8 +2588,8 @@ def _item_request(
     token: int = 0,
     delta: int = 0,
     initial: Optional[int] = None,
-) -> _Request:
-    key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, ITEM_VALUE_BYTES_MAX)
+) -> Op[Answer]:
+    key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, LARGE_VALUE_BYTES_MAX)
     if ttl is not None and not 0 < ttl <= _TTL_MAX:
         raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
     head = _ITEM_REQUEST.pack(
@@ -1154,7 +2602,12 @@ def _item_request(
         _unsigned("delta", delta, 64),
         0 if initial is None else _unsigned("initial", initial, 64),
     )
-    return _Request(_ITEM, key, head + key + value)
+    return Op(_ITEM, key, head + key + value, conclude)
+
+
+@functools.lru_cache(maxsize=None)
+def _item_get_head(key_bytes: int) -> bytes:
+    return _ITEM_REQUEST.pack(_Verb.GET, 0, key_bytes, 0, 0, 0, 0, 0)
 
 
 def _unsigned(name: str, number: int, bits: int) -> int:
@@ -1188,6 +2641,34 @@ def _item(reply: _Reply) -> Item:
     return Item(reply.value[_ITEM_REPLY.size :], flags, token, ttl_ms / 1000 if ttl_ms else None)
 
 
+def _found_item(reply: _Reply) -> Optional[Item]:
+    return _item(reply) if _was_there(reply) else None
+
+
+def _item_value(reply: _Reply) -> Optional[bytes]:
+    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
+        return reply.value[_ITEM_REPLY.size :]
+    return _item(reply).value if _was_there(reply) else None
+
+
+def _new_token(reply: _Reply) -> int:
+    return _item(reply).token
+
+
+def _token_if_added(reply: _Reply) -> Optional[int]:
+    return None if reply.status == CONFLICT else _new_token(reply)
+
+
+def _token_if_replaced(reply: _Reply) -> Optional[int]:
+    return _new_token(reply) if _was_there(reply) else None
+
+
+def _cas_result(reply: _Reply) -> CasResult:
+    if reply.status == CONFLICT:
+        return CasResult(Cas.CHANGED)
+    return CasResult(Cas.STORED, _new_token(reply)) if _was_there(reply) else CasResult(Cas.MISSING)
+
+
 def _number(reply: _Reply) -> Optional[int]:
     if not _was_there(reply):
         return None
@@ -1213,20 +2694,128 @@ def _siblings(reply: _Reply) -> Siblings:
     return Siblings(values, context)
 
 
+def _found_siblings(reply: _Reply) -> Siblings:
+    return _siblings(reply) if _was_there(reply) else Siblings([], b"")
+
+
+def _put_with_context_op(key: Text, value: Text, context: bytes) -> Op[bytes]:
+    context = _checked_value(context, _CONTEXT_BYTES_MAX, "context")
+    value = _checked_value(value, VALUE_BYTES_MAX - 2 - len(context))
+    return Op(_PUT_WITH_CONTEXT, _key(key), struct.pack("<H", len(context)) + context + value, _new_context)
+
+
+def _new_context(reply: _Reply) -> bytes:
+    _succeed(reply)
+    return _siblings(reply).context if reply.value else b""
+
+
+# Scans
+
+
+class _Page(NamedTuple):
+    """Keys of a scan, and where it continues. The last cursor is empty."""
+
+    cursor: bytes
+    keys: List[bytes]
+
+
+def _scan_op(prefix: Text, cursor: bytes) -> Op[_Page]:
+    return Op(_SCAN, b"", bytes([len(cursor)]) + cursor + _checked_value(prefix, ITEM_KEY_BYTES_MAX, "prefix"), _page)
+
+
+def _page(reply: _Reply) -> _Page:
+    if reply.status == Status.UNKNOWN_COMMAND:
+        raise _ScanUnknown(reply.server, reply.status)
+    _succeed(reply)
+    value, at, fields = reply.value or b"", 0, []
+    while at < len(value):
+        fields.append(value[at + 1 : at + 1 + value[at]])
+        at += 1 + value[at]
+    if not fields or at != len(value):
+        raise _malformed(reply)
+    return _Page(fields[0], fields[1:])
+
+
 # Many requests in one datagram
+
+
+def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
+    return magic + struct.pack(">H", datagram_bytes) + os.urandom(8)
+
+
+def _batch_datagram(id: bytes, value: bytes) -> bytes:
+    return _envelope(id, _payload(_BATCH, b"pieces", value))
+
+
+@functools.lru_cache(maxsize=None)
+def _read_template(key_bytes: int) -> Tuple[bytes, bytes, bytes, int]:
+    """For a batched read: the bytes before its ID, before its payload and before its key; and its length."""
+    read = Op.get(bytes(key_bytes))
+    payload = _payload(read._command, None if read._value else read._key, read._value)
+    length = len(_envelope(bytes(_ID_BYTES), payload))
+    return struct.pack("<H", length) + b"\x0a\x10", b"\x12" + _varint(len(payload)), payload[:-key_bytes], 2 + length
+
+
+def _read_entries(id_prefix: bytes, keys: List[bytes], room: int) -> Tuple[List[bytes], bytes]:
+    """The IDs and the batch value for reads of as many of these keys as fit."""
+    ids: List[bytes] = []
+    parts: List[bytes] = []
+    crc32, pack, key_bytes = binascii.crc32, _CHECKSUM.pack, 0
+    for number, key in zip(_ONE_BYTE, keys):
+        if len(key) != key_bytes:
+            key_bytes = len(key)
+            before_id, before_payload, before_key, length = _read_template(key_bytes)
+        room -= length
+        if room < 0:
+            break
+        id, payload = id_prefix + number, before_key + key
+        ids.append(id)
+        parts += (before_id, id, before_payload, payload, b"\x19", pack(crc32(id + payload)))
+    return ids, b"".join(parts)
 
 
 def _batch_value(requests: List[_Request]) -> bytes:
     return b"".join(struct.pack("<H", len(request.datagram)) + request.datagram for request in requests)
 
 
-def _batched_replies(value: bytes) -> Iterator[Tuple[int, bytes]]:
+def _batched_replies(value: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes]]) -> List[Tuple[int, bytes]]:
     """The replies of a batch with the places of their requests. Omitted ones are empty; 0xFF starts padding."""
-    at = 0
-    while at + 3 <= len(value) and value[at] != 0xFF:
-        place, length = struct.unpack_from("<BH", value, at)
-        yield place, value[at + 3 : at + 3 + length]
-        at += 3 + length
+    replies, at, last = [], 0, len(value) - 3
+    while at <= last:
+        place, start = value[at], at + 3
+        at = start + value[at + 1] + 256 * value[at + 2]
+        if place < 0x80:
+            replies.append((place, value[start:at]))
+        elif place == 0xFF:
+            break
+        else:
+            whole = _join_piece(value[start:at], pieces)
+            if whole is not None:
+                replies.append((place - 0x80, whole))
+    return replies
+
+
+def _join_piece(piece: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes]]) -> Optional[bytes]:
+    """Files a piece under its entry's checksum and length, and its offset. Returns the entry once it is complete."""
+    if len(piece) <= _PIECE.size:
+        return None
+    checksum, length, offset = _PIECE.unpack_from(piece)
+    parts = pieces.setdefault((checksum, length), {})
+    if _PARTIALS_MAX < len(pieces):
+        del pieces[next(iter(pieces))]
+    # Different attempts may cut an entry differently.
+    parts[offset] = max(piece[_PIECE.size :], parts.get(offset, b""), key=len)
+    if sum(map(len, parts.values())) < length:
+        return None
+    whole = bytearray()
+    for offset, part in sorted(parts.items()):
+        if len(whole) < offset:
+            return None
+        whole[offset : offset + len(part)] = part
+    if len(whole) < length:
+        return None
+    del pieces[checksum, length]
+    return bytes(whole) if binascii.crc32(whole) == checksum else None
 
 
 # Access control
@@ -1281,6 +2870,8 @@ def _envelope(id: bytes, payload: bytes) -> bytes:
 
 def _varint(number: int) -> bytes:
     """A number as protobuf writes it: seven bits a byte, the lowest first."""
+    if number < 0x80:
+        return _ONE_BYTE[number]
     out = bytearray()
     while 0x80 <= number:
         out.append(number & 0x7F | 0x80)
@@ -1289,8 +2880,34 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
+# A success with a value, as Violet encodes it. The groups are the ID and the lengths of the payload and of the value.
+_HIT_HEAD = re.compile(b"\x0a\x10(.{16})\x12([\x80-\xff]?[\0-\x7f])\x08\0\x12([\x80-\xff]?[\0-\x7f])", re.DOTALL)
+
+
+def _decode_hit(datagram: bytes, server: str) -> Optional[_Reply]:
+    """A shortcut for the most common reply; None for any other."""
+    head = _HIT_HEAD.match(datagram)
+    if head is None:
+        return None
+    id, payload_length, value_length = head.groups()
+    payload = datagram[head.end(2) : -9]
+    # The version 0 follows the value.
+    value, tail = datagram[head.end() : -11], b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(id + payload))
+    if datagram.endswith(tail) and payload_length == _varint(len(payload)) and value_length == _varint(len(value)):
+        return _Reply(id, Status.SUCCESS, value, None, server)
+    return None
+
+
+@functools.lru_cache(maxsize=1_024)
+def _sender_name(sender: Tuple[Any, ...]) -> str:
+    return _joined(sender[0].replace("::ffff:", ""), sender[1])
+
+
 def _decode_reply(datagram: bytes, server: str = "") -> Optional[_Reply]:
     """Reads a reply; None when the datagram is damaged or something else."""
+    hit = _decode_hit(datagram, server)
+    if hit is not None:
+        return hit
     try:
         envelope = _fields(datagram)
         id, payload, checksum = envelope.get(1), envelope.get(2, b""), envelope.get(3, 0)

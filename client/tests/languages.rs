@@ -48,6 +48,13 @@ fn python() {
     fs::remove_dir_all(folder).expect("it is there");
 }
 
+#[test]
+fn python_streams_failover_and_asyncio() {
+    let folder = folder("python-api");
+    run_beside_nodes(&folder, &["python3", "-B", "-m", "unittest", "discover", "-p", "test_python_*.py"]);
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
 /// [`python`] leaves this part out without `protoc`.
 #[test]
 #[ignore = "needs protoc"]

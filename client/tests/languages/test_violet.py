@@ -349,7 +349,7 @@ class Scripted(unittest.TestCase):
                 with mock.patch.object(socket.socket, "getsockopt", return_value=granted):
                     with violet.Client("127.0.0.1:1") as client:
                         channel = client._take_channel()
-                requests = [violet._Request(violet._PUT, bytes([key]), bytes(10_000)) for key in range(50)]
+                requests = [violet.Op.put(bytes([key]), bytes(10_000))._request() for key in range(50)]
                 violet._Call(client, channel, requests).transmit()
                 channel.socket.close()
                 self.assertEqual(len(sent), expected)
@@ -565,12 +565,12 @@ class Scripted(unittest.TestCase):
     def test_wrong_lengths_and_types_are_not_sent(self):
         with Server(lambda request: [reply(request)]) as server:
             client = self.client(server)
-            for key in ["", b"", "x" * 33, "é" * 17]:
+            for key in ["", b"", "x" * 251, "é" * 126]:
                 for call in (client.get, client.remove, lambda key: client.put(key, "value")):
                     self.assertRaises(violet.LengthError, call, key)
                 self.assertRaises(violet.LengthError, client.get_many, ["good", key])
-            self.assertRaises(violet.LengthError, client.put, "key", bytes(10_001))
-            self.assertRaises(violet.LengthError, client.put_many, {"good": b"", "key": bytes(10_001)})
+            self.assertRaises(violet.LengthError, client.put, "key", bytes(1_048_577))
+            self.assertRaises(violet.LengthError, client.put_many, {"good": b"", "key": bytes(1_048_577)})
             self.assertRaises(TypeError, client.get, 7)
             self.assertRaises(TypeError, client.put, "key", None)
             self.assertRaises(TypeError, client.get_many, "key")
@@ -609,7 +609,7 @@ class Scripted(unittest.TestCase):
     def test_wrong_item_arguments_are_not_sent(self) -> None:
         with Server(lambda request: [reply(request)]) as server:
             client = self.client(server)
-            for key, value in [("", ""), ("x" * 251, ""), ("key", bytes(59_001))]:
+            for key, value in [("", ""), ("x" * 251, ""), ("key", bytes(1_048_577))]:
                 self.assertRaises(violet.LengthError, client.set, key, value)
             for value, context in [(b"", bytes(1_001)), (bytes(9_998), b"c")]:
                 self.assertRaises(violet.LengthError, client.put_with_context, "key", value, context)
@@ -718,11 +718,11 @@ class Lists(unittest.TestCase):
     def test_the_command_line_names_it_in_one_line(self):
         program = [sys.executable, str(CLIENT / "python" / "violet.py")]
         # The key is too long, so nobody is asked.
-        command = [*program, "--servers", "127.0.0.1:9,gone.invalid:1", "get", "x" * 33]
+        command = [*program, "--servers", "127.0.0.1:9,gone.invalid:1", "get", "x" * 251]
         done = subprocess.run(command, stderr=subprocess.PIPE)
         left_out, why = done.stderr.decode().splitlines()
         self.assertRegex(left_out, '^violet.py: left out: server "gone.invalid:1": cannot look up the host')
-        self.assertRegex(why, "^violet.py: the key has 33 bytes")
+        self.assertRegex(why, "^violet.py: the key has 251 bytes")
 
     def test_what_is_no_list_is_named(self):
         self.assertRaisesRegex(violet.ServersError, "neither an existing file", violet.Client, "no-such-file")
@@ -826,7 +826,7 @@ class Cluster(unittest.TestCase):
         self.assertEqual(run("get", "from a shell"), (0, b"a\n\xff"))
         self.assertEqual(run("remove", "from a shell"), (0, b""))
         self.assertEqual(run("get", "from a shell"), (1, b""))
-        self.assertEqual(run("get", "x" * 33), (2, b""))
+        self.assertEqual(run("get", "x" * 251), (2, b""))
 
     def a_node_is_killed(self):
         rounds = threading.Barrier(5, timeout=120)
