@@ -1,20 +1,27 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 import java.io.ByteArrayOutputStream;
+import java.io.Closeable;
 import java.io.File;
 import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
-import java.net.DatagramPacket;
-import java.net.DatagramSocket;
+import java.lang.ref.Cleaner;
 import java.net.Inet4Address;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.net.ProtocolException;
 import java.net.SocketAddress;
+import java.net.StandardSocketOptions;
 import java.net.UnknownHostException;
 import java.nio.BufferUnderflowException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.channels.DatagramChannel;
+import java.nio.channels.SelectionKey;
+import java.nio.channels.Selector;
+import java.nio.channels.SocketChannel;
+import java.nio.channels.UnsupportedAddressTypeException;
 import java.nio.charset.CharacterCodingException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
@@ -25,23 +32,35 @@ import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.BitSet;
 import java.util.Collection;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.Deque;
+import java.util.EnumMap;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.IdentityHashMap;
+import java.util.Iterator;
 import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.NoSuchElementException;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
+import java.util.SplittableRandom;
 import java.util.TreeMap;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.regex.Pattern;
@@ -55,20 +74,20 @@ import javax.crypto.spec.SecretKeySpec;
  *
  * <pre>{@code
  * try (Violet violet = new Violet("127.0.0.1:4410,127.0.0.1:4411")) {
- *     violet.put("greeting", "hello");
+ *     violet.set("greeting", Violet.Value.of("hello").ttl(Duration.ofMinutes(5)));
  *     Optional<byte[]> value = violet.get("greeting");   // empty for a key that does not exist
  *     boolean wasThere = violet.remove("greeting");
  * }
  * }</pre>
  *
- * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 32 bytes. Values have 0 to 10,000.
+ * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 250 bytes. Values have up to 1 MiB.
  *
- * <p>The item methods, {@code getItem} to {@code decrement}, need record format 2. They take keys of up to 250 bytes
- * and values of up to 59,000; a key of up to 32 bytes is the same as for {@code get} and {@code put}. Conditional
- * writes, {@code touch} and counters always fail on a key that {@code putWithContext} wrote.
+ * <p>{@code get}, {@code put} and {@code remove} work on any server with keys of up to 32 bytes and values of up to
+ * 10,000. Longer ones, TTLs, tokens and counters need record format 2. Conditional writes, {@code touch} and counters
+ * always fail on a key that {@code putWithContext} wrote.
  *
- * <p>A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
- * server, which gets through NAT, and then at the others. A client is safe to share between threads.
+ * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
+ * A client is safe to share between threads. {@link #async} has the same calls with futures.
  *
  * <p>A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
  * The JVM caches lookups for {@code networkaddress.cache.ttl} seconds, 30 by default, which delays that.
@@ -76,23 +95,27 @@ import javax.crypto.spec.SecretKeySpec;
  * <p>Every call throws a {@link VioletException} when it has no result, and a NullPointerException for null.
  */
 public final class Violet implements AutoCloseable {
+    /** The longest key of a plain command, which every server has. */
     public static final int KEY_BYTES_MAX = 32;
+    /** The longest value of a plain command. */
     public static final int VALUE_BYTES_MAX = 10_000;
+    /** The longest key. */
     public static final int ITEM_KEY_BYTES_MAX = 250;
+    /** The longest value that can travel without TCP. */
     public static final int ITEM_VALUE_BYTES_MAX = 59_000;
+    /** The longest value. */
+    public static final int LARGE_VALUE_BYTES_MAX = 1 << 20;
     /** The TTL of an item that does not expire. */
     public static final Duration NO_EXPIRY = ChronoUnit.FOREVER.getDuration();
 
-    /** How long a reply is awaited after each attempt. As many attempts as waits. */
-    private static final long[] WAITS_MS = {150, 450, 1350, 2500, 2000};
+    /** A request reaches this many servers within its deadline. */
+    private static final int DEADLINE_SERVERS = 3;
     /** The longest pause that an overloaded server can impose. */
     private static final int OVERLOAD_WAIT_MS_MAX = 5_000;
     /** How long to wait for one that does not say it, such as a node that starts with its data. */
     private static final int UNNAMED_WAIT_MS = 500;
     /** How often a request starts over after such a pause. */
     private static final int OVERLOAD_ROUNDS_MAX = 10;
-    /** For so long a server that did not reply is asked after the others, unless it is heard again. */
-    private static final long SILENT_FOR_MS = 10_000;
     /**
      * A write is never resent later than this after its first attempt. Nodes deduplicate for 10 s, and a request can
      * spend 2 s in their queues.
@@ -109,10 +132,13 @@ public final class Violet implements AutoCloseable {
     static final int PUT = 1;
     static final int GET = 2;
     static final int REMOVE = 3;
+    static final int IS_ALIVE = 6;
     static final int PUT_WITH_CONTEXT = 0x25;
     static final int GET_SIBLINGS = 0x26;
+    static final int GET_PLACEMENT = 0x28;
     static final int BATCH = 0x29;
     static final int ITEM = 0x2b;
+    static final int SCAN = 0x2c;
     private static final int CONTEXT_BYTES_MAX = 1_000;
     private static final int ID_BYTES = 16;
     private static final int DATAGRAM_BYTES_MAX = 65_507;
@@ -127,12 +153,23 @@ public final class Violet implements AutoCloseable {
     private static final int NETWORK_DATAGRAM_BYTES = 1_232;
     /** Below macOS's default limit of 9,216 bytes. */
     private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
-    /** The most that a batch adds to its entries. */
-    private static final int BATCH_OVERHEAD_BYTES = 37;
+    /** The most that a datagram without a key adds to its value field. */
+    private static final int ENVELOPE_BYTES_MAX = 37;
     /** The most that an entry of a batch reply adds to its value. */
     private static final int REPLY_OVERHEAD_BYTES = 49;
-    /** How long to avoid batches after a server answered only single requests. It may just have been starting. */
-    private static final long BATCH_RETRY_INTERVAL_MS = 10_000;
+    /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
+    private static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
+
+    /** Unanswered requests on one stream. */
+    private static final int STREAM_REQUESTS_MAX = 64;
+    /** A streamed write executes at most once if all its attempts must start within this time. */
+    private static final long START_WITHIN_MS = 5_000;
+    /** The same limit for a read, and for a write that is never retried. */
+    private static final long SLOW_START_WITHIN_MS = 120_000;
+    /** The status of a streamed request that missed this limit. */
+    private static final int TOO_LATE = 0x44;
+    /** Each round of reconnecting waits this much longer than the last. */
+    private static final long RECONNECT_STEP_MS = 100;
 
     private static final int SOCKET_BUFFER_BYTES = 1 << 20;
     private static final int WINDOW_BYTES_MIN = 32 << 10;
@@ -140,16 +177,20 @@ public final class Violet implements AutoCloseable {
     private static final int WINDOW_BYTES_MAX = 128 << 10;
     /** About what the kernel charges a socket buffer per datagram, beyond the payload. */
     private static final int DATAGRAM_OVERHEAD_BYTES = 1_024;
-    /** Unanswered datagrams of one call. Course servers have short queues. */
+    /** Unanswered datagrams of one engine. Course servers have short queues. */
     private static final int FLIGHTS_MAX = 64;
-    /** Unanswered requests of one call until a batch is answered. All may have to be resent alone in time. */
+    /** Unanswered requests of one engine until a batch is answered. All may have to be resent alone in time. */
     private static final int FIRST_PENDING_MAX = 256;
     private static final int PENDING_MAX = 1_024;
     /** The lag in a session ID has 16 bits. */
     private static final int LAG_MAX = 0xffff;
     /** Datagrams that are read before overdue timers run, so that a flood cannot block them. */
     private static final int DRAIN_MAX = 1_024;
+    /** Unanswered probes whose replies a socket still recognizes. */
+    private static final int INQUIRIES_MAX = 256;
 
+    private static final byte[] PIECES_KEY = utf8("pieces");
+    private static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
     private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
     private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
     private static final int SEAL_BYTES = 49;
@@ -173,6 +214,7 @@ public final class Violet implements AutoCloseable {
         0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)");
 
     private static final SecureRandom RANDOM = new SecureRandom();
+    private static final Cleaner CLEANER = Cleaner.create();
     private static final long START = System.nanoTime();
 
     /** Not private, for tests. A lookup replaces the list, and never changes it in place. */
@@ -182,14 +224,21 @@ public final class Violet implements AutoCloseable {
     private final Resolver resolver;
     /** When the next round of lookups may start; never while one is running. */
     private final AtomicLong refreshFromMs = new AtomicLong();
-    private final long[] waitsMs;
+    private final Timeouts timeouts;
     private final long deadlineMs;
     private final int datagramBytes;
     private final byte[] clientKey;
-    /** Addresses of servers that did not reply, and until when they are asked after the others. */
-    private final Map<SocketAddress, Long> silent = new ConcurrentHashMap<>();
-    /** Each call takes a channel and puts it back, so threads do not wait for each other. */
-    private final ConcurrentLinkedDeque<Channel> idle = new ConcurrentLinkedDeque<>();
+    private final Router router;
+    private final Async async = new Async(new EventLoop());
+    private final Set<Engine> engines = ConcurrentHashMap.newKeySet();
+    /** Each blocking call takes an engine and puts it back, so threads do not wait for each other. */
+    private final ConcurrentLinkedDeque<Engine> idle = new ConcurrentLinkedDeque<>();
+    /** A batch was answered, so the servers are Violet nodes. */
+    private volatile boolean hasBatchReply;
+    /** When item commands may be batched again. */
+    private volatile long itemBatchesFromMs;
+    /** When a value that fits a datagram may try a stream again. */
+    private volatile long streamsFromMs;
     /** When batches may be tried next; never if the servers reject them. */
     private final AtomicLong batchesFromMs = new AtomicLong();
     /** Tests lower it. */
@@ -200,7 +249,7 @@ public final class Violet implements AutoCloseable {
      * A client of these servers: the path of a file with a HOST:PORT a line, as {@code violet cluster} writes it, or
      * "HOST:PORT,HOST:PORT". A host without an address is left out, with a warning in the log.
      *
-     * @param waits how long a reply is awaited after each attempt; if there are none, 6.45 s in five attempts
+     * @param waits how long a reply is awaited after each attempt; by default this adapts, for 6.45 s in total
      * @throws ServersException if there are no servers, or one is badly written
      */
     public Violet(String servers, Duration... waits) {
@@ -227,7 +276,8 @@ public final class Violet implements AutoCloseable {
         servers = Host.serversOf(hosts);
         hasNames = hosts.stream().anyMatch(Host::isName);
         resolver = options.resolver;
-        waitsMs = options.waitsMs;
+        timeouts = new Timeouts(options.waitsMs, options.deadlineMs);
+        router = new Router(options.isRouting);
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
         clientKey = options.clientKey;
@@ -245,7 +295,7 @@ public final class Violet implements AutoCloseable {
 
     /** Returns the value of a key; empty when there is no such key. */
     public Optional<byte[]> get(byte[] key) {
-        return value(ask(new Request(GET, key, null)));
+        return ask(Operation.get(key));
     }
 
     /** Stores a value under a key, in place of what is there. */
@@ -260,7 +310,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores a value under a key, in place of what is there. */
     public void put(byte[] key, byte[] value) {
-        succeed(ask(new Request(PUT, key, Objects.requireNonNull(value))));
+        ask(Operation.put(key, value));
     }
 
     /** Removes a key. Returns whether it was there. */
@@ -270,7 +320,7 @@ public final class Violet implements AutoCloseable {
 
     /** Removes a key. Returns whether it was there. */
     public boolean remove(byte[] key) {
-        return wasThere(ask(new Request(REMOVE, key, null)));
+        return ask(Operation.remove(key));
     }
 
     /**
@@ -287,7 +337,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #getMany(String...)}. */
     public List<Optional<byte[]>> getMany(byte[]... keys) {
-        return askMany(requests(GET, keys), Violet::value);
+        return askMany(forKeys(keys, Operation::get));
     }
 
     /** As {@link #getMany(String...)}. */
@@ -303,26 +353,47 @@ public final class Violet implements AutoCloseable {
      * @throws SomeFailedException if some were not stored
      */
     public void putMany(Map<String, ?> values) {
-        List<Request> requests = new ArrayList<>();
-        values.forEach((key, value) -> {
-            if (!(value instanceof byte[] || value instanceof String)) {
-                throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
-            }
-            requests.add(new Request(PUT, utf8(key), value instanceof String ? utf8((String) value) : (byte[]) value));
-        });
-        askMany(requests, Violet::succeed);
+        askMany(forEntries(values, Operation::put));
     }
 
     /** Stores each value under the key in the same place. Of those with the same key the last one stays. */
     public void putMany(byte[][] keys, byte[][] values) {
-        if (keys.length != values.length) {
-            throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
-        }
-        List<Request> requests = new ArrayList<>();
-        for (int place = 0; place < keys.length; place++) {
-            requests.add(new Request(PUT, keys[place], Objects.requireNonNull(values[place])));
-        }
-        askMany(requests, Violet::succeed);
+        askMany(forEntries(keys, values, Operation::put));
+    }
+
+    /** As {@link #putMany(Map)}, with a TTL or {@link #NO_EXPIRY}. Returns the tokens in the order of the entries. */
+    public List<Long> setMany(Map<String, ?> values, Duration ttl) {
+        return askMany(forEntries(values, setter(ttl)));
+    }
+
+    /** As {@link #setMany(Map, Duration)}. */
+    public List<Long> setMany(byte[][] keys, byte[][] values, Duration ttl) {
+        return askMany(forEntries(keys, values, setter(ttl)));
+    }
+
+    /** Runs any mix of operations. Each succeeds or fails by itself, and those for one key run in the order given. */
+    public Results batch(List<? extends Operation<?>> operations) {
+        return run(List.copyOf(operations));
+    }
+
+    /** As {@link #batch(List)}. */
+    public Results batch(Operation<?>... operations) {
+        return batch(Arrays.asList(operations));
+    }
+
+    /**
+     * Lists the keys that start with a prefix, in no particular order. Every key that exists throughout appears at
+     * least once, or the iterator throws. It fetches a page at a time, each with its own deadline, and can be used
+     * again after an exception.
+     */
+    public Iterable<byte[]> scan(String prefix) {
+        return scan(utf8(prefix));
+    }
+
+    /** As {@link #scan(String)}. */
+    public Iterable<byte[]> scan(byte[] prefix) {
+        Operation<Page> firstPage = Page.operation(prefix.clone(), new byte[0]);
+        return () -> new ScanIterator(firstPage);
     }
 
     /**
@@ -336,7 +407,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #removeMany(String...)}. */
     public List<Boolean> removeMany(byte[]... keys) {
-        return askMany(requests(REMOVE, keys), Violet::wasThere);
+        return askMany(forKeys(keys, Operation::remove));
     }
 
     /** As {@link #removeMany(String...)}. */
@@ -351,8 +422,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #getItem(String)}. */
     public Optional<Item> getItem(byte[] key) {
-        Reply reply = ask(new ItemCommand(Verb.GET).request(key));
-        return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+        return ask(Operation.getItem(key));
     }
 
     /** Stores an item, such as {@code Value.of("text").ttl(Duration.ofMinutes(5))}, and returns its token. */
@@ -362,7 +432,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #set(String, Value)}. */
     public long set(byte[] key, Value value) {
-        return new Item(ask(new ItemCommand(Verb.SET).value(value).request(key))).token;
+        return ask(Operation.set(key, value));
     }
 
     /** Stores an item unless the key exists. Returns its token; empty if nothing was stored. */
@@ -372,8 +442,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #add(String, Value)}. */
     public OptionalLong add(byte[] key, Value value) {
-        Reply reply = ask(new ItemCommand(Verb.ADD).value(value).request(key));
-        return reply.status == Status.CONFLICT ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+        return ask(Operation.add(key, value));
     }
 
     /** Stores an item if the key exists. Returns its token; empty if nothing was stored. */
@@ -383,8 +452,17 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #replace(String, Value)}. */
     public OptionalLong replace(byte[] key, Value value) {
-        Reply reply = ask(new ItemCommand(Verb.REPLACE).value(value).request(key));
-        return wasThere(reply) ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
+        return ask(Operation.replace(key, value));
+    }
+
+    /** Stores an item if the key still has this token. The result tells a changed key from a missing one. */
+    public CasResult cas(String key, Value value, long token) {
+        return cas(utf8(key), value, token);
+    }
+
+    /** As {@link #cas(String, Value, long)}. */
+    public CasResult cas(byte[] key, Value value, long token) {
+        return ask(Operation.cas(key, value, token));
     }
 
     /** Stores an item if the key still has this token. Returns the new token; empty if nothing was stored. */
@@ -394,8 +472,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #compareAndSet(String, Value, long)}. */
     public OptionalLong compareAndSet(byte[] key, Value value, long token) {
-        Reply reply = ask(new ItemCommand(Verb.SET).value(value).token(token).request(key));
-        return hasMatched(reply) ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
+        return cas(key, value, token).token();
     }
 
     /** Removes an item. Returns whether it was there. */
@@ -405,7 +482,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #removeItem(String)}. */
     public boolean removeItem(byte[] key) {
-        return wasThere(ask(new ItemCommand(Verb.REMOVE).request(key)));
+        return wasThere(ask(new ItemCommand(Verb.REMOVE).build(key)));
     }
 
     /** Removes an item if it still has this token. Returns whether it was removed. */
@@ -415,7 +492,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #removeItem(String, long)}. */
     public boolean removeItem(byte[] key, long token) {
-        return hasMatched(ask(new ItemCommand(Verb.REMOVE).token(token).request(key)));
+        return hasMatched(ask(new ItemCommand(Verb.REMOVE).token(token).build(key)));
     }
 
     /** Gives an item a new TTL, or {@link #NO_EXPIRY}, and keeps its token. Returns whether it exists. */
@@ -425,7 +502,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #touch(String, Duration)}. */
     public boolean touch(byte[] key, Duration ttl) {
-        return wasThere(ask(new ItemCommand(Verb.TOUCH).ttl(ttl).request(key)));
+        return ask(Operation.touch(key, ttl));
     }
 
     /**
@@ -441,8 +518,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #increment(String, long)}. */
     public OptionalLong increment(byte[] key, long delta) {
-        Reply reply = ask(new ItemCommand(Verb.INCREMENT).delta(delta).request(key));
-        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+        return ask(Operation.increment(key, delta));
     }
 
     /**
@@ -455,7 +531,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #increment(String, long, long, Duration)}. */
     public long increment(byte[] key, long delta, long initial, Duration ttl) {
-        return number(ask(new ItemCommand(Verb.INCREMENT).delta(delta).initial(initial).ttl(ttl).request(key)));
+        return ask(Operation.increment(key, delta, initial, ttl));
     }
 
     /** As {@link #increment(String, long)}, but subtracts, and stops at 0. */
@@ -465,8 +541,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #decrement(String, long)}. */
     public OptionalLong decrement(byte[] key, long delta) {
-        Reply reply = ask(new ItemCommand(Verb.DECREMENT).delta(delta).request(key));
-        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+        return ask(Operation.decrement(key, delta));
     }
 
     /** As {@link #increment(String, long, long, Duration)}, but subtracts, and stops at 0. */
@@ -476,7 +551,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #decrement(String, long, long, Duration)}. */
     public long decrement(byte[] key, long delta, long initial, Duration ttl) {
-        return number(ask(new ItemCommand(Verb.DECREMENT).delta(delta).initial(initial).ttl(ttl).request(key)));
+        return ask(Operation.decrement(key, delta, initial, ttl));
     }
 
     /** Returns the concurrent values of a key, which are none if it does not exist, and their context. */
@@ -486,7 +561,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #getSiblings(String)}. */
     public Siblings getSiblings(byte[] key) {
-        Reply reply = ask(new Request(GET_SIBLINGS, key, null));
+        Reply reply = ask(Command.plain(GET_SIBLINGS, key, null));
         return wasThere(reply) ? Siblings.of(reply) : new Siblings(List.of(), new byte[0]);
     }
 
@@ -506,17 +581,25 @@ public final class Violet implements AutoCloseable {
         checkLength("value", value, VALUE_BYTES_MAX - 2 - context.length);
         ByteBuffer field = littleEndian(new byte[2 + context.length + value.length]);
         field.putShort((short) context.length).put(context).put(value);
-        Reply reply = ask(new Request(PUT_WITH_CONTEXT, key, field.array()));
+        Reply reply = ask(Command.plain(PUT_WITH_CONTEXT, key, field.array()));
         succeed(reply);
         return reply.value.length == 0 ? new byte[0] : Siblings.of(reply).context;
     }
 
-    /** Closes the sockets. A closed client throws an IllegalStateException when it is asked. */
+    /** The same calls with futures. They share this client's settings and end with it. */
+    public Async async() {
+        return async;
+    }
+
+    /** Closes the sockets. Running and later calls fail with an IllegalStateException. */
     @Override
     public void close() {
         isClosed = true;
-        for (Channel channel = idle.poll(); channel != null; channel = idle.poll()) {
-            channel.socket.close();
+        for (Engine engine = idle.poll(); engine != null; engine = idle.poll()) {
+            engine.close();
+        }
+        for (Engine busy : engines) {
+            busy.selector.wakeup();
         }
     }
 
@@ -525,9 +608,533 @@ public final class Violet implements AutoCloseable {
         System.exit(CommandLine.run(arguments));
     }
 
+    /**
+     * The calls of a client with futures. One I/O thread serves all of them and batches concurrent ones. Operations
+     * on one key run in the order of their calls. Callbacks run on a separate pool.
+     *
+     * <p>Invalid arguments throw at once; any other failure completes the future. Cancelling a future stops its
+     * retries, but a write that was already sent may still take effect.
+     */
+    public static final class Async {
+        /** Beyond this many unfinished operations, a call fails with {@link QueueFullException} unless it is alone. */
+        public static final int QUEUED_OPERATIONS_MAX = 16_384;
+        /** The same limit for the bytes of their requests. */
+        public static final int QUEUED_BYTES_MAX = 64 << 20;
+
+        private final EventLoop loop;
+
+        private Async(EventLoop loop) {
+            this.loop = loop;
+        }
+
+        /** As {@link Violet#get(String)}. */
+        public CompletableFuture<Optional<byte[]>> get(String key) {
+            return ask(Operation.get(key));
+        }
+
+        /** As {@link Violet#get(String)}. */
+        public CompletableFuture<Optional<byte[]>> get(byte[] key) {
+            return ask(Operation.get(key));
+        }
+
+        /** As {@link Violet#getItem(String)}. */
+        public CompletableFuture<Optional<Item>> getItem(String key) {
+            return ask(Operation.getItem(key));
+        }
+
+        /** As {@link Violet#getItem(String)}. */
+        public CompletableFuture<Optional<Item>> getItem(byte[] key) {
+            return ask(Operation.getItem(key));
+        }
+
+        /** As {@link Violet#set(String, Value)}. */
+        public CompletableFuture<Long> set(String key, Value value) {
+            return ask(Operation.set(key, value));
+        }
+
+        /** As {@link Violet#set(String, Value)}. */
+        public CompletableFuture<Long> set(byte[] key, Value value) {
+            return ask(Operation.set(key, value));
+        }
+
+        /** As {@link Violet#add(String, Value)}. */
+        public CompletableFuture<OptionalLong> add(String key, Value value) {
+            return ask(Operation.add(key, value));
+        }
+
+        /** As {@link Violet#add(String, Value)}. */
+        public CompletableFuture<OptionalLong> add(byte[] key, Value value) {
+            return ask(Operation.add(key, value));
+        }
+
+        /** As {@link Violet#replace(String, Value)}. */
+        public CompletableFuture<OptionalLong> replace(String key, Value value) {
+            return ask(Operation.replace(key, value));
+        }
+
+        /** As {@link Violet#replace(String, Value)}. */
+        public CompletableFuture<OptionalLong> replace(byte[] key, Value value) {
+            return ask(Operation.replace(key, value));
+        }
+
+        /** As {@link Violet#cas(String, Value, long)}. */
+        public CompletableFuture<CasResult> cas(String key, Value value, long token) {
+            return ask(Operation.cas(key, value, token));
+        }
+
+        /** As {@link Violet#cas(String, Value, long)}. */
+        public CompletableFuture<CasResult> cas(byte[] key, Value value, long token) {
+            return ask(Operation.cas(key, value, token));
+        }
+
+        /** As {@link Violet#touch(String, Duration)}. */
+        public CompletableFuture<Boolean> touch(String key, Duration ttl) {
+            return ask(Operation.touch(key, ttl));
+        }
+
+        /** As {@link Violet#touch(String, Duration)}. */
+        public CompletableFuture<Boolean> touch(byte[] key, Duration ttl) {
+            return ask(Operation.touch(key, ttl));
+        }
+
+        /** As {@link Violet#increment(String, long)}. */
+        public CompletableFuture<OptionalLong> increment(String key, long delta) {
+            return ask(Operation.increment(key, delta));
+        }
+
+        /** As {@link Violet#increment(String, long)}. */
+        public CompletableFuture<OptionalLong> increment(byte[] key, long delta) {
+            return ask(Operation.increment(key, delta));
+        }
+
+        /** As {@link Violet#increment(String, long, long, Duration)}. */
+        public CompletableFuture<Long> increment(String key, long delta, long initial, Duration ttl) {
+            return ask(Operation.increment(key, delta, initial, ttl));
+        }
+
+        /** As {@link Violet#increment(String, long, long, Duration)}. */
+        public CompletableFuture<Long> increment(byte[] key, long delta, long initial, Duration ttl) {
+            return ask(Operation.increment(key, delta, initial, ttl));
+        }
+
+        /** As {@link Violet#decrement(String, long)}. */
+        public CompletableFuture<OptionalLong> decrement(String key, long delta) {
+            return ask(Operation.decrement(key, delta));
+        }
+
+        /** As {@link Violet#decrement(String, long)}. */
+        public CompletableFuture<OptionalLong> decrement(byte[] key, long delta) {
+            return ask(Operation.decrement(key, delta));
+        }
+
+        /** As {@link Violet#decrement(String, long, long, Duration)}. */
+        public CompletableFuture<Long> decrement(String key, long delta, long initial, Duration ttl) {
+            return ask(Operation.decrement(key, delta, initial, ttl));
+        }
+
+        /** As {@link Violet#decrement(String, long, long, Duration)}. */
+        public CompletableFuture<Long> decrement(byte[] key, long delta, long initial, Duration ttl) {
+            return ask(Operation.decrement(key, delta, initial, ttl));
+        }
+
+        /** As {@link Violet#remove(String)}. */
+        public CompletableFuture<Boolean> remove(String key) {
+            return ask(Operation.remove(key));
+        }
+
+        /** As {@link Violet#remove(String)}. */
+        public CompletableFuture<Boolean> remove(byte[] key) {
+            return ask(Operation.remove(key));
+        }
+
+        /** As {@link Violet#put(String, byte[])}. */
+        public CompletableFuture<Void> put(String key, byte[] value) {
+            return ask(Operation.put(key, value));
+        }
+
+        /** As {@link Violet#put(String, byte[])}. */
+        public CompletableFuture<Void> put(byte[] key, byte[] value) {
+            return ask(Operation.put(key, value));
+        }
+
+        /** As {@link Violet#getMany(String...)}. */
+        public CompletableFuture<List<Optional<byte[]>>> getMany(String... keys) {
+            return getMany(utf8(keys));
+        }
+
+        /** As {@link Violet#getMany(String...)}. */
+        public CompletableFuture<List<Optional<byte[]>>> getMany(byte[]... keys) {
+            return askMany(forKeys(keys, Operation::get));
+        }
+
+        /** As {@link Violet#getMany(String...)}. */
+        public CompletableFuture<List<Optional<byte[]>>> getMany(Collection<String> keys) {
+            return getMany(keys.toArray(new String[0]));
+        }
+
+        /** As {@link Violet#removeMany(String...)}. */
+        public CompletableFuture<List<Boolean>> removeMany(String... keys) {
+            return removeMany(utf8(keys));
+        }
+
+        /** As {@link Violet#removeMany(String...)}. */
+        public CompletableFuture<List<Boolean>> removeMany(byte[]... keys) {
+            return askMany(forKeys(keys, Operation::remove));
+        }
+
+        /** As {@link Violet#removeMany(String...)}. */
+        public CompletableFuture<List<Boolean>> removeMany(Collection<String> keys) {
+            return removeMany(keys.toArray(new String[0]));
+        }
+
+        /** As {@link Violet#setMany(Map, Duration)}. */
+        public CompletableFuture<List<Long>> setMany(Map<String, ?> values, Duration ttl) {
+            return askMany(forEntries(values, setter(ttl)));
+        }
+
+        /** As {@link Violet#setMany(Map, Duration)}. */
+        public CompletableFuture<List<Long>> setMany(byte[][] keys, byte[][] values, Duration ttl) {
+            return askMany(forEntries(keys, values, setter(ttl)));
+        }
+
+        /** As {@link Violet#batch(List)}. */
+        public CompletableFuture<Results> batch(List<? extends Operation<?>> operations) {
+            return loop.submit(List.copyOf(operations), results -> results);
+        }
+
+        /** As {@link Violet#batch(List)}. */
+        public CompletableFuture<Results> batch(Operation<?>... operations) {
+            return batch(Arrays.asList(operations));
+        }
+
+        /** Fetches the first page of {@link Violet#scan(String)}. */
+        public CompletableFuture<Page> scan(String prefix) {
+            return scan(utf8(prefix));
+        }
+
+        /** As {@link #scan(String)}. */
+        public CompletableFuture<Page> scan(byte[] prefix) {
+            return ask(Page.operation(prefix.clone(), new byte[0]));
+        }
+
+        /**
+         * Fetches the page after this one.
+         *
+         * @throws NoSuchElementException if it was the last
+         */
+        public CompletableFuture<Page> nextPage(Page page) {
+            if (!page.hasNext()) {
+                throw new NoSuchElementException("the scan has ended");
+            }
+            return ask(page.next);
+        }
+
+        private <T> CompletableFuture<T> ask(Operation<T> operation) {
+            return loop.submit(List.of(operation), results -> results.conclude(operation, 0));
+        }
+
+        private <T> CompletableFuture<List<T>> askMany(List<Operation<T>> operations) {
+            return loop.submit(operations, results -> results.all(operations));
+        }
+    }
+
+    /** An entry of a batch, whose result has type T. It is checked when it is created, and copies its arguments. */
+    public static final class Operation<T> {
+        private final Command command;
+        private final Function<Reply, T> conclude;
+
+        private Operation(Command command, Function<Reply, T> conclude) {
+            this.command = command;
+            this.conclude = conclude;
+        }
+
+        /** As {@link Violet#get(String)}. */
+        public static Operation<Optional<byte[]>> get(String key) {
+            return get(utf8(key));
+        }
+
+        /** As {@link Violet#get(String)}. */
+        public static Operation<Optional<byte[]>> get(byte[] key) {
+            boolean isPlain = isPlainKey(key);
+            Command command = isPlain ? Command.plain(GET, key, null) : new ItemCommand(Verb.GET).build(key);
+            return new Operation<>(command, Violet::value);
+        }
+
+        /** As {@link Violet#getItem(String)}. */
+        public static Operation<Optional<Item>> getItem(String key) {
+            return getItem(utf8(key));
+        }
+
+        /** As {@link Violet#getItem(String)}. */
+        public static Operation<Optional<Item>> getItem(byte[] key) {
+            return new Operation<>(new ItemCommand(Verb.GET).build(key), Violet::item);
+        }
+
+        /** As {@link Violet#set(String, Value)}. */
+        public static Operation<Long> set(String key, Value value) {
+            return set(utf8(key), value);
+        }
+
+        /** As {@link Violet#set(String, Value)}. */
+        public static Operation<Long> set(byte[] key, Value value) {
+            return new Operation<>(new ItemCommand(Verb.SET).value(value).build(key), reply -> new Item(reply).token);
+        }
+
+        /** As {@link Violet#add(String, Value)}. */
+        public static Operation<OptionalLong> add(String key, Value value) {
+            return add(utf8(key), value);
+        }
+
+        /** As {@link Violet#add(String, Value)}. */
+        public static Operation<OptionalLong> add(byte[] key, Value value) {
+            Command command = new ItemCommand(Verb.ADD).value(value).build(key);
+            return new Operation<>(command, reply -> tokenUnless(Status.CONFLICT, reply));
+        }
+
+        /** As {@link Violet#replace(String, Value)}. */
+        public static Operation<OptionalLong> replace(String key, Value value) {
+            return replace(utf8(key), value);
+        }
+
+        /** As {@link Violet#replace(String, Value)}. */
+        public static Operation<OptionalLong> replace(byte[] key, Value value) {
+            Command command = new ItemCommand(Verb.REPLACE).value(value).build(key);
+            return new Operation<>(command, reply -> tokenUnless(Status.NO_SUCH_KEY, reply));
+        }
+
+        /** As {@link Violet#cas(String, Value, long)}. */
+        public static Operation<CasResult> cas(String key, Value value, long token) {
+            return cas(utf8(key), value, token);
+        }
+
+        /** As {@link Violet#cas(String, Value, long)}. */
+        public static Operation<CasResult> cas(byte[] key, Value value, long token) {
+            return new Operation<>(new ItemCommand(Verb.SET).value(value).token(token).build(key), CasResult::new);
+        }
+
+        /** As {@link Violet#touch(String, Duration)}. */
+        public static Operation<Boolean> touch(String key, Duration ttl) {
+            return touch(utf8(key), ttl);
+        }
+
+        /** As {@link Violet#touch(String, Duration)}. */
+        public static Operation<Boolean> touch(byte[] key, Duration ttl) {
+            return new Operation<>(new ItemCommand(Verb.TOUCH).ttl(ttl).build(key), Violet::wasThere);
+        }
+
+        /** As {@link Violet#increment(String, long)}. */
+        public static Operation<OptionalLong> increment(String key, long delta) {
+            return increment(utf8(key), delta);
+        }
+
+        /** As {@link Violet#increment(String, long)}. */
+        public static Operation<OptionalLong> increment(byte[] key, long delta) {
+            return new Operation<>(new ItemCommand(Verb.INCREMENT).delta(delta).build(key), Violet::numberIfThere);
+        }
+
+        /** As {@link Violet#increment(String, long, long, Duration)}. */
+        public static Operation<Long> increment(String key, long delta, long initial, Duration ttl) {
+            return increment(utf8(key), delta, initial, ttl);
+        }
+
+        /** As {@link Violet#increment(String, long, long, Duration)}. */
+        public static Operation<Long> increment(byte[] key, long delta, long initial, Duration ttl) {
+            Command command = new ItemCommand(Verb.INCREMENT).delta(delta).initial(initial).ttl(ttl).build(key);
+            return new Operation<>(command, Violet::number);
+        }
+
+        /** As {@link Violet#decrement(String, long)}. */
+        public static Operation<OptionalLong> decrement(String key, long delta) {
+            return decrement(utf8(key), delta);
+        }
+
+        /** As {@link Violet#decrement(String, long)}. */
+        public static Operation<OptionalLong> decrement(byte[] key, long delta) {
+            return new Operation<>(new ItemCommand(Verb.DECREMENT).delta(delta).build(key), Violet::numberIfThere);
+        }
+
+        /** As {@link Violet#decrement(String, long, long, Duration)}. */
+        public static Operation<Long> decrement(String key, long delta, long initial, Duration ttl) {
+            return decrement(utf8(key), delta, initial, ttl);
+        }
+
+        /** As {@link Violet#decrement(String, long, long, Duration)}. */
+        public static Operation<Long> decrement(byte[] key, long delta, long initial, Duration ttl) {
+            Command command = new ItemCommand(Verb.DECREMENT).delta(delta).initial(initial).ttl(ttl).build(key);
+            return new Operation<>(command, Violet::number);
+        }
+
+        /** As {@link Violet#remove(String)}. */
+        public static Operation<Boolean> remove(String key) {
+            return remove(utf8(key));
+        }
+
+        /** As {@link Violet#remove(String)}. */
+        public static Operation<Boolean> remove(byte[] key) {
+            boolean isPlain = isPlainKey(key);
+            Command command = isPlain ? Command.plain(REMOVE, key, null) : new ItemCommand(Verb.REMOVE).build(key);
+            return new Operation<>(command, Violet::wasThere);
+        }
+
+        /** As {@link Violet#put(String, byte[])}. */
+        public static Operation<Void> put(String key, byte[] value) {
+            return put(utf8(key), value);
+        }
+
+        /** As {@link Violet#put(String, byte[])}. */
+        public static Operation<Void> put(byte[] key, byte[] value) {
+            Command command = value.length <= VALUE_BYTES_MAX && isPlainKey(key) ? Command.plain(PUT, key, value)
+                : new ItemCommand(Verb.SET).value(Value.of(value)).build(key);
+            return new Operation<>(command, reply -> {
+                succeed(reply);
+                return null;
+            });
+        }
+
+        private static boolean isPlainKey(byte[] key) {
+            checkKey(key, ITEM_KEY_BYTES_MAX);
+            return key.length <= KEY_BYTES_MAX;
+        }
+    }
+
+    /** The result or error of each operation of a batch. */
+    public static final class Results {
+        private final List<? extends Operation<?>> operations;
+        private final List<Request> requests;
+        /** Built on first use. */
+        private Map<Operation<?>, Integer> places;
+
+        private Results(List<? extends Operation<?>> operations, Call call) {
+            if (call.failure != null) {
+                throw call.failure;
+            }
+            this.operations = operations;
+            requests = call.requests;
+        }
+
+        /** The number of operations. */
+        public int size() {
+            return operations.size();
+        }
+
+        /** Returns the result of an operation, or throws its error. If it was given twice, the last one counts. */
+        public synchronized <T> T get(Operation<T> operation) {
+            if (places == null) {
+                places = new IdentityHashMap<>();
+                for (int place = 0; place < size(); place++) {
+                    places.put(operations.get(place), place);
+                }
+            }
+            if (!places.containsKey(operation)) {
+                throw new IllegalArgumentException("the operation is not in this batch");
+            }
+            return conclude(operation, places.get(operation));
+        }
+
+        /** Returns the result at this place, counted from 0, or throws its error. */
+        public Object get(int place) {
+            return conclude(operations.get(place), place);
+        }
+
+        /** The error at this place; empty if the operation has a result. */
+        public Optional<VioletException> error(int place) {
+            try {
+                get(place);
+                return Optional.empty();
+            } catch (VioletException error) {
+                return Optional.of(error);
+            }
+        }
+
+        private <T> T conclude(Operation<T> operation, int place) {
+            return operation.conclude.apply(requests.get(place).result());
+        }
+
+        private <T> List<T> all(List<Operation<T>> typed) {
+            List<T> results = new ArrayList<>();
+            TreeMap<Integer, VioletException> errors = new TreeMap<>();
+            for (Operation<T> operation : typed) {
+                try {
+                    results.add(conclude(operation, results.size()));
+                } catch (VioletException error) {
+                    errors.put(results.size(), error);
+                    results.add(null);
+                }
+            }
+            if (!errors.isEmpty()) {
+                throw new SomeFailedException(results, errors);
+            }
+            return results;
+        }
+    }
+
+    /** How a compare-and-set ended. */
+    public static final class CasResult {
+        /** The value was stored, the key has another token, or the key does not exist. */
+        public enum Outcome { STORED, CHANGED, MISSING }
+
+        private final Outcome outcome;
+        private final OptionalLong token;
+
+        private CasResult(Reply reply) {
+            outcome = reply.status == Status.CONFLICT ? Outcome.CHANGED
+                : wasThere(reply) ? Outcome.STORED : Outcome.MISSING;
+            token = outcome == Outcome.STORED ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
+        }
+
+        /** What happened. */
+        public Outcome outcome() {
+            return outcome;
+        }
+
+        /** The new token; empty if nothing was stored. */
+        public OptionalLong token() {
+            return token;
+        }
+    }
+
+    /** A part of a scan. */
+    public static final class Page {
+        private final List<byte[]> keys = new ArrayList<>();
+        private final Operation<Page> next;
+
+        private Page(byte[] prefix, Reply reply) {
+            succeed(reply);
+            ByteBuffer field = ByteBuffer.wrap(reply.value);
+            try {
+                byte[] cursor = take(field, field.get() & 0xff);
+                next = cursor.length == 0 ? null : operation(prefix, cursor);
+                while (field.hasRemaining()) {
+                    keys.add(take(field, field.get() & 0xff));
+                }
+            } catch (BufferUnderflowException truncated) {
+                throw malformed(reply);
+            }
+        }
+
+        private static Operation<Page> operation(byte[] prefix, byte[] cursor) {
+            checkLength("prefix", prefix, ITEM_KEY_BYTES_MAX);
+            ByteBuffer field = ByteBuffer.allocate(1 + cursor.length + prefix.length);
+            field.put((byte) cursor.length).put(cursor).put(prefix);
+            Command command = new Command(SCAN, new byte[0], field.array(), false);
+            return new Operation<>(command, reply -> new Page(prefix, reply));
+        }
+
+        /** The keys, which may be none even if more pages follow. */
+        public List<byte[]> keys() {
+            return keys;
+        }
+
+        /** Whether {@link Async#nextPage} has more. */
+        public boolean hasNext() {
+            return next != null;
+        }
+    }
+
     /** The settings of a client, which copies them when it is created. */
     public static final class Options {
-        private long[] waitsMs = WAITS_MS;
+        private long[] waitsMs = {};
+        private boolean isRouting = true;
         private long deadlineMs = NEVER;
         private int datagramBytes;
         private byte[] clientKey;
@@ -537,9 +1144,9 @@ public final class Violet implements AutoCloseable {
         /** The defaults. */
         public Options() {}
 
-        /** How long a reply is awaited after each attempt; if there are none, 6.45 s in five attempts. */
+        /** How long a reply is awaited after each attempt; by default this adapts, for 6.45 s in total. */
         public Options waits(Duration... waits) {
-            waitsMs = waits.length == 0 ? WAITS_MS : Arrays.stream(waits).mapToLong(Options::millis).toArray();
+            waitsMs = Arrays.stream(waits).mapToLong(Options::millis).toArray();
             return this;
         }
 
@@ -552,7 +1159,16 @@ public final class Violet implements AutoCloseable {
             return this;
         }
 
-        /** Limits batches and their replies. The default is 1,232, which needs no IP fragments; 8,192 on loopback. */
+        /** Whether requests go straight to their key's coordinator, even if it is not listed. On by default. */
+        public Options routing(boolean isOn) {
+            isRouting = isOn;
+            return this;
+        }
+
+        /**
+         * Limits batches, item writes and replies. The default is 1,232, which needs no IP fragments. On loopback it
+         * is 8,192, and applies only to batches.
+         */
         public Options datagramBytes(int bytes) {
             if (bytes < BATCH_BYTES_MIN || BATCH_BYTES_MAX < bytes) {
                 throw new IllegalArgumentException(
@@ -768,6 +1384,24 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** The thread was interrupted, and keeps its interrupt status. A write may still take effect. */
+    public static final class InterruptedCallException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        InterruptedCallException() {
+            super("the call was interrupted", null);
+        }
+    }
+
+    /** Too many asynchronous calls are unfinished. Nothing of this one was sent. */
+    public static final class QueueFullException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        QueueFullException(int operations, long bytes) {
+            super("the queue is full: " + operations + " operations with " + bytes + " bytes are unfinished", null);
+        }
+    }
+
     /** A counter was changed, but its new value was lost. Repeating the call would count twice. */
     public static final class NumberLostException extends VioletException {
         private static final long serialVersionUID = 1;
@@ -785,6 +1419,11 @@ public final class Violet implements AutoCloseable {
         RefusedException(String server, int code) {
             super(server + " answered: " + REFUSALS.getOrDefault(code, Status.name(code)), null);
             this.code = code;
+        }
+
+        RefusedException(Reply reply, String cause) {
+            super(reply.server + " answered: " + Status.name(reply.status) + "; " + cause, null);
+            code = reply.status;
         }
 
         /** The number of the error; {@link Status} has names for those that Violet sends. */
@@ -832,6 +1471,10 @@ public final class Violet implements AutoCloseable {
         public static final int CONFLICT = 0x40;
         /** The cluster has not activated record format 2, which items need. */
         public static final int NOT_ACTIVATED = 0x41;
+        /** The cluster does not allow scans. */
+        public static final int SCAN_DISABLED = 0x42;
+        /** Some keys may exist on no reachable node. */
+        public static final int SCAN_INCOMPLETE = 0x43;
 
         private static final String[] NAMES = {
             "success", "no such key", "out of space", "overload", "internal failure", "unknown command",
@@ -850,6 +1493,12 @@ public final class Violet implements AutoCloseable {
             if (code == NOT_ACTIVATED) {
                 return "record format 2 is not active; run `violet-client activate`, or set format=2";
             }
+            if (code == SCAN_DISABLED) {
+                return "scans are disabled; set scan=on";
+            }
+            if (code == SCAN_INCOMPLETE) {
+                return "the scan cannot be completed, because some keys may be on no reachable node";
+            }
             return 0 <= code && code < NAMES.length ? NAMES[code] : "code " + Integer.toUnsignedString(code);
         }
     }
@@ -862,8 +1511,34 @@ public final class Violet implements AutoCloseable {
         return Arrays.stream(texts).map(Violet::utf8).toArray(byte[][]::new);
     }
 
-    private static List<Request> requests(int command, byte[][] keys) {
-        return Arrays.stream(keys).map(key -> new Request(command, key, null)).collect(Collectors.toList());
+    private static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
+        return Arrays.stream(keys).map(create).collect(Collectors.toList());
+    }
+
+    private static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
+        List<T> operations = new ArrayList<>();
+        values.forEach((key, value) -> {
+            if (!(value instanceof byte[] || value instanceof String)) {
+                throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
+            }
+            operations.add(create.apply(utf8(key), value instanceof String ? utf8((String) value) : (byte[]) value));
+        });
+        return operations;
+    }
+
+    private static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
+        if (keys.length != values.length) {
+            throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
+        }
+        List<T> operations = new ArrayList<>();
+        for (int place = 0; place < keys.length; place++) {
+            operations.add(create.apply(keys[place], values[place]));
+        }
+        return operations;
+    }
+
+    private static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
+        return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
     }
 
     private static boolean succeed(Reply reply) {
@@ -878,7 +1553,19 @@ public final class Violet implements AutoCloseable {
     }
 
     private static Optional<byte[]> value(Reply reply) {
-        return wasThere(reply) ? Optional.of(reply.value) : Optional.empty();
+        return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
+    }
+
+    private static Optional<Item> item(Reply reply) {
+        return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+    }
+
+    private static OptionalLong tokenUnless(int status, Reply reply) {
+        return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+    }
+
+    private static OptionalLong numberIfThere(Reply reply) {
+        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
     }
 
     private static boolean hasMatched(Reply reply) {
@@ -925,41 +1612,36 @@ public final class Violet implements AutoCloseable {
         return bytes;
     }
 
-    private Reply ask(Request request) {
-        run(List.of(request));
-        return request.result();
+    private static <T> T first(Collection<T> ordered) {
+        return ordered.iterator().next();
     }
 
-    private <T> List<T> askMany(List<Request> requests, Function<Reply, T> conclude) {
-        if (!requests.isEmpty()) {
-            run(requests);
+    /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
+    private static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
+        map.put(key, value);
+        if (entriesMax < map.size()) {
+            map.remove(first(map.keySet()));
         }
-        List<T> results = new ArrayList<>();
-        TreeMap<Integer, VioletException> errors = new TreeMap<>();
-        for (Request request : requests) {
-            try {
-                results.add(conclude.apply(request.result()));
-            } catch (VioletException error) {
-                errors.put(results.size(), error);
-                results.add(null);
-            }
-        }
-        if (!errors.isEmpty()) {
-            throw new SomeFailedException(results, errors);
-        }
-        return results;
     }
 
-    /** The servers in random order, those that were silent at the end. */
-    private List<Server> turns() {
-        List<Server> turns = new ArrayList<>(servers);
-        Collections.shuffle(turns);
-        long now = nowMs();
-        silent.values().removeIf(until -> until <= now);
-        // Other threads may change it while this one sorts.
-        Set<SocketAddress> last = new HashSet<>(silent.keySet());
-        turns.sort(Comparator.comparing(server -> last.contains(server.address)));
-        return turns;
+    private static void closeQuietly(Closeable resource) {
+        try {
+            resource.close();
+        } catch (IOException ignored) {
+            // No result depends on it.
+        }
+    }
+
+    private Reply ask(Command command) {
+        return ask(new Operation<>(command, reply -> reply));
+    }
+
+    private <T> T ask(Operation<T> operation) {
+        return run(List.of(operation)).conclude(operation, 0);
+    }
+
+    private <T> List<T> askMany(List<Operation<T>> operations) {
+        return run(operations).all(operations);
     }
 
     /** Starts a round of lookups, unless one is running or the last began too recently. Returns its thread, or null. */
@@ -1006,25 +1688,64 @@ public final class Violet implements AutoCloseable {
         return servers.stream().map(server -> server.address).collect(Collectors.toSet());
     }
 
-    /** Gives each request its reply or an error. */
-    private void run(List<Request> requests) {
-        if (isClosed) {
-            throw new IllegalStateException("the client is closed");
+    /** Runs a blocking call on the caller's thread. */
+    private Results run(List<? extends Operation<?>> operations) {
+        Call call = new Call(operations);
+        if (operations.isEmpty()) {
+            return new Results(operations, call);
         }
-        Channel channel = idle.poll();
+        checkRunning();
+        Engine engine = borrowEngine();
+        boolean isReusable = false;
         try {
-            channel = channel == null ? new Channel(clientKey) : channel;
-            new Call(channel, requests).run();
+            call.startMs = nowMs();
+            engine.submit(call);
+            engine.advance();
+            while (0 < call.unfinished) {
+                checkRunning();
+                engine.await(NEVER);
+                engine.advance();
+            }
+            isReusable = true;
         } catch (IOException error) {
-            throw new VioletException("cannot open a socket: " + error.getMessage(), error);
+            throw new VioletException("cannot wait for replies: " + error.getMessage(), error);
         } finally {
-            if (channel != null) {
-                idle.push(channel);
+            if (isReusable) {
+                idle.push(engine);
+            } else {
+                engine.close();
             }
             if (isClosed) {
                 close();
             }
         }
+        return new Results(operations, call);
+    }
+
+    private void checkRunning() {
+        if (isClosed) {
+            throw closed();
+        }
+        if (Thread.currentThread().isInterrupted()) {
+            throw new InterruptedCallException();
+        }
+    }
+
+    private static IllegalStateException closed() {
+        return new IllegalStateException("the client is closed");
+    }
+
+    private Engine borrowEngine() {
+        Engine engine = idle.poll();
+        if (engine == null) {
+            try {
+                engine = new Engine();
+            } catch (IOException error) {
+                throw new VioletException("cannot open a socket: " + error.getMessage(), error);
+            }
+            engines.add(engine);
+        }
+        return engine;
     }
 
     private static boolean startsWith(byte[] bytes, byte[] prefix) {
@@ -1062,39 +1783,74 @@ public final class Violet implements AutoCloseable {
         System.getLogger(Violet.class.getName()).log(System.Logger.Level.WARNING, text);
     }
 
-    private static byte[] newId() {
-        byte[] id = new byte[ID_BYTES];
-        RANDOM.nextBytes(id);
-        return id;
-    }
-
     /** Time since the class was loaded. */
     private static long nowMs() {
         return (System.nanoTime() - START) / 1_000_000;
     }
 
-    /** A socket with its session and its cookies. One call uses it at a time, so no counter is shared. */
+    /** Fetches the pages of a scan as they are needed. */
+    private final class ScanIterator implements Iterator<byte[]> {
+        private Iterator<byte[]> keys = Collections.emptyIterator();
+        private Operation<Page> nextPage;
+
+        ScanIterator(Operation<Page> firstPage) {
+            nextPage = firstPage;
+        }
+
+        @Override
+        public boolean hasNext() {
+            while (!keys.hasNext() && nextPage != null) {
+                Page page = ask(nextPage);
+                keys = page.keys.iterator();
+                nextPage = page.next;
+            }
+            return keys.hasNext();
+        }
+
+        @Override
+        public byte[] next() {
+            if (!hasNext()) {
+                throw new NoSuchElementException("the scan has ended");
+            }
+            return keys.next();
+        }
+    }
+
+    /** A UDP socket with its cookies. One thread uses it at a time, so no counter is shared. */
     private static final class Channel {
         /** It is not connected, because any member may reply. */
-        final DatagramSocket socket = new DatagramSocket();
-        final byte[] buffer = new byte[DATAGRAM_BYTES_MAX];
-        final Session session = new Session();
+        private final DatagramChannel socket = DatagramChannel.open();
+        final ByteBuffer buffer = ByteBuffer.allocate(DATAGRAM_BYTES_MAX);
         final Map<SocketAddress, Grant> grants = new HashMap<>();
         final int windowBytes;
         private final Mac clientKey;
 
-        Channel(byte[] clientKey) throws IOException {
-            this.clientKey = clientKey == null ? null : Wire.mac(clientKey);
+        Channel(Selector selector, Mac clientKey) throws IOException {
+            this.clientKey = clientKey;
+            socket.configureBlocking(false).register(selector, SelectionKey.OP_READ);
+            socket.bind(null);
             try {
-                socket.setReceiveBufferSize(SOCKET_BUFFER_BYTES);
-                socket.setSendBufferSize(SOCKET_BUFFER_BYTES);
+                resizeBuffers(SOCKET_BUFFER_BYTES);
             } catch (IOException refused) {
                 // Some systems refuse a size that Linux would cap.
-                socket.setReceiveBufferSize(DATAGRAM_BYTES_MAX);
-                socket.setSendBufferSize(DATAGRAM_BYTES_MAX);
+                resizeBuffers(DATAGRAM_BYTES_MAX);
             }
             // The kernel's bookkeeping also takes room. On Linux, Java reports only half of the buffer.
-            windowBytes = Math.min(socket.getReceiveBufferSize() / 2, WINDOW_BYTES_MAX);
+            windowBytes = Math.min(socket.getOption(StandardSocketOptions.SO_RCVBUF) / 2, WINDOW_BYTES_MAX);
+        }
+
+        private void resizeBuffers(int bytes) throws IOException {
+            socket.setOption(StandardSocketOptions.SO_RCVBUF, bytes).setOption(StandardSocketOptions.SO_SNDBUF, bytes);
+        }
+
+        /** Reads a datagram into the buffer. Returns its sender, or null if none has arrived. */
+        InetSocketAddress receive() {
+            try {
+                return (InetSocketAddress) socket.receive(buffer.clear());
+            } catch (IOException nothing) {
+                // Windows reports an ICMP error.
+                return null;
+            }
         }
 
         /** Sends a datagram, sealed if the server has issued a cookie. */
@@ -1104,7 +1860,12 @@ public final class Violet implements AutoCloseable {
                 int ageMs = (int) (now - grant.receivedAtMs);
                 datagram = Wire.seal(grant.key, ++grant.counter, ageMs, grant.cookie, datagram);
             }
-            socket.send(new DatagramPacket(datagram, datagram.length, server.address));
+            try {
+                // A full socket buffer drops the datagram, as the network might.
+                socket.send(ByteBuffer.wrap(datagram), server.address);
+            } catch (UnsupportedAddressTypeException error) {
+                throw new IOException("IPv6 is not available", error);
+            }
         }
 
         /** Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend. */
@@ -1114,6 +1875,7 @@ public final class Violet implements AutoCloseable {
                 grants.remove(server.address);
                 return false;
             }
+            grants.values().removeIf(old -> 2 * COOKIE_USED_FOR_MS < now - old.receivedAtMs);
             Grant grant = grants.get(server.address);
             // A duplicated refusal must not reset the counter.
             if (grant == null || !Arrays.equals(grant.cookie, refusal.value)) {
@@ -1154,10 +1916,49 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** What to ask a server. It is immutable. */
+    private static final class Command {
+        final int code;
+        /** Empty for a scan. */
+        final ByteBuffer key;
+        /** The value field, or null. That of an item command contains the key. */
+        final byte[] field;
+        final boolean isWrite;
+
+        Command(int code, byte[] key, byte[] field, boolean isWrite) {
+            this.code = code;
+            this.key = ByteBuffer.wrap(key.clone());
+            this.field = field;
+            this.isWrite = isWrite;
+        }
+
+        static Command plain(int code, byte[] key, byte[] value) {
+            checkKey(key, KEY_BYTES_MAX);
+            return new Command(code, key, value == null ? null : value.clone(), code != GET && code != GET_SIBLINGS);
+        }
+
+        boolean isBatchable() {
+            return code <= REMOVE || code == ITEM;
+        }
+
+        int bytes() {
+            return key.capacity() + (field == null ? 0 : field.length);
+        }
+
+        /** The length of an item's value; 0 for other commands. */
+        int valueBytes() {
+            return code == ITEM ? field.length - ItemCommand.HEAD_BYTES - key.capacity() : 0;
+        }
+
+        byte[] payload() {
+            return Wire.payload(code, code == ITEM || code == SCAN ? null : key.array(), field);
+        }
+    }
+
     /** What an item command does, in the order of the codes. */
     private enum Verb { GET, SET, ADD, REPLACE, APPEND, PREPEND, REMOVE, TOUCH, INCREMENT, DECREMENT }
 
-    /** Checks the arguments of an item command and builds its request. */
+    /** Checks the arguments of an item command and encodes it. */
     private static final class ItemCommand {
         private static final int HEAD_BYTES = 39;
         private static final int HAS_INITIAL = 1;
@@ -1179,7 +1980,7 @@ public final class Violet implements AutoCloseable {
         }
 
         ItemCommand value(Value value) {
-            checkLength("value", value.bytes, ITEM_VALUE_BYTES_MAX);
+            checkLength("value", value.bytes, LARGE_VALUE_BYTES_MAX);
             bytes = value.bytes;
             flags = value.flags;
             return ttl(value.ttl);
@@ -1218,12 +2019,12 @@ public final class Violet implements AutoCloseable {
             return this;
         }
 
-        Request request(byte[] key) {
+        Command build(byte[] key) {
             checkKey(key, ITEM_KEY_BYTES_MAX);
             ByteBuffer field = littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
             field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
             field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
-            return new Request(key, field.array(), verb);
+            return new Command(ITEM, key, field.array(), verb != Verb.GET);
         }
 
         /** The server would read a negative number as a very large one. */
@@ -1235,56 +2036,51 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A request for one key. It keeps its ID in and out of batches, so that it is executed once. */
+    /** The progress of one operation. It keeps its ID in and out of batches, so that it is executed once. */
     private static final class Request {
-        final byte[] key;
-        final byte[] payload;
-        final boolean isWrite;
-        /** Only Violet has this command. */
-        final boolean isExtension;
+        final Call call;
+        /** A plain GET becomes an item command if the value is too long for it. */
+        Command command;
         ByteBuffer id;
-        byte[] datagram;
+        /** Its position among the writes of its session. */
+        long writeNumber;
         Reply reply;
         VioletException error;
-        /** The next write of the same key, which waits for this one. */
-        Request successor;
-        Flight flight;
+        boolean isOpen = true;
+        boolean isAdmitted;
         /** The servers in the order in which they are tried. */
         List<Server> servers;
         int turn;
-        /** Timeouts since it was first sent alone, or since the last overload pause. */
-        int timeouts;
         int sent;
         int pauses;
+        /** Overload replies after which it went to the next server without a pause. */
+        int skippedPauses;
+        /** The last moment at which a write may be resent. */
         long sendByMs = NEVER;
+
+        byte[] datagram;
+        /** The queue in which it waits for room in the window. */
+        Deque<Request> lane;
+        Flight flight;
+        /** When the retry schedule began. An overload pause restarts it. */
+        long scheduleStartMs = NEVER;
+        int timeouts;
         boolean isAlone;
         /** It is a write with an attempt that timed out. */
         boolean mayHaveExecuted;
-        boolean wasInSilentBatch;
+        /** The server that did not answer its batch. */
+        SocketAddress silentBatchServer;
         /** It was resent early because the server list changed. */
         boolean wasRedirected;
 
-        Request(int command, byte[] key, byte[] value) {
-            checkKey(key, KEY_BYTES_MAX);
-            if (value != null) {
-                checkLength("value", value, VALUE_BYTES_MAX);
-            }
-            this.key = key;
-            isWrite = command != GET && command != GET_SIBLINGS;
-            isExtension = REMOVE < command;
-            payload = Wire.payload(command, key, value);
-        }
+        /** Null unless it travels over TCP. */
+        Transfer transfer;
+        /** Why it travels as a datagram although it exceeds the limit. */
+        String streamFailure;
 
-        /** An item command, whose key is inside the value field. */
-        Request(byte[] key, byte[] field, Verb verb) {
-            this.key = key;
-            isWrite = verb != Verb.GET;
-            isExtension = true;
-            payload = Wire.payload(ITEM, null, field);
-        }
-
-        boolean isOpen() {
-            return reply == null && error == null;
+        Request(Call call, Command command) {
+            this.call = call;
+            this.command = command;
         }
 
         Server server() {
@@ -1294,6 +2090,13 @@ public final class Violet implements AutoCloseable {
         Reply result() {
             if (error != null) {
                 throw error;
+            }
+            if (reply.status == Status.UNKNOWN_COMMAND && (command.code == ITEM || command.code == SCAN)) {
+                String feature = command.code == SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
+                throw new RefusedException(reply, "it does not support " + feature + " and needs an upgrade");
+            }
+            if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
+                throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);
             }
             return reply;
         }
@@ -1308,10 +2111,514 @@ public final class Violet implements AutoCloseable {
         /** Null when the server does not say. */
         Integer overloadWaitMs;
         final String server;
+        /** It answers an item command, so the value starts with metadata. */
+        boolean isItem;
 
         Reply(byte[] id, String server) {
             this.id = id;
             this.server = server;
+        }
+    }
+
+    /** The requests of one method call, which share a deadline. */
+    private static final class Call {
+        final List<Request> requests = new ArrayList<>();
+        long startMs;
+        int unfinished;
+        /** Checks the longest value against a stream's greeting, and is never sent. Null once that has passed. */
+        Request sizeCheck;
+        /** Requests that wait for the size check. */
+        final List<Request> held = new ArrayList<>();
+        /** Set if the call failed as a whole. */
+        RuntimeException failure;
+        /** Runs on the engine's thread; null for a blocking call. */
+        Runnable onDone;
+
+        Call(List<? extends Operation<?>> operations) {
+            int longest = ITEM_VALUE_BYTES_MAX;
+            for (Operation<?> operation : operations) {
+                requests.add(new Request(this, operation.command));
+                if (longest < operation.command.valueBytes()) {
+                    longest = operation.command.valueBytes();
+                    sizeCheck = new Request(this, operation.command);
+                }
+            }
+            unfinished = requests.size();
+        }
+    }
+
+    /** Orders the requests for one key: a write waits for all earlier ones, and a read for earlier writes. */
+    private static final class KeyQueue {
+        final Set<Request> blocked = new LinkedHashSet<>();
+        int running;
+        private boolean isWriting;
+
+        boolean tryStart(Request request) {
+            if (0 < running && (isWriting || request.command.isWrite)) {
+                return false;
+            }
+            running++;
+            isWriting = request.command.isWrite;
+            return true;
+        }
+    }
+
+    /**
+     * Runs calls on non-blocking sockets. One thread drives it at a time, by alternating {@link #advance} and
+     * {@link #await}: the caller of a blocking method, or the {@link EventLoop}.
+     *
+     * <p>A request waits for earlier ones on its key, then for admission, and then belongs to {@link Datagrams} or
+     * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
+     */
+    private final class Engine {
+        final Selector selector = Selector.open();
+        /** Also runs if an unclosed client is garbage collected. */
+        private final Cleaner.Cleanable sockets = CLEANER.register(this, new SocketCloser(selector));
+        final Mac mac = clientKey == null ? null : Wire.mac(clientKey);
+        final Datagrams datagrams;
+        final Streams streams = new Streams(this);
+        /** Oldest first, which is also the order of their deadlines. */
+        final Set<Call> calls = new LinkedHashSet<>();
+        /** Requests with an ID and no answer. */
+        final Map<ByteBuffer, Request> pending = new HashMap<>();
+        private final Map<ByteBuffer, KeyQueue> keys = new HashMap<>();
+        private final Set<Request> ready = new LinkedHashSet<>();
+        /** Requests that wait for an overloaded server, and until when. */
+        private final Map<Request, Long> paused = new LinkedHashMap<>();
+        private final Session session = new Session();
+        /** Writes with an ID and no answer, oldest first. */
+        private final Set<Request> openWrites = new LinkedHashSet<>();
+        private long writes;
+        private int admitted;
+        private final long idPrefix = RANDOM.nextLong();
+        private final SplittableRandom idSuffixes = new SplittableRandom(RANDOM.nextLong());
+        /** The client's list as this engine last saw it. */
+        private List<Server> listed = List.of();
+        /** Whether datagrams must avoid IP fragments. */
+        boolean isLimited;
+        int datagramBytesMax;
+        /** The list has names, and nothing was answered since the last timeout. */
+        boolean isStalled;
+        long progressAtMs;
+        /** Nothing is due before this. */
+        private long timerMs = NEVER;
+        private String overloadedServer;
+        IOException sendError;
+
+        Engine() throws IOException {
+            try {
+                datagrams = new Datagrams(this);
+            } catch (IOException error) {
+                sockets.clean();
+                throw error;
+            }
+            onNewServers();
+        }
+
+        void close() {
+            engines.remove(this);
+            sockets.clean();
+        }
+
+        void submit(Call call) {
+            if (calls.isEmpty()) {
+                overloadedServer = null;
+                sendError = null;
+                datagrams.resetWindow();
+            }
+            calls.add(call);
+            wakeAt(call.startMs + Math.min(deadlineMs, timeouts.outageMs));
+            if (call.sizeCheck != null) {
+                ready.add(call.sizeCheck);
+            }
+            for (Request request : call.requests) {
+                KeyQueue queue = keys.get(request.command.key);
+                if (queue == null) {
+                    queue = new KeyQueue();
+                    keys.put(request.command.key, queue);
+                }
+                if (queue.blocked.isEmpty() && queue.tryStart(request)) {
+                    makeReady(request);
+                } else {
+                    queue.blocked.add(request);
+                }
+            }
+        }
+
+        private void makeReady(Request request) {
+            (request.call.sizeCheck == null ? ready : request.call.held).add(request);
+        }
+
+        /** Runs the timers that are due, and sends what can be sent. */
+        void advance() throws IOException {
+            long now = nowMs();
+            if (timerMs <= now) {
+                // Replies that have already arrived are read first, in case this process was paused.
+                await(now);
+                onTimer(now);
+            }
+            if (listed != servers) {
+                onNewServers();
+            }
+            if (!calls.isEmpty()) {
+                datagrams.sendInquiries(now);
+                if (isStalled) {
+                    refresh(now);
+                    wakeAt(now + REFRESH_POLL_INTERVAL_MS);
+                }
+            }
+            do {
+                admit();
+                streams.transmit();
+                datagrams.transmit();
+            } while (canAdmit());
+        }
+
+        /** Waits for input, a timer, an interrupt or a wakeup, and handles the input. */
+        void await(long untilMs) throws IOException {
+            long waitMs = Math.min(timerMs, untilMs) - nowMs();
+            if (0 < (waitMs <= 0 ? selector.selectNow() : selector.select(waitMs))) {
+                datagrams.receive();
+                streams.receive(selector.selectedKeys());
+                selector.selectedKeys().clear();
+            }
+        }
+
+        void wakeAt(long dueMs) {
+            timerMs = Math.min(timerMs, dueMs);
+        }
+
+        /** Moves pending requests to the new list. */
+        private void onNewServers() {
+            Set<SocketAddress> old = addresses(listed);
+            listed = servers;
+            boolean isLoopback = listed.stream().allMatch(server -> server.address.getAddress().isLoopbackAddress());
+            isLimited = 0 < datagramBytes || !isLoopback;
+            datagramBytesMax =
+                0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+            Set<SocketAddress> current = addresses(listed);
+            boolean hasGained = !old.containsAll(current);
+            List<Server> turns = router.turns();
+            for (Request request : pending.values()) {
+                request.servers = turns;
+                request.turn = 0;
+                request.silentBatchServer = null;
+                Flight flight = request.flight;
+                // Resending restarts the timer, so a list that keeps changing could prevent the timeout.
+                if (flight != null && !request.wasRedirected && hasGained
+                        && (!current.contains(flight.server.address) || 0 < request.timeouts)) {
+                    request.wasRedirected = true;
+                    datagrams.requeue(List.of(request), request.isAlone);
+                } else if (request.lane != null) {
+                    datagrams.requeue(List.of(request), request.isAlone);
+                }
+            }
+        }
+
+        private int pendingMax() {
+            return hasBatchReply ? PENDING_MAX : FIRST_PENDING_MAX;
+        }
+
+        private int lag() {
+            return openWrites.isEmpty() ? 0 : (int) (writes - first(openWrites).writeNumber);
+        }
+
+        private int room() {
+            return Math.min(pendingMax() - admitted, LAG_MAX - lag());
+        }
+
+        /** Admitting a few requests at a time would shrink the batches. */
+        private boolean canAdmit() {
+            return !ready.isEmpty() && pendingMax() / 4 <= room();
+        }
+
+        private void admit() {
+            if (!canAdmit()) {
+                return;
+            }
+            while (!ready.isEmpty() && BATCH_REQUESTS_MAX <= room()) {
+                List<Server> turns = router.turns();
+                for (int count = 0; count < BATCH_REQUESTS_MAX && !ready.isEmpty(); count++) {
+                    start(first(ready), turns);
+                }
+            }
+        }
+
+        private void start(Request request, List<Server> turns) {
+            ready.remove(request);
+            request.isAdmitted = true;
+            admitted++;
+            Command command = request.command;
+            request.servers = router.route(command.key.array(), turns);
+            if (command.isWrite && request != request.call.sizeCheck) {
+                identify(request, session.nextId(lag()));
+                request.writeNumber = writes++;
+                openWrites.add(request);
+            } else {
+                identify(request, newId());
+            }
+            boolean needsFragments = isLimited && command.code == ITEM
+                && datagramBytesMax < SEAL_BYTES + ENVELOPE_BYTES_MAX + command.field.length;
+            if (ITEM_VALUE_BYTES_MAX < command.valueBytes() || needsFragments && streamsFromMs <= nowMs()) {
+                streams.add(request);
+            } else {
+                request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
+                datagrams.add(request);
+            }
+        }
+
+        byte[] newId() {
+            return ByteBuffer.allocate(ID_BYTES).putLong(idPrefix).putLong(idSuffixes.nextLong()).array();
+        }
+
+        /** A copy of an ID that starts with a magic prefix and the datagram limit. */
+        byte[] limitedId(byte[] magic, byte[] id) {
+            return ByteBuffer.wrap(id.clone()).put(magic).putShort((short) datagramBytesMax).array();
+        }
+
+        /** The ID that a reply answers. A read has the limited form only when alone, because batches reject it. */
+        ByteBuffer requestId(Reply reply) {
+            boolean isLimitedRead = reply.id.length == ID_BYTES && startsWith(reply.id, READ_MAGIC);
+            return isLimitedRead ? ByteBuffer.wrap(reply.id.clone()).putLong(0, idPrefix) : ByteBuffer.wrap(reply.id);
+        }
+
+        private void identify(Request request, byte[] id) {
+            pending.remove(request.id);
+            request.id = ByteBuffer.wrap(id);
+            request.datagram = null;
+            pending.put(request.id, request);
+        }
+
+        void onAnswer(Request request, Reply reply) {
+            if (reply.status == Status.OVERLOAD) {
+                onOverload(request, reply);
+                return;
+            }
+            progressAtMs = nowMs();
+            overloadedServer = null;
+            isStalled = false;
+            router.onAnswer();
+            Command command = request.command;
+            if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
+                    && request.transfer == null && request.streamFailure == null) {
+                escalate(request);
+                return;
+            }
+            reply.isItem = command.code == ITEM;
+            request.reply = reply;
+            release(request);
+        }
+
+        /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
+        private void escalate(Request request) {
+            withdraw(request);
+            byte[] key = request.command.key.array();
+            request.servers = router.route(key, router.turns());
+            request.turn = 0;
+            request.sent = 0;
+            request.timeouts = 0;
+            request.scheduleStartMs = NEVER;
+            identify(request, newId());
+            if (request.command.code == GET) {
+                request.command = new ItemCommand(Verb.GET).build(key);
+                datagrams.requeue(List.of(request), true);
+            } else {
+                streams.add(request);
+            }
+        }
+
+        private void onOverload(Request request, Reply reply) {
+            if (request.lane != null || paused.containsKey(request)) {
+                // A retry is already scheduled.
+                return;
+            }
+            overloadedServer = reply.server;
+            int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
+            // The server is starting, or its pause would use up the deadline. Another one may answer now.
+            if (timeouts.isAdaptive() && (reply.overloadWaitMs == null || timeouts.shareMs < waitMs)
+                    && request.skippedPauses < Math.min(request.servers.size(), DEADLINE_SERVERS) - 1) {
+                router.suspect(request.server());
+                request.skippedPauses++;
+                resume(request);
+            } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
+                fail(request, new OverloadedException(reply.server + " is overloaded"));
+            }
+        }
+
+        /** Schedules a fresh start. Returns false if the request has had too many, or would be too old. */
+        boolean pause(Request request, long waitMs) {
+            long until = nowMs() + waitMs;
+            if (request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
+                return false;
+            }
+            withdraw(request);
+            request.pauses++;
+            paused.put(request, until);
+            wakeAt(until);
+            return true;
+        }
+
+        private void resume(Request request) {
+            withdraw(request);
+            request.turn++;
+            if (request.transfer != null) {
+                streams.restart(request);
+                return;
+            }
+            request.timeouts = 0;
+            request.scheduleStartMs = NEVER;
+            // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
+            // ID, because a new one could execute it twice. So does a write that another server may have executed.
+            if (!hasBatchReply && request.command.code <= REMOVE && !request.mayHaveExecuted) {
+                identify(request, newId());
+            }
+            datagrams.requeue(List.of(request), true);
+        }
+
+        private void onTimer(long now) {
+            timerMs = NEVER;
+            expireCalls(now);
+            for (Request request : new ArrayList<>(paused.keySet())) {
+                long until = paused.getOrDefault(request, NEVER);
+                if (until <= now) {
+                    resume(request);
+                } else {
+                    wakeAt(until);
+                }
+            }
+            datagrams.onTimer(now);
+            streams.onTimer(now);
+        }
+
+        private void expireCalls(long now) {
+            Map<Call, VioletException> expired = new LinkedHashMap<>();
+            for (Call call : calls) {
+                long endMs = deadlineMs == NEVER ? NEVER : call.startMs + deadlineMs;
+                long outageAtMs = Math.max(call.startMs, progressAtMs) + timeouts.outageMs;
+                Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
+                if (endMs <= now) {
+                    expired.put(call, timedOut("no reply within the deadline of " + deadlineMs + " ms", call));
+                } else if (now < outageAtMs) {
+                    wakeAt(Math.min(endMs, outageAtMs));
+                    break;
+                } else if (lone != null && 0 < lone.sent && lone.transfer == null) {
+                    // Its retry schedule ends it.
+                    wakeAt(endMs);
+                } else if (overloadedServer == null) {
+                    expired.put(call, timedOut("no server replied for " + timeouts.outageMs + " ms", call));
+                } else {
+                    expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
+                }
+            }
+            for (Map.Entry<Call, VioletException> entry : expired.entrySet()) {
+                end(entry.getKey(), entry.getValue());
+            }
+        }
+
+        void timeOut(Request request) {
+            String asked =
+                request.servers.stream().limit(request.turn + 1).map(one -> one.name).collect(Collectors.joining(", "));
+            String times = request.sent == 1 ? "1 attempt" : request.sent + " attempts";
+            String size = request.streamFailure == null ? "" : "; it needs IP fragments, as " + request.streamFailure;
+            fail(request, timedOut("no reply from " + asked + " after " + times + size, request.call));
+        }
+
+        private TimedOutException timedOut(String what, Call call) {
+            String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
+            String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
+            return new TimedOutException(what + why + stream, sendError);
+        }
+
+        void onSizeChecked(Call call) {
+            forget(call.sizeCheck);
+            call.sizeCheck = null;
+            ready.addAll(call.held);
+        }
+
+        void fail(Request request, VioletException error) {
+            if (request == request.call.sizeCheck) {
+                abort(request.call, error);
+            } else {
+                request.error = error;
+                release(request);
+            }
+        }
+
+        /** Fails a call as a whole, unless it has finished. */
+        void abort(Call call, RuntimeException failure) {
+            if (calls.contains(call)) {
+                call.failure = failure;
+                end(call, null);
+            }
+        }
+
+        private void end(Call call, VioletException error) {
+            if (call.sizeCheck != null) {
+                forget(call.sizeCheck);
+            }
+            for (Request request : call.requests) {
+                if (request.isOpen) {
+                    fail(request, error);
+                }
+            }
+        }
+
+        /** Takes a request out of whatever carries it or delays it. */
+        private void withdraw(Request request) {
+            datagrams.detach(request);
+            streams.detach(request);
+            paused.remove(request);
+        }
+
+        private void forget(Request request) {
+            withdraw(request);
+            ready.remove(request);
+            pending.remove(request.id);
+            openWrites.remove(request);
+            admitted -= request.isAdmitted ? 1 : 0;
+            request.datagram = null;
+            request.isOpen = false;
+        }
+
+        /** Forgets a finished request, and unblocks those that waited for it. */
+        private void release(Request request) {
+            forget(request);
+            KeyQueue queue = keys.get(request.command.key);
+            if (!queue.blocked.remove(request)) {
+                queue.running--;
+            }
+            while (!queue.blocked.isEmpty() && queue.tryStart(first(queue.blocked))) {
+                Request next = first(queue.blocked);
+                queue.blocked.remove(next);
+                makeReady(next);
+            }
+            if (queue.running == 0) {
+                keys.remove(request.command.key);
+            }
+            Call call = request.call;
+            if (--call.unfinished == 0) {
+                calls.remove(call);
+                if (call.onDone != null) {
+                    call.onDone.run();
+                }
+            }
+        }
+    }
+
+    /** Closes a selector and its sockets. Its keys have no attachments, which would keep the engine reachable. */
+    private static final class SocketCloser implements Runnable {
+        private final Selector selector;
+
+        SocketCloser(Selector selector) {
+            this.selector = selector;
+        }
+
+        @Override
+        public void run() {
+            for (SelectionKey key : new ArrayList<>(selector.keys())) {
+                closeQuietly(key.channel());
+            }
+            closeQuietly(selector);
         }
     }
 
@@ -1320,10 +2627,11 @@ public final class Violet implements AutoCloseable {
         final ByteBuffer id;
         final byte[] datagram;
         final List<Request> requests;
-        final Server server;
         final int cost;
+        Server server;
         int unanswered;
         int challenges;
+        long sentAtMs;
         long dueMs;
 
         Flight(ByteBuffer id, byte[] datagram, List<Request> requests, int cost) {
@@ -1339,444 +2647,93 @@ public final class Violet implements AutoCloseable {
             return 1 < requests.size();
         }
 
+        Workload workload() {
+            Command command = requests.get(0).command;
+            return isBatch() || command.code == SCAN ? Workload.BULK : command.isWrite ? Workload.WRITE : Workload.READ;
+        }
+
         List<Request> remaining() {
-            return requests.stream().filter(request -> request.flight == this).collect(Collectors.toList());
+            List<Request> remaining = new ArrayList<>();
+            for (Request request : requests) {
+                if (request.flight == this) {
+                    remaining.add(request);
+                }
+            }
+            return remaining;
+        }
+    }
+
+    /** A probe or a request for the placement. No call waits for it, and the {@link Router} repeats it if needed. */
+    private static final class Inquiry {
+        final Server server;
+        final int code;
+        final byte[] key;
+        int challenges;
+
+        Inquiry(Server server, int code, byte[] key) {
+            this.server = server;
+            this.code = code;
+            this.key = key;
         }
     }
 
     /**
-     * Runs requests of one command through a sliding window.
-     *
-     * <p>A request waits in the queue, leaves in a flight, and returns to the front of the queue if that times out.
-     * Replies are matched by the request's own ID, so a late one still counts.
+     * Sends an engine's requests over UDP through a sliding window. A request waits in the lane of its server, leaves
+     * in a flight, and returns to the front of a lane if that times out.
      */
-    private final class Call {
+    private final class Datagrams {
+        private final Engine engine;
         private final Channel channel;
-        private final List<Request> requests;
-        private final Deque<Request> queue = new ArrayDeque<>();
-        /** Requests with an ID and no answer. */
-        private final Map<ByteBuffer, Request> pending = new HashMap<>();
-        /** All requests with an ID, from the oldest pending one on. */
-        private final Deque<Request> unacknowledged = new ArrayDeque<>();
+        private final Map<SocketAddress, Deque<Request>> lanes = new LinkedHashMap<>();
         private final Map<ByteBuffer, Flight> flights = new LinkedHashMap<>();
-        /** Requests that wait for an overloaded server, and until when. */
-        private final Map<Request, Long> paused = new LinkedHashMap<>();
-        /** Servers that have missed a retry as well. */
-        private final Set<SocketAddress> unresponsive = new HashSet<>();
-        private final long endMs = deadlineMs == NEVER ? NEVER : nowMs() + deadlineMs;
-        /** The time for one batch and one retry schedule. */
-        private final long patienceMs = waitsMs[0] + Arrays.stream(waitsMs).sum();
-        /** The client's list as this call last saw it. */
-        private List<Server> listed = servers;
-        /** The list has names, and nothing was answered since the last timeout. */
-        private boolean isStalled;
-        private long answeredAtMs;
-        /** No flight or pause ends before this. */
-        private long timerMs = NEVER;
-        private int unfinished;
+        private final Map<ByteBuffer, Inquiry> inquiries = new LinkedHashMap<>();
+        private final Pieces pieces = new Pieces();
         private int inFlightBytes;
         private int windowBytes;
-        /** A decaying maximum of the size of a reply; 0 while it is unknown. */
+        /** A decaying maximum of the size of a read's reply; 0 while it is unknown. */
         private int replyBytes;
-        private boolean hasBatchReply;
-        private String overloadedServer;
-        private IOException sendError;
 
-        Call(Channel channel, List<Request> requests) {
-            this.channel = channel;
-            this.requests = requests;
-            unfinished = requests.size();
+        Datagrams(Engine engine) throws IOException {
+            this.engine = engine;
+            channel = new Channel(engine.selector, engine.mac);
+        }
+
+        void resetWindow() {
             windowBytes = channel.windowBytes;
-            replyBytes = requests.get(0).isWrite ? REPLY_OVERHEAD_BYTES : 0;
-            Map<ByteBuffer, Request> last = new HashMap<>();
-            for (Request request : requests) {
-                Request before = request.isWrite ? last.put(ByteBuffer.wrap(request.key), request) : null;
-                if (before == null) {
-                    queue.add(request);
-                } else {
-                    before.successor = request;
-                }
-            }
-            answeredAtMs = nowMs();
+            replyBytes = 0;
         }
 
-        void run() {
-            while (0 < unfinished) {
-                long now = nowMs();
-                if (Math.min(endMs, outageAtMs()) <= now) {
-                    VioletException error = endMs <= now
-                        ? timedOut("no reply within the deadline of " + deadlineMs + " ms") : outage();
-                    requests.stream().filter(Request::isOpen).forEach(request -> request.error = error);
-                    return;
-                }
-                if (timerMs <= now) {
-                    onTimer(now);
-                }
-                if (listed != servers) {
-                    onNewServers();
-                }
-                if (isStalled) {
-                    refresh(now);
-                }
-                transmit();
-                long wakeMs = isStalled ? Math.min(endMs, now + REFRESH_POLL_INTERVAL_MS) : endMs;
-                // Replies that have already arrived are read before any timer runs, in case this process was paused.
-                for (int count = 0; count < DRAIN_MAX && 0 < unfinished; count++) {
-                    if (!receive(Math.min(dueMs(), wakeMs)) || nowMs() < dueMs() || endMs <= nowMs()) {
-                        break;
-                    }
-                }
-            }
+        void add(Request request) {
+            assignLane(request).addLast(request);
         }
 
-        /** Moves pending requests to the new list. Those that wait for a removed or silent server are resent now. */
-        private void onNewServers() {
-            Set<SocketAddress> old = addresses(listed);
-            listed = servers;
-            Set<SocketAddress> current = addresses(listed);
-            channel.grants.keySet().retainAll(current);
-            boolean hasGained = !old.containsAll(current);
-            List<Server> turns = turns();
-            for (Request request : pending.values()) {
-                request.servers = turns;
-                request.turn = 0;
-                request.wasInSilentBatch = false;
-                Flight flight = request.flight;
-                // Resending restarts the timer, so a list that keeps changing could prevent the timeout.
-                if (flight != null && !request.wasRedirected && hasGained
-                        && (!current.contains(flight.server.address) || 0 < request.timeouts)) {
-                    request.wasRedirected = true;
-                    requeue(List.of(request), request.isAlone);
-                }
-            }
-        }
-
-        /** When a multi-key call gives up. A lone request ends by itself. */
-        private long outageAtMs() {
-            return 1 < requests.size() ? answeredAtMs + patienceMs : NEVER;
-        }
-
-        private long dueMs() {
-            return Math.min(timerMs, outageAtMs());
-        }
-
-        /** Sends queued requests while the window has room. */
-        private void transmit() {
-            while (!queue.isEmpty() && flights.size() < FLIGHTS_MAX && inFlightBytes < windowBytes) {
-                Request first = queue.peek();
-                if (!first.isOpen()) {
-                    queue.poll();
-                } else if (first.sendByMs < nowMs()) {
-                    timeOut(first);
-                } else if (first.id != null || hasRoom()) {
-                    launch(select());
-                } else {
-                    return;
-                }
-            }
-        }
-
-        /** Whether a whole batch of new requests may start. Starting fewer would shrink the batches. */
-        private boolean hasRoom() {
-            int pendingMax = hasBatchReply ? PENDING_MAX : FIRST_PENDING_MAX;
-            return BATCH_REQUESTS_MAX <= Math.min(pendingMax - pending.size(), LAG_MAX - unacknowledged.size());
-        }
-
-        /** Takes the requests for one datagram off the queue, and chooses their server. */
-        private List<Request> select() {
-            boolean hasRoom = hasRoom();
-            long now = nowMs();
-            Request first = queue.poll();
-            start(first);
-            first.servers = first.servers == null ? turns() : first.servers;
-            for (int turn = first.turn; turn < first.turn + first.servers.size(); turn++) {
-                if (!unresponsive.contains(first.servers.get(turn % first.servers.size()).address)) {
-                    first.turn = turn;
-                    break;
-                }
-            }
-            List<Request> selected = new ArrayList<>(List.of(first));
-            if (first.isAlone || now < batchesFromMs.get()) {
-                return selected;
-            }
-            // The seal is always allowed for, because a refused batch is resent as it is.
-            int room = datagramBytes(first.server()) - SEAL_BYTES - BATCH_OVERHEAD_BYTES - 2 - first.datagram.length;
-            int repliesMax = Math.min(BATCH_BYTES_MAX, windowBytes) / Math.max(replyBytes, 1);
-            while (!queue.isEmpty() && selected.size() < Math.min(BATCH_REQUESTS_MAX, repliesMax)) {
-                Request request = queue.peek();
-                if (!request.isOpen() || request.isAlone || request.sendByMs < now || request.id == null && !hasRoom) {
-                    break;
-                }
-                start(request);
-                room -= 2 + request.datagram.length;
-                if (room < 0) {
-                    break;
-                }
-                request.servers = first.servers;
-                request.turn = first.turn;
-                selected.add(queue.poll());
-            }
-            return selected;
-        }
-
-        private int datagramBytes(Server server) {
-            boolean isLoopback = server.address.getAddress().isLoopbackAddress();
-            return 0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
-        }
-
-        /** Gives a request its ID, unless it has one. */
-        private void start(Request request) {
-            if (request.id == null) {
-                identify(request, request.isWrite ? channel.session.nextId(unacknowledged.size()) : newId());
-                unacknowledged.add(request);
-            }
-        }
-
-        private void identify(Request request, byte[] id) {
-            pending.remove(request.id);
-            request.id = ByteBuffer.wrap(id);
-            request.datagram = Wire.envelope(id, request.payload);
-            pending.put(request.id, request);
-        }
-
-        private void launch(List<Request> selected) {
-            Request first = selected.get(0);
-            ByteBuffer id = first.id;
-            byte[] datagram = first.datagram;
-            if (1 < selected.size()) {
-                id = ByteBuffer.wrap(newId()).put(SPLIT_MAGIC).putShort((short) datagramBytes(first.server())).rewind();
-                datagram = Wire.envelope(id.array(), Wire.payload(BATCH, null, Wire.batch(selected)));
-            }
-            int expected = selected.size() * (replyBytes == 0 ? VALUE_BYTES_MAX : replyBytes);
-            int cost = Math.max(datagram.length, Math.min(expected, BATCH_BYTES_MAX)) + DATAGRAM_OVERHEAD_BYTES;
-            Flight flight = new Flight(id, datagram, selected, cost);
-            flights.put(id, flight);
-            inFlightBytes += cost;
-            long now = nowMs();
-            for (Request request : selected) {
-                request.flight = flight;
-                if (++request.sent == 1 && request.isWrite) {
-                    request.sendByMs = now + resendAgeMsMax;
-                }
-            }
-            send(flight, flight.server);
-            // The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
-            if (2 < first.timeouts && 0 < first.turn && 1 < first.servers.size() && first.flight == flight) {
-                send(flight, first.servers.get((first.turn - 1) % first.servers.size()));
-            }
-            // A schedule of two attempts would otherwise never reach a second server.
-            if (waitsMs.length == 2 && first.timeouts == 1 && 1 < servers.size() && first.flight == flight) {
-                first.turn++;
-                send(flight, first.server());
-            }
-        }
-
-        /** Sends a flight's datagram unless it has a write that is too old, and starts its timer. */
-        private void send(Flight flight, Server server) {
-            long sendByMs = flight.requests.stream().mapToLong(request -> request.sendByMs).min().orElse(NEVER);
-            long now = nowMs();
-            flight.dueMs = now + waitsMs[flight.requests.get(0).timeouts];
-            timerMs = Math.min(timerMs, flight.dueMs);
-            try {
-                if (now <= sendByMs) {
-                    channel.send(flight.datagram, server, now);
-                }
-            } catch (IOException error) {
-                // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
-                if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
-                    // Treat it as packet loss: the next attempt may succeed.
-                    sendError = error;
-                } else if (flight.isBatch()) {
-                    requeue(flight.remaining(), true);
-                } else {
-                    String what = "cannot send " + flight.datagram.length + " bytes to " + server.name;
-                    fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
-                }
-            }
-        }
-
-        /** Handles one datagram. Returns false if none arrived in time. */
-        private boolean receive(long untilMs) {
-            DatagramPacket packet = new DatagramPacket(channel.buffer, channel.buffer.length);
-            try {
-                channel.socket.setSoTimeout((int) Math.min(Math.max(1, untilMs - nowMs()), Integer.MAX_VALUE));
-                channel.socket.receive(packet);
-            } catch (IOException nothing) {
-                // A timeout, or Windows reports an ICMP error.
-                return false;
-            }
-            SocketAddress sender = packet.getSocketAddress();
-            if (packet.getLength() == ID_BYTES + 1 && startsWith(channel.buffer, SEAL_MAGIC)) {
-                // "Unknown command" from a node without access control.
-                channel.grants.remove(sender);
-                return true;
-            }
-            Reply reply = Wire.reply(packet.getData(), packet.getLength(), Servers.joined(packet));
-            if (reply != null) {
-                onReply(reply, sender);
-            }
-            return true;
-        }
-
-        private void onReply(Reply reply, SocketAddress sender) {
-            Flight flight = flights.get(ByteBuffer.wrap(reply.id));
-            Request request = pending.get(ByteBuffer.wrap(reply.id));
-            // Any member may reply on behalf of the server that was asked.
-            SocketAddress asked = flight != null && flight.isBatch() ? flight.server.address : sender;
-            for (SocketAddress address : List.of(sender, asked)) {
-                unresponsive.remove(address);
-                // A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
-                if (request == null || request.timeouts == 0) {
-                    silent.remove(address);
-                }
-            }
-            if (REFUSALS.containsKey(reply.status)) {
-                if (flight != null) {
-                    onRefusal(flight, reply, sender);
-                }
-            } else if (request != null) {
-                if (request.wasInSilentBatch && request.turn == 0 && !hasBatchReply) {
-                    batchesFromMs.accumulateAndGet(nowMs() + BATCH_RETRY_INTERVAL_MS, Math::max);
-                }
-                onAnswer(request, reply);
-            } else if (startsWith(reply.id, SPLIT_MAGIC)) {
-                onBatchReply(flight, reply);
-            }
-        }
-
-        private void onRefusal(Flight flight, Reply refusal, SocketAddress sender) {
-            // The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
-            Server server = servers.stream().filter(one -> one.address.equals(sender)).findAny().orElse(flight.server);
-            if (flight.challenges < CHALLENGES_MAX && channel.accept(refusal, server, nowMs())) {
-                flight.challenges++;
-                send(flight, server);
-            } else {
-                flight.remaining().forEach(request -> onAnswer(request, refusal));
-            }
-        }
-
-        /** Handles a batch reply, or one part of it. The flight is null if it has timed out. */
-        private void onBatchReply(Flight flight, Reply whole) {
-            Map<Integer, byte[]> entries = whole.status == Status.SUCCESS ? Wire.entries(whole.value) : Map.of();
-            int before = unfinished;
-            for (byte[] datagram : entries.values()) {
-                Reply reply = Wire.reply(datagram, datagram.length, whole.server);
-                Request request = reply == null ? null : pending.get(ByteBuffer.wrap(reply.id));
-                if (request != null) {
-                    hasBatchReply = true;
-                    batchesFromMs.set(0);
-                    onAnswer(request, reply);
-                }
-            }
-            if (whole.status == Status.UNKNOWN_COMMAND) {
-                batchesFromMs.set(NEVER);
-            }
-            if (flight != null) {
-                List<Request> omitted = new ArrayList<>();
-                for (int place = 0; place < flight.requests.size(); place++) {
-                    Request request = flight.requests.get(place);
-                    if (request.flight == flight && (entries.isEmpty() || entries.containsKey(place))) {
-                        omitted.add(request);
-                    }
-                }
-                // Without progress, another batch could loop forever.
-                requeue(omitted, before == unfinished);
-            }
-        }
-
-        private void onAnswer(Request request, Reply reply) {
-            if (reply.status == Status.OVERLOAD) {
-                onOverload(request, reply);
-                return;
-            }
-            answeredAtMs = nowMs();
-            overloadedServer = null;
-            isStalled = false;
-            int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
-            replyBytes = Math.max(replyBytes - replyBytes / 16, bytes);
-            windowBytes = Math.min(windowBytes + (request.datagram.length + bytes) / 4, channel.windowBytes);
-            request.reply = reply;
-            release(request);
-        }
-
-        private void onOverload(Request request, Reply reply) {
-            if (request.flight == null) {
-                // A retry is already scheduled.
-                return;
-            }
-            overloadedServer = reply.server;
-            int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-            long until = nowMs() + Math.min(waitMs, OVERLOAD_WAIT_MS_MAX);
-            if (waitMs < 0 || request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
-                fail(request, new OverloadedException(reply.server + " is overloaded"));
-                return;
-            }
-            detach(request);
-            request.pauses++;
-            paused.put(request, until);
-            timerMs = Math.min(timerMs, until);
-        }
-
-        private void onTimer(long now) {
-            for (Request request : new ArrayList<>(paused.keySet())) {
-                if (paused.get(request) <= now) {
-                    onPauseEnd(request);
-                }
-            }
-            List<Flight> expired = new ArrayList<>(flights.values());
-            expired.removeIf(flight -> now < flight.dueMs);
-            if (!expired.isEmpty()) {
-                windowBytes = Math.min(Math.max(windowBytes / 2, WINDOW_BYTES_MIN), channel.windowBytes);
-            }
-            Collections.reverse(expired);
-            expired.forEach(flight -> onFlightTimeout(flight, now));
-            timerMs = flights.values().stream().mapToLong(flight -> flight.dueMs).min().orElse(NEVER);
-            timerMs = paused.values().stream().reduce(timerMs, Math::min);
-        }
-
-        private void onPauseEnd(Request request) {
-            paused.remove(request);
-            request.turn++;
-            request.timeouts = 0;
-            // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
-            // ID, because a new one could execute it twice. So does a write that another server may have executed.
-            if (!hasBatchReply && !request.isExtension && !request.mayHaveExecuted) {
-                identify(request, newId());
-            }
-            requeue(List.of(request), true);
-        }
-
-        private void onFlightTimeout(Flight flight, long now) {
-            silent.put(flight.server.address, now + SILENT_FOR_MS);
-            isStalled = hasNames;
-            List<Request> remaining = flight.remaining();
-            requeue(remaining, true);
-            remaining.forEach(request -> request.mayHaveExecuted = request.isWrite);
-            if (flight.isBatch()) {
-                remaining.forEach(request -> request.wasInSilentBatch = true);
-                return;
-            }
-            Request request = remaining.get(0);
-            if (++request.timeouts == waitsMs.length || request.sendByMs < now) {
-                timeOut(request);
-            } else if (1 < request.timeouts) {
-                // The first retry went to the same server, which then relays the reply itself: that gets through NAT.
-                unresponsive.add(flight.server.address);
-                request.turn++;
-            }
-        }
-
-        private void requeue(List<Request> some, boolean isAlone) {
+        void requeue(List<Request> some, boolean isAlone) {
             for (int place = some.size() - 1; 0 <= place; place--) {
                 Request request = some.get(place);
-                detach(request);
                 request.isAlone = isAlone;
-                queue.push(request);
+                assignLane(request).addFirst(request);
             }
         }
 
-        /** Takes a request out of its flight. The last one ends the flight. */
-        private void detach(Request request) {
+        private Deque<Request> assignLane(Request request) {
+            detach(request);
+            if (request.datagram == null) {
+                request.datagram = Wire.envelope(request.id.array(), request.command.payload());
+            }
+            request.lane = lanes.get(request.server().address);
+            if (request.lane == null) {
+                request.lane = new ArrayDeque<>();
+                lanes.put(request.server().address, request.lane);
+            }
+            return request.lane;
+        }
+
+        /** Takes a request out of its lane or flight. The last one ends the flight. */
+        void detach(Request request) {
+            if (request.lane != null) {
+                request.lane.remove(request);
+                request.lane = null;
+            }
             Flight flight = request.flight;
             request.flight = null;
             if (flight != null && --flight.unanswered == 0) {
@@ -1785,41 +2742,1553 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void timeOut(Request request) {
-            String asked =
-                request.servers.stream().limit(request.turn + 1).map(one -> one.name).collect(Collectors.joining(", "));
-            String times = request.sent == 1 ? "1 attempt" : request.sent + " attempts";
-            fail(request, timedOut("no reply from " + asked + " after " + times));
+        /** Sends from the lanes in turn while the window has room. */
+        void transmit() {
+            while (!lanes.isEmpty() && flights.size() < FLIGHTS_MAX && inFlightBytes < windowBytes) {
+                SocketAddress address = first(lanes.keySet());
+                Deque<Request> lane = lanes.remove(address);
+                if (lane.isEmpty()) {
+                    continue;
+                }
+                lanes.put(address, lane);
+                long now = nowMs();
+                if (isExhausted(lane.peek(), now)) {
+                    engine.timeOut(lane.peek());
+                } else {
+                    launch(select(lane, now), now);
+                }
+            }
         }
 
-        private void fail(Request request, VioletException error) {
-            request.error = error;
-            release(request);
+        private boolean isExhausted(Request request, long now) {
+            return request.sendByMs < now || timeouts.isExhausted(request, now);
         }
 
-        /** Forgets a finished request, and queues the write that waited for it. */
-        private void release(Request request) {
+        private boolean isBatchable(Request request, long now) {
+            return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
+                && batchesFromMs.get() <= now && (request.command.code != ITEM || itemBatchesFromMs <= now);
+        }
+
+        /** Takes the requests for one datagram off a lane. */
+        private List<Request> select(Deque<Request> lane, long now) {
+            List<Request> selected = new ArrayList<>();
+            // The seal is always allowed for, because a refused batch is resent as it is.
+            int room = engine.datagramBytesMax - SEAL_BYTES - ENVELOPE_BYTES_MAX - (2 + PIECES_KEY.length);
+            int replyRoom = Math.min(BATCH_BYTES_MAX, windowBytes);
+            boolean fits = true;
+            while (fits && !lane.isEmpty() && selected.size() < BATCH_REQUESTS_MAX) {
+                Request request = lane.peek();
+                room -= 2 + request.datagram.length;
+                replyRoom -= request.command.isWrite ? REPLY_OVERHEAD_BYTES : replyBytes;
+                fits = 0 <= room && 0 <= replyRoom && isBatchable(request, now);
+                if (fits || selected.isEmpty()) {
+                    detach(request);
+                    selected.add(request);
+                }
+            }
+            return selected;
+        }
+
+        private int cost(byte[] datagram, List<Request> requests) {
+            int readBytes = replyBytes == 0 ? VALUE_BYTES_MAX : replyBytes;
+            int expected = 0;
+            for (Request request : requests) {
+                expected += request.command.isWrite ? REPLY_OVERHEAD_BYTES : readBytes;
+            }
+            return Math.max(datagram.length, Math.min(expected, BATCH_BYTES_MAX)) + DATAGRAM_OVERHEAD_BYTES;
+        }
+
+        private void launch(List<Request> selected, long now) {
+            Request first = selected.get(0);
+            ByteBuffer id = first.id;
+            byte[] datagram = first.datagram;
+            if (1 < selected.size()) {
+                id = ByteBuffer.wrap(engine.limitedId(SPLIT_MAGIC, engine.newId()));
+                byte[] payload = Wire.payload(BATCH, engine.isLimited ? PIECES_KEY : null, Wire.batch(selected));
+                datagram = Wire.envelope(id.array(), payload);
+            } else if (engine.isLimited && !first.command.isWrite && first.command.code != GET_SIBLINGS
+                    && first.streamFailure == null) {
+                datagram = Wire.envelope(engine.limitedId(READ_MAGIC, id.array()), first.command.payload());
+            }
+            Flight flight = new Flight(id, datagram, selected, cost(datagram, selected));
+            flights.put(id, flight);
+            inFlightBytes += flight.cost;
+            for (Request request : selected) {
+                request.flight = flight;
+                request.scheduleStartMs = Math.min(request.scheduleStartMs, now);
+                if (++request.sent == 1 && request.command.isWrite) {
+                    request.sendByMs = now + resendAgeMsMax;
+                }
+            }
+            send(flight, flight.server);
+            if (first.servers.size() == 1) {
+                return;
+            }
+            // The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
+            if ((timeouts.isAdaptive() ? 0 : 2) < first.timeouts && 0 < first.turn) {
+                send(flight, first.servers.get((first.turn - 1) % first.servers.size()));
+            }
+            // A schedule of two attempts would otherwise never reach a second server.
+            if (timeouts.waitsMs.length == 2 && first.timeouts == 1 && first.flight == flight) {
+                first.turn++;
+                send(flight, first.server());
+            }
+        }
+
+        /** Sends a flight's datagram unless it has a write that is too old, and starts its timer. */
+        private void send(Flight flight, Server server) {
+            if (flight.unanswered == 0) {
+                return;
+            }
+            long now = nowMs();
+            flight.sentAtMs = now;
+            flight.dueMs = timeouts.dueMs(flight, now);
+            engine.wakeAt(flight.dueMs);
+            for (Request request : flight.requests) {
+                if (request.sendByMs < now) {
+                    return;
+                }
+            }
+            try {
+                channel.send(flight.datagram, server, now);
+            } catch (IOException error) {
+                // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
+                if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
+                    // Treat it as packet loss: the next attempt may succeed.
+                    engine.sendError = error;
+                } else if (flight.isBatch()) {
+                    requeue(flight.remaining(), true);
+                } else {
+                    String what = "cannot send " + flight.datagram.length + " bytes to " + server.name;
+                    engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
+                }
+            }
+        }
+
+        void sendInquiries(long now) {
+            for (Inquiry inquiry : router.inquiries(now)) {
+                send(inquiry);
+            }
+        }
+
+        private void send(Inquiry inquiry) {
+            byte[] id = inquiry.code == GET_PLACEMENT ? engine.limitedId(SPLIT_MAGIC, engine.newId()) : engine.newId();
+            putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
+            try {
+                channel.send(Wire.envelope(id, Wire.payload(inquiry.code, inquiry.key, null)), inquiry.server, nowMs());
+            } catch (IOException unreachable) {
+                // This has the same effect as no reply.
+            }
+        }
+
+        /** Handles the datagrams that have arrived. */
+        void receive() {
+            for (int count = 0; count < DRAIN_MAX && (count == 0 || !engine.calls.isEmpty()); count++) {
+                InetSocketAddress sender = channel.receive();
+                if (sender == null) {
+                    return;
+                }
+                byte[] bytes = channel.buffer.array();
+                int length = channel.buffer.position();
+                if (length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
+                    // "Unknown command" from a node without access control.
+                    channel.grants.remove(sender);
+                    continue;
+                }
+                Reply reply = Wire.reply(bytes, length, Servers.joined(sender.getAddress(), sender.getPort()));
+                if (reply != null) {
+                    onReply(reply, sender);
+                }
+            }
+        }
+
+        private void onReply(Reply reply, SocketAddress sender) {
+            ByteBuffer id = engine.requestId(reply);
+            Inquiry inquiry = inquiries.remove(id);
+            Flight flight = flights.get(id);
+            Request request = engine.pending.get(id);
+            if (inquiry != null) {
+                onInquiryReply(inquiry, reply);
+            } else if (REFUSALS.containsKey(reply.status)) {
+                if (flight != null) {
+                    onRefusal(flight, reply, sender);
+                }
+            } else if (request != null) {
+                if (request.silentBatchServer != null && !hasBatchReply
+                        && (request.turn == 0 || sender.equals(request.silentBatchServer))) {
+                    batchesFromMs.accumulateAndGet(nowMs() + FEATURE_RETRY_INTERVAL_MS, Math::max);
+                }
+                onAnswer(request, reply);
+            } else if (startsWith(reply.id, SPLIT_MAGIC)) {
+                onBatchReply(flight, reply);
+            }
+        }
+
+        private void onInquiryReply(Inquiry inquiry, Reply reply) {
+            if (!REFUSALS.containsKey(reply.status)) {
+                router.onReply(inquiry, reply);
+            } else if (inquiry.challenges++ < CHALLENGES_MAX && channel.accept(reply, inquiry.server, nowMs())) {
+                send(inquiry);
+            }
+        }
+
+        private void onRefusal(Flight flight, Reply refusal, SocketAddress sender) {
+            // The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
+            Request first = flight.requests.get(0);
+            Server server = flight.server;
+            for (Server asked : first.servers) {
+                server = asked.address.equals(sender) ? asked : server;
+            }
+            // Each timeout sent up to two more copies, whose refusals may all arrive now.
+            if (flight.challenges < CHALLENGES_MAX + 2 * first.timeouts && channel.accept(refusal, server, nowMs())) {
+                flight.challenges++;
+                send(flight, server);
+            } else {
+                flight.remaining().forEach(request -> engine.onAnswer(request, refusal));
+            }
+        }
+
+        /** Handles a batch reply, or one part of it. The flight is null after a timeout, and for a limited read. */
+        private void onBatchReply(Flight flight, Reply whole) {
+            if (whole.status != Status.SUCCESS || whole.value.length == 0) {
+                if (whole.status == Status.UNKNOWN_COMMAND) {
+                    batchesFromMs.set(NEVER);
+                }
+                if (flight != null) {
+                    requeue(flight.remaining(), true);
+                }
+                return;
+            }
+            List<Request> omitted = new ArrayList<>();
+            boolean hasProgress = false;
+            for (Map.Entry<Integer, byte[]> entry : pieces.entries(whole.value).entrySet()) {
+                hasProgress |= onEntry(Wire.reply(entry.getValue(), entry.getValue().length, whole.server));
+                int place = entry.getKey();
+                if (flight != null && place < flight.requests.size()) {
+                    omitted.add(flight.requests.get(place));
+                }
+            }
+            omitted.removeIf(request -> request.flight != flight);
+            // Without progress, another batch could loop forever.
+            requeue(omitted, !hasProgress);
+        }
+
+        /** Returns whether the entry finished a request. */
+        private boolean onEntry(Reply reply) {
+            if (reply == null) {
+                return false;
+            }
+            if (!hasBatchReply || batchesFromMs.get() != 0) {
+                hasBatchReply = true;
+                batchesFromMs.set(0);
+            }
+            Request request = engine.pending.get(engine.requestId(reply));
+            if (request == null) {
+                return false;
+            }
+            if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == ITEM) {
+                itemBatchesFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+                return false;
+            }
+            onAnswer(request, reply);
+            return !request.isOpen;
+        }
+
+        private void onAnswer(Request request, Reply reply) {
+            if (reply.status != Status.OVERLOAD && request.datagram != null) {
+                int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
+                replyBytes = request.command.isWrite ? replyBytes : Math.max(replyBytes - replyBytes / 16, bytes);
+                windowBytes = Math.min(windowBytes + (request.datagram.length + bytes) / 4, channel.windowBytes);
+                if (request.flight != null && request.flight.unanswered == 1) {
+                    measure(request.flight, request);
+                }
+            }
+            engine.onAnswer(request, reply);
+        }
+
+        private void measure(Flight flight, Request last) {
+            RoundTrip roundTrip = timeouts.roundTrips.get(flight.workload());
+            if (last.sent == 1) {
+                roundTrip.onSample(nowMs() - flight.sentAtMs);
+                router.trust(flight.server);
+            } else if (0 < last.timeouts) {
+                roundTrip.onAmbiguousSample(nowMs() - last.scheduleStartMs);
+            }
+        }
+
+        void onTimer(long now) {
+            Deque<Flight> expired = new ArrayDeque<>();
+            for (Flight flight : flights.values()) {
+                if (now < flight.dueMs) {
+                    engine.wakeAt(flight.dueMs);
+                } else {
+                    expired.push(flight);
+                }
+            }
+            if (expired.isEmpty()) {
+                return;
+            }
+            windowBytes = Math.min(Math.max(windowBytes / 2, WINDOW_BYTES_MIN), channel.windowBytes);
+            engine.isStalled = hasNames;
+            for (Flight flight : expired) {
+                onFlightTimeout(flight, now);
+            }
+        }
+
+        private void onFlightTimeout(Flight flight, long now) {
+            List<Request> remaining = flight.remaining();
+            Request first = remaining.get(0);
+            boolean isSilent = remaining.size() == flight.requests.size();
+            // With explicit waits, the first retry goes only to the same server, and a batch uses up no wait.
+            boolean movesOn = timeouts.isAdaptive() || 0 < first.timeouts;
+            for (Request request : remaining) {
+                request.mayHaveExecuted = request.command.isWrite;
+                request.timeouts += timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
+                request.silentBatchServer = flight.isBatch() ? flight.server.address : request.silentBatchServer;
+                request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
+            }
+            if (first.streamFailure != null && 1 < first.timeouts) {
+                // The path may drop IP fragments, so streams deserve another try.
+                streamsFromMs = 0;
+            }
+            if (isSilent) {
+                router.suspect(flight.server);
+                if (movesOn) {
+                    divert(flight.server);
+                }
+            }
+            if (flight.isBatch() && isSilent && first.timeouts == 1) {
+                repeatBatch(flight);
+            } else if (!flight.isBatch() && isExhausted(first, now)) {
+                engine.timeOut(first);
+            } else {
+                requeue(remaining, true);
+            }
+        }
+
+        /** Resends a batch as it is, to its server and the next. Single requests would multiply the load. */
+        private void repeatBatch(Flight flight) {
+            Server previous = flight.server;
+            Request first = flight.requests.get(0);
+            flight.server = first.server();
+            for (Request request : flight.requests) {
+                request.sent++;
+                request.servers = first.servers;
+                request.turn = first.turn;
+            }
+            send(flight, flight.server);
+            if (flight.server != previous) {
+                send(flight, previous);
+            }
+        }
+
+        /** Moves the requests that are queued for a silent server to their next one, unless that is silent too. */
+        private void divert(Server silent) {
+            for (Request request : new ArrayList<>(lanes.getOrDefault(silent.address, new ArrayDeque<>()))) {
+                if (!router.isSuspect(request.servers.get((request.turn + 1) % request.servers.size()))) {
+                    request.turn++;
+                    add(request);
+                }
+            }
+        }
+    }
+
+    /** Reads batch replies, and joins the entries that were cut into pieces. */
+    static final class Pieces {
+        /** Incomplete entries of up to 64 KiB each. The oldest is dropped, and its request is retried. */
+        static final int PARTIALS_MAX = 128;
+        private static final int IS_PIECE = 0x80;
+        private static final int HEAD_BYTES = 8;
+
+        /** By checksum and length. */
+        private final Map<Long, Partial> partials = new LinkedHashMap<>();
+
+        private static final class Partial {
+            final byte[] bytes;
+            final BitSet received = new BitSet();
+
+            Partial(int length) {
+                bytes = new byte[length];
+            }
+        }
+
+        /** The complete replies by the places of their requests. Omitted ones are empty; 0xff starts padding. */
+        Map<Integer, byte[]> entries(byte[] value) {
+            Map<Integer, byte[]> entries = new LinkedHashMap<>();
+            ByteBuffer rest = littleEndian(value);
+            while (3 <= rest.remaining() && value[rest.position()] != (byte) 0xff) {
+                int place = rest.get() & 0xff;
+                byte[] bytes = take(rest, Math.min(rest.getShort() & 0xffff, rest.remaining()));
+                byte[] whole = place < IS_PIECE ? bytes : add(littleEndian(bytes));
+                if (whole != null) {
+                    entries.put(place % IS_PIECE, whole);
+                }
+            }
+            return entries;
+        }
+
+        /** Returns the entry that this piece completes, or null. The entry's own checksum detects a wrong join. */
+        private byte[] add(ByteBuffer piece) {
+            if (piece.remaining() < HEAD_BYTES) {
+                return null;
+            }
+            long checksum = piece.getInt();
+            int length = piece.getShort() & 0xffff;
+            int offset = piece.getShort() & 0xffff;
+            if (length < offset + piece.remaining()) {
+                return null;
+            }
+            long key = checksum << 16 | length;
+            if (!partials.containsKey(key)) {
+                putBounded(partials, key, new Partial(length), PARTIALS_MAX);
+            }
+            Partial partial = partials.get(key);
+            partial.received.set(offset, offset + piece.remaining());
+            piece.get(partial.bytes, offset, piece.remaining());
+            return partial.received.nextClearBit(0) < length ? null : partials.remove(key).bytes;
+        }
+    }
+
+    /** The state of a request that travels over TCP. */
+    private static final class Transfer {
+        final Set<SocketAddress> tried = new HashSet<>();
+        Stream stream;
+        /** When to use a datagram instead, if no stream has opened. */
+        long fallBackAtMs = NEVER;
+        /** Attempts that a node refused as too late, and so did not execute. */
+        int tooLate;
+        /** The upload takes too long for retries, so it gets one attempt with a later limit. */
+        boolean isSlow;
+        /** A server has streams, but was full or lost the connection. */
+        boolean isWorthRetrying;
+        String failure = "no greeting arrived in time";
+    }
+
+    /**
+     * Sends an engine's large values over TCP, with one stream per server. The requests of a stalled stream move to
+     * another server, but the stream stays open, so a late greeting or reply still counts.
+     */
+    private final class Streams {
+        private final Engine engine;
+        private final Map<SocketAddress, Stream> open = new LinkedHashMap<>();
+
+        Streams(Engine engine) {
+            this.engine = engine;
+        }
+
+        void add(Request request) {
+            request.transfer = new Transfer();
+            if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX : engine.isLimited) {
+                request.transfer.fallBackAtMs = nowMs() + timeouts.fallBackMs;
+            }
+            dispatch(request);
+        }
+
+        void restart(Request request) {
+            request.transfer.tried.clear();
+            request.transfer.isWorthRetrying = false;
+            dispatch(request);
+        }
+
+        void detach(Request request) {
+            if (request.transfer != null && request.transfer.stream != null) {
+                request.transfer.stream.unsent.remove(request);
+                request.transfer.stream.sent.remove(request);
+                request.transfer.stream = null;
+            }
+        }
+
+        /** Finds a stream for a request that has none. */
+        private void dispatch(Request request) {
+            if (moveOn(request)) {
+                return;
+            }
+            for (Server server : request.servers) {
+                if (open.containsKey(server.address)) {
+                    attach(request, open.get(server.address));
+                    return;
+                }
+            }
+            engine.isStalled = hasNames;
+            Transfer transfer = request.transfer;
+            if (transfer.isWorthRetrying && (0 < request.sent || nowMs() < transfer.fallBackAtMs)
+                    && engine.pause(request, RECONNECT_STEP_MS * request.pauses)) {
+                return;
+            }
+            if (request.sent == 0) {
+                fallBack(request);
+            } else {
+                engine.fail(request, new TimedOutException("no reply on a stream (" + transfer.failure + ")", null));
+            }
+        }
+
+        /** Moves a request to the next server that is worth trying. Returns false if there is none. */
+        private boolean moveOn(Request request) {
+            for (int turn = request.turn; turn < request.turn + request.servers.size(); turn++) {
+                Server server = request.servers.get(turn % request.servers.size());
+                Stream stream = open.get(server.address);
+                if (stream != null && stream.isExpired(nowMs())) {
+                    close(stream);
+                    stream = null;
+                }
+                boolean hasOpened = stream != null && stream.phase == Phase.READY && request.sent == 0;
+                if ((stream == null || !stream.isStalled) && (request.transfer.tried.add(server.address) || hasOpened)) {
+                    try {
+                        stream = stream == null ? new Stream(server, engine.selector) : stream;
+                        open.put(server.address, stream);
+                        request.turn = turn;
+                        attach(request, stream);
+                        return true;
+                    } catch (IOException error) {
+                        request.transfer.failure = server.name + ": " + error.getMessage();
+                    }
+                }
+            }
+            return false;
+        }
+
+        private void attach(Request request, Stream stream) {
             detach(request);
-            paused.remove(request);
-            pending.remove(request.id);
-            request.datagram = null;
-            unfinished--;
-            while (!unacknowledged.isEmpty() && !unacknowledged.peek().isOpen()) {
-                unacknowledged.poll();
+            if (stream.isIdle()) {
+                stream.waitingSinceMs = nowMs();
+                watch(stream);
             }
-            if (request.successor != null) {
-                queue.add(request.successor);
+            request.transfer.stream = stream;
+            stream.unsent.add(request);
+            if (stream.phase != Phase.READY) {
+                engine.wakeAt(request.transfer.fallBackAtMs);
             }
         }
 
-        private VioletException outage() {
-            return overloadedServer == null ? timedOut("no server replied for " + patienceMs + " ms")
-                : new OverloadedException(overloadedServer + " is overloaded");
+        private void watch(Stream stream) {
+            stream.dueMs = nowMs() + timeouts.streamWaitMs(stream.phase == Phase.READY);
+            engine.wakeAt(stream.dueMs);
         }
 
-        private TimedOutException timedOut(String what) {
-            String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
-            return new TimedOutException(what + why, sendError);
+        /** Sends a request that no stream has carried as one datagram, if it fits. */
+        private void fallBack(Request request) {
+            detach(request);
+            request.streamFailure = "no TCP stream could be opened (" + request.transfer.failure + ")";
+            request.transfer = null;
+            int bytes = request.command.valueBytes();
+            if (ITEM_VALUE_BYTES_MAX < bytes) {
+                engine.fail(request, new VioletException("the value has " + bytes + " bytes; more than "
+                    + ITEM_VALUE_BYTES_MAX + " need a stream, but " + request.streamFailure, null));
+                return;
+            }
+            streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+            request.turn = 0;
+            engine.datagrams.requeue(List.of(request), true);
+        }
+
+        void transmit() {
+            for (Stream stream : new ArrayList<>(open.values())) {
+                try {
+                    // An abandoned upload must not resume during some later call.
+                    if (stream.isExpired(nowMs()) || stream.isIdle() && stream.isUploading()) {
+                        close(stream);
+                    } else if (stream.phase != Phase.CONNECTING) {
+                        write(stream);
+                    }
+                } catch (IOException error) {
+                    onBroken(stream, error);
+                    // Its requests may have moved to a stream that this loop has passed.
+                    engine.wakeAt(0);
+                }
+            }
+        }
+
+        private void write(Stream stream) throws IOException {
+            while (true) {
+                // Room in the socket buffer says nothing about the server, unless the buffer was full before.
+                boolean wasBlocked = stream.isBlocked;
+                if (0 < stream.flush() && wasBlocked) {
+                    onProgress(stream);
+                }
+                if (stream.isBlocked || stream.phase != Phase.READY || stream.unsent.isEmpty()
+                        || STREAM_REQUESTS_MAX <= stream.sent.size()) {
+                    return;
+                }
+                begin(stream, first(stream.unsent));
+            }
+        }
+
+        private void begin(Stream stream, Request request) {
+            long now = nowMs();
+            if (stream.valueBytesMax < request.command.valueBytes()) {
+                engine.fail(request, new LengthException("the value has " + request.command.valueBytes()
+                    + " bytes; at most " + stream.valueBytesMax + " are allowed by " + stream.server.name));
+            } else if (request == request.call.sizeCheck) {
+                engine.onSizeChecked(request.call);
+            } else if (request.sendByMs < now) {
+                engine.timeOut(request);
+            } else {
+                long startByMs = now + SLOW_START_WITHIN_MS;
+                if (request.transfer.isSlow) {
+                    request.sendByMs = Long.MIN_VALUE;
+                } else if (request.command.isWrite) {
+                    request.sendByMs = Math.min(request.sendByMs, now + START_WITHIN_MS);
+                    startByMs = request.sendByMs;
+                }
+                request.sent++;
+                stream.send(request, startByMs);
+            }
+        }
+
+        void receive(Set<SelectionKey> selected) {
+            for (Stream stream : new ArrayList<>(open.values())) {
+                try {
+                    if (selected.contains(stream.key) && stream.key.isValid() && stream.finishConnect()) {
+                        read(stream);
+                    }
+                } catch (IOException error) {
+                    onBroken(stream, error);
+                }
+            }
+        }
+
+        private void read(Stream stream) throws IOException {
+            for (int count = 0; count < DRAIN_MAX && stream.key.isValid() && 0 < stream.fill(); count++) {
+                onProgress(stream);
+                ByteBuffer message = stream.nextMessage();
+                if (message != null && stream.phase == Phase.GREETING) {
+                    onGreeting(stream, stream.acceptGreeting(message));
+                } else if (message != null) {
+                    Reply reply = new Reply(take(message, ID_BYTES), stream.server.name);
+                    reply.status = message.get() & 0xff;
+                    reply.value = take(message, message.remaining());
+                    onReply(stream, reply);
+                }
+            }
+        }
+
+        private void onProgress(Stream stream) {
+            stream.progressAtMs = nowMs();
+            stream.waitingSinceMs = stream.progressAtMs;
+            stream.isStalled = false;
+            if (stream.phase == Phase.READY) {
+                engine.progressAtMs = stream.progressAtMs;
+            }
+            watch(stream);
+        }
+
+        private void onGreeting(Stream stream, int status) throws IOException {
+            if (status == Status.OVERLOAD) {
+                throw new ProtocolException("it has too many streams, or is stopping");
+            } else if (status == CLIENT_KEY_REQUIRED && engine.mac != null) {
+                stream.prove(engine.mac);
+            } else {
+                onHandshakeEnd(stream, status);
+            }
+        }
+
+        private void onHandshakeEnd(Stream stream, int status) {
+            if (status != Status.SUCCESS) {
+                close(stream);
+                stream.requests().forEach(one -> engine.fail(one, new RefusedException(stream.server.name, status)));
+                return;
+            }
+            stream.phase = Phase.READY;
+            streamsFromMs = 0;
+            watch(stream);
+            for (Stream other : open.values()) {
+                if (other.isStalled) {
+                    // Its requests can use this stream now.
+                    other.dueMs = 0;
+                    engine.wakeAt(0);
+                }
+            }
+        }
+
+        private void onReply(Stream stream, Reply reply) {
+            Request request = engine.pending.get(engine.requestId(reply));
+            if (stream.phase == Phase.PROVING) {
+                onHandshakeEnd(stream, reply.status);
+            } else if (request == null || request.transfer == null) {
+                return;
+            } else if (reply.status == TOO_LATE) {
+                onTooLate(stream, request);
+            } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
+                engine.onAnswer(request, reply);
+            }
+        }
+
+        private void onTooLate(Stream stream, Request request) {
+            Transfer transfer = request.transfer;
+            if (++transfer.tooLate == request.sent && !transfer.isSlow) {
+                transfer.isSlow = true;
+                request.sendByMs = NEVER;
+                attach(request, stream);
+            } else if (transfer.stream == stream) {
+                engine.fail(request, new TimedOutException("the request reached " + stream.server.name
+                    + " too late; an earlier attempt may have been executed", null));
+            }
+        }
+
+        private void onBroken(Stream stream, IOException error) {
+            close(stream);
+            if (stream.phase == Phase.CONNECTING) {
+                router.suspect(stream.server);
+            }
+            boolean isOld = stream.phase == Phase.GREETING && !(error instanceof ProtocolException);
+            String why = isOld ? "closed without a greeting; the node may need an upgrade" : error.getMessage();
+            for (Request request : stream.requests()) {
+                detach(request);
+                request.transfer.failure = stream.server.name + ": " + why;
+                request.transfer.isWorthRetrying |= stream.greetedAtMs != NEVER;
+                dispatch(request);
+            }
+        }
+
+        void onTimer(long now) {
+            for (Stream stream : new ArrayList<>(open.values())) {
+                if (!stream.isIdle() && stream.dueMs <= now) {
+                    onStall(stream, now);
+                }
+                if (stream.phase != Phase.READY) {
+                    for (Request request : stream.requests()) {
+                        long fallBackAtMs = request.sent == 0 ? request.transfer.fallBackAtMs : NEVER;
+                        if (fallBackAtMs <= now) {
+                            fallBack(request);
+                        } else {
+                            engine.wakeAt(fallBackAtMs);
+                        }
+                    }
+                }
+                engine.wakeAt(stream.isIdle() ? NEVER : stream.dueMs);
+            }
+        }
+
+        private void onStall(Stream stream, long now) {
+            stream.isStalled = true;
+            engine.isStalled = hasNames;
+            router.suspect(stream.server);
+            watch(stream);
+            boolean isDead = stream.waitingSinceMs + timeouts.outageMs <= now;
+            for (Request request : stream.requests()) {
+                if (isDead) {
+                    engine.fail(request, new TimedOutException("no reply on the stream to " + stream.server.name, null));
+                } else if (now < request.sendByMs) {
+                    moveOn(request);
+                }
+            }
+        }
+
+        private void close(Stream stream) {
+            open.remove(stream.server.address, stream);
+            closeQuietly(stream.socket);
+        }
+    }
+
+    /** The steps of opening a stream. Only a node with a client key asks for the proof. */
+    private enum Phase { CONNECTING, GREETING, PROVING, READY }
+
+    /** One TCP connection, with its framing and signatures. */
+    private static final class Stream {
+        private static final byte[] MAGIC = {'V', 'l', 't', 'S'};
+        private static final int NONCE_BYTES = 16;
+        private static final int GREETING_BYTES = MAGIC.length + 1 + Integer.BYTES + NONCE_BYTES;
+        private static final int MAC_BYTES = 16;
+        private static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
+        private static final int REPLY_BYTES_MAX = ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
+        /** The JDK copies through a direct buffer of the size of each read or write, and keeps it per thread. */
+        private static final int CHUNK_BYTES = 128 << 10;
+        /** Half the time after which a node closes an idle stream. */
+        private static final long REUSED_FOR_MS = 5_000;
+        /** Far below the 49 days after which a request's start limit would overflow. */
+        private static final long AGE_MS_MAX = 86_400_000;
+
+        final Server server;
+        final SocketChannel socket = SocketChannel.open();
+        final SelectionKey key;
+        final Set<Request> unsent = new LinkedHashSet<>();
+        final Set<Request> sent = new LinkedHashSet<>();
+        Phase phase = Phase.CONNECTING;
+        long valueBytesMax;
+        long greetedAtMs = NEVER;
+        long progressAtMs = nowMs();
+        /** Since when it has had requests but no progress. */
+        long waitingSinceMs;
+        /** When it counts as stalled. */
+        long dueMs;
+        boolean isStalled;
+        /** The socket buffer is full. */
+        boolean isBlocked;
+        private ByteBuffer output = ByteBuffer.wrap(MAGIC);
+        /** Has the exact size of what comes next: the greeting, a length or a reply. */
+        private ByteBuffer input = littleEndian(new byte[GREETING_BYTES]);
+        private byte[] nonce;
+        private Mac mac;
+        private long signed;
+
+        Stream(Server server, Selector selector) throws IOException {
+            this.server = server;
+            try {
+                socket.setOption(StandardSocketOptions.TCP_NODELAY, true).configureBlocking(false);
+                boolean isConnected = socket.connect(server.address);
+                key = socket.register(selector, isConnected ? SelectionKey.OP_WRITE : SelectionKey.OP_CONNECT);
+            } catch (IOException | UnsupportedAddressTypeException error) {
+                closeQuietly(socket);
+                throw new IOException(Objects.toString(error.getMessage(), "unsupported address"), error);
+            }
+        }
+
+        boolean isIdle() {
+            return unsent.isEmpty() && sent.isEmpty();
+        }
+
+        boolean isExpired(long now) {
+            return isIdle() && (REUSED_FOR_MS <= now - progressAtMs || greetedAtMs <= now - AGE_MS_MAX);
+        }
+
+        boolean isUploading() {
+            return phase == Phase.READY && output.hasRemaining();
+        }
+
+        List<Request> requests() {
+            List<Request> requests = new ArrayList<>(sent);
+            requests.addAll(unsent);
+            return requests;
+        }
+
+        /** Returns whether it is connected. */
+        boolean finishConnect() throws IOException {
+            if (phase == Phase.CONNECTING && socket.finishConnect()) {
+                phase = Phase.GREETING;
+            }
+            return phase != Phase.CONNECTING;
+        }
+
+        /** Writes as much as the socket takes, and returns the number of bytes. */
+        int flush() throws IOException {
+            int start = output.position();
+            isBlocked = false;
+            while (output.hasRemaining() && !isBlocked) {
+                socket.write(nextChunk(output));
+                isBlocked = output.hasRemaining();
+                output.limit(output.capacity());
+            }
+            key.interestOps(SelectionKey.OP_READ | (isBlocked ? SelectionKey.OP_WRITE : 0));
+            return output.position() - start;
+        }
+
+        /** Reads towards the next message, and returns the number of bytes. */
+        int fill() throws IOException {
+            int bytes = socket.read(nextChunk(input));
+            if (bytes < 0) {
+                throw new IOException("it closed the stream");
+            }
+            return bytes;
+        }
+
+        private static ByteBuffer nextChunk(ByteBuffer buffer) {
+            return buffer.limit(Math.min(buffer.capacity(), buffer.position() + CHUNK_BYTES));
+        }
+
+        /** The greeting or a reply without its length; null while it is incomplete. */
+        ByteBuffer nextMessage() throws IOException {
+            if (input.position() < input.capacity()) {
+                return null;
+            }
+            ByteBuffer message = input.flip();
+            if (message.capacity() != Integer.BYTES) {
+                input = littleEndian(new byte[Integer.BYTES]);
+                return message;
+            }
+            int length = message.getInt();
+            if (length <= ID_BYTES || REPLY_BYTES_MAX < length) {
+                throw new ProtocolException("it sent a malformed reply");
+            }
+            input = littleEndian(new byte[length]);
+            return null;
+        }
+
+        /** Returns the greeting's status. */
+        int acceptGreeting(ByteBuffer greeting) throws IOException {
+            if (!Arrays.equals(take(greeting, MAGIC.length), MAGIC)) {
+                throw new ProtocolException("another program has this TCP port");
+            }
+            int status = greeting.get() & 0xff;
+            valueBytesMax = Integer.toUnsignedLong(greeting.getInt());
+            nonce = take(greeting, NONCE_BYTES);
+            greetedAtMs = nowMs();
+            return status;
+        }
+
+        void prove(Mac clientKey) {
+            mac = clientKey;
+            phase = Phase.PROVING;
+            output = sign(new byte[HEAD_BYTES]);
+        }
+
+        /** Makes a request the output, which must be empty. */
+        void send(Request request, long startByMs) {
+            unsent.remove(request);
+            sent.add(request);
+            int length = ID_BYTES + Integer.BYTES + request.command.field.length;
+            ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
+            frame.put(request.id.array()).putInt((int) (startByMs - greetedAtMs)).put(request.command.field);
+            output = sign(frame.array());
+        }
+
+        private ByteBuffer sign(byte[] frame) {
+            if (mac != null) {
+                mac.update(MAGIC);
+                mac.update(nonce);
+                mac.update(littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
+                mac.update(frame, HEAD_BYTES, frame.length - HEAD_BYTES);
+                System.arraycopy(mac.doFinal(), 0, frame, Integer.BYTES, MAC_BYTES);
+            }
+            return ByteBuffer.wrap(frame);
+        }
+    }
+
+    /** Drives one engine for all asynchronous calls. Its thread starts on demand, and never runs user code. */
+    private final class EventLoop implements Runnable {
+        /** The thread ends after this long without calls, so an unclosed client can be garbage collected. */
+        private static final long IDLE_MS_MAX = 5_000;
+
+        // This object's monitor guards all fields.
+        private final List<Call> submitted = new ArrayList<>();
+        private final List<Call> cancelled = new ArrayList<>();
+        /** Null while no thread runs. */
+        private Engine engine;
+        private int queuedOperations;
+        private long queuedBytes;
+
+        <T> CompletableFuture<T> submit(List<? extends Operation<?>> operations, Function<Results, T> conclude) {
+            Call call = new Call(operations);
+            if (operations.isEmpty()) {
+                return CompletableFuture.completedFuture(conclude.apply(new Results(operations, call)));
+            }
+            long bytes = call.requests.stream().mapToLong(request -> request.command.bytes()).sum();
+            CompletableFuture<T> future = new CompletableFuture<>();
+            call.onDone = () -> Completions.POOL.execute(() -> {
+                dequeue(call, bytes);
+                try {
+                    future.complete(conclude.apply(new Results(operations, call)));
+                } catch (RuntimeException | Error error) {
+                    future.completeExceptionally(error);
+                }
+            });
+            // This covers cancel, orTimeout and any other completion from outside.
+            future.whenComplete((result, error) -> cancel(call));
+            try {
+                enqueue(call, bytes);
+            } catch (VioletException | IllegalStateException error) {
+                return CompletableFuture.failedFuture(error);
+            }
+            return future;
+        }
+
+        private synchronized void enqueue(Call call, long bytes) {
+            if (isClosed) {
+                throw closed();
+            }
+            if (0 < queuedOperations && (Async.QUEUED_OPERATIONS_MAX - queuedOperations < call.requests.size()
+                    || Async.QUEUED_BYTES_MAX - queuedBytes < bytes)) {
+                throw new QueueFullException(queuedOperations, queuedBytes);
+            }
+            if (engine == null) {
+                start();
+            }
+            queuedOperations += call.requests.size();
+            queuedBytes += bytes;
+            call.startMs = nowMs();
+            submitted.add(call);
+            engine.selector.wakeup();
+        }
+
+        private void start() {
+            Thread thread = new Thread(this, "violet-io");
+            thread.setDaemon(true);
+            engine = borrowEngine();
+            try {
+                thread.start();
+            } catch (OutOfMemoryError noThread) {
+                stop();
+                throw new VioletException("cannot start the I/O thread: " + noThread.getMessage(), noThread);
+            }
+        }
+
+        private void stop() {
+            engine.close();
+            engine = null;
+            submitted.clear();
+            cancelled.clear();
+        }
+
+        private synchronized void dequeue(Call call, long bytes) {
+            queuedOperations -= call.requests.size();
+            queuedBytes -= bytes;
+            call.onDone = null;
+        }
+
+        private synchronized void cancel(Call call) {
+            if (call.onDone != null && engine != null) {
+                cancelled.add(call);
+                engine.selector.wakeup();
+            }
+        }
+
+        @Override
+        public void run() {
+            try {
+                long stopAtMs = NEVER;
+                while (takeCalls(stopAtMs)) {
+                    stopAtMs = engine.calls.isEmpty() ? stopAtMs : NEVER;
+                    engine.advance();
+                    stopAtMs = engine.calls.isEmpty() ? Math.min(stopAtMs, nowMs() + IDLE_MS_MAX) : NEVER;
+                    // The engine's own polling may have consumed a wakeup.
+                    engine.await(hasWork() ? 0 : stopAtMs);
+                }
+            } catch (IOException | RuntimeException | Error error) {
+                failAll(new VioletException("the I/O thread failed: " + error, error));
+            }
+        }
+
+        private synchronized boolean hasWork() {
+            return isClosed || !submitted.isEmpty() || !cancelled.isEmpty();
+        }
+
+        /** Passes new calls and cancellations to the engine. Returns false if the loop has stopped instead. */
+        private synchronized boolean takeCalls(long stopAtMs) {
+            if (isClosed || Thread.interrupted()) {
+                failAll(isClosed ? closed() : new InterruptedCallException());
+                return false;
+            }
+            if (submitted.isEmpty() && stopAtMs <= nowMs()) {
+                stop();
+                return false;
+            }
+            for (Call call : submitted) {
+                engine.submit(call);
+            }
+            submitted.clear();
+            for (Call call : cancelled) {
+                engine.abort(call, new CancellationException());
+            }
+            cancelled.clear();
+            return true;
+        }
+
+        private synchronized void failAll(RuntimeException failure) {
+            Set<Call> calls = new LinkedHashSet<>(engine.calls);
+            calls.addAll(submitted);
+            stop();
+            for (Call call : calls) {
+                call.failure = failure;
+                call.onDone.run();
+            }
+        }
+    }
+
+    /** The daemon threads that complete futures. The pool adds one while a callback waits for another future. */
+    private static final class Completions {
+        private static final int THREADS = Math.max(4, Runtime.getRuntime().availableProcessors());
+        static final ForkJoinPool POOL =
+            new ForkJoinPool(THREADS, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, true);
+    }
+
+    /** Kinds of datagrams whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
+    enum Workload { READ, WRITE, BULK }
+
+    /** Estimates a retransmission timeout as TCP does (RFC 6298). */
+    static final class RoundTrip {
+        /** Above the usual scheduling delays of a busy host. */
+        private static final long TIMEOUT_MS_MIN = 50;
+        private static final long TIMEOUT_MS_MAX = 1_000;
+
+        private double smoothedMs = -1;
+        private double deviationMs;
+        volatile long timeoutMs;
+
+        RoundTrip(long timeoutMs) {
+            this.timeoutMs = timeoutMs;
+        }
+
+        synchronized void onSample(long sampleMs) {
+            boolean isFirst = smoothedMs < 0;
+            deviationMs = isFirst ? sampleMs / 2.0 : (3 * deviationMs + Math.abs(sampleMs - smoothedMs)) / 4;
+            smoothedMs = isFirst ? sampleMs : (7 * smoothedMs + sampleMs) / 8;
+            long estimateMs = (long) (smoothedMs + Math.max(4 * deviationMs, smoothedMs / 4));
+            timeoutMs = Math.min(Math.max(TIMEOUT_MS_MIN, estimateMs), TIMEOUT_MS_MAX);
+        }
+
+        /** The reply may belong to any attempt. Waiting a little longer next time yields a true sample. */
+        synchronized void onAmbiguousSample(long elapsedMs) {
+            long raisedMs = Math.min(elapsedMs + elapsedMs / 8, 2 * timeoutMs);
+            timeoutMs = Math.min(Math.max(timeoutMs, raisedMs), TIMEOUT_MS_MAX);
+        }
+    }
+
+    /** The retry schedule: the user's waits, or else one that follows the measured RTT and the deadline. */
+    static final class Timeouts {
+        /** The first wait before any RTT is known. */
+        private static final long INITIAL_WAIT_MS = 150;
+        /** Keeps a tiny deadline from causing a burst of retries. */
+        private static final long WAIT_MS_MIN = 5;
+        private static final long WAIT_MS_MAX = 2_000;
+        private static final int BACKOFF_FACTOR = 3;
+        /** The total length of the adaptive schedule. */
+        private static final long PATIENCE_MS = 6_450;
+        /** A node can take this long to replicate a large value, and a retry is expensive. */
+        private static final long STREAM_WAIT_MS = 1_000;
+        /** Leaves time for TCP to resend a lost SYN. */
+        private static final long FALL_BACK_MS_MAX = 2_000;
+
+        /** Empty for the adaptive schedule. */
+        final long[] waitsMs;
+        /** One server's share of the deadline. */
+        final long shareMs;
+        /** A call gives up when nothing was answered for this long: the time for one batch and one schedule. */
+        final long outageMs;
+        /** How long a value that fits a datagram waits for a stream. */
+        final long fallBackMs;
+        final Map<Workload, RoundTrip> roundTrips = new EnumMap<>(Workload.class);
+
+        Timeouts(long[] waitsMs, long deadlineMs) {
+            this.waitsMs = waitsMs;
+            shareMs = Math.max(WAIT_MS_MIN, deadlineMs / DEADLINE_SERVERS);
+            outageMs = isAdaptive() ? INITIAL_WAIT_MS + PATIENCE_MS : waitsMs[0] + Arrays.stream(waitsMs).sum();
+            fallBackMs = Math.min(FALL_BACK_MS_MAX, Math.min(deadlineMs, outageMs) / 2);
+            for (Workload workload : Workload.values()) {
+                roundTrips.put(workload, new RoundTrip(Math.min(INITIAL_WAIT_MS, Math.max(WAIT_MS_MIN, shareMs / 2))));
+            }
+        }
+
+        boolean isAdaptive() {
+            return waitsMs.length == 0;
+        }
+
+        /** The wait after this many timeouts. Backoff begins once the third server has been asked. */
+        long waitMs(Workload workload, int timeouts) {
+            if (!isAdaptive()) {
+                return waitsMs[Math.min(timeouts, waitsMs.length - 1)];
+            }
+            double waitMs = roundTrips.get(workload).timeoutMs * Math.pow(BACKOFF_FACTOR, Math.max(0, timeouts - 1));
+            return Math.min((long) waitMs, Math.min(WAIT_MS_MAX, shareMs));
+        }
+
+        /** How long a stream may make no progress before its requests try another server. */
+        long streamWaitMs(boolean isReady) {
+            long waitMs = Math.max(WAIT_MS_MIN, waitMs(Workload.READ, 0));
+            // Opening takes two round trips.
+            return isReady ? Math.min(Math.max(STREAM_WAIT_MS, waitMs), shareMs) : Math.min(2 * waitMs, shareMs / 2);
+        }
+
+        private long dueMs(Flight flight, long now) {
+            Request first = flight.requests.get(0);
+            long waitMs = waitMs(flight.workload(), first.timeouts);
+            long elapsedMs = Math.max(0, now - first.scheduleStartMs);
+            return now + (isAdaptive() ? Math.min(waitMs, PATIENCE_MS - elapsedMs) : waitMs);
+        }
+
+        private boolean isExhausted(Request request, long now) {
+            return isAdaptive() ? request.scheduleStartMs <= now - PATIENCE_MS : waitsMs.length <= request.timeouts;
+        }
+    }
+
+    /** A server that is avoided until it answers. */
+    private static final class Suspect {
+        final Server server;
+        volatile int missedProbes;
+        long probeAtMs;
+
+        Suspect(Server server, long probeAtMs) {
+            this.server = server;
+            this.probeAtMs = probeAtMs;
+        }
+    }
+
+    /**
+     * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
+     * the datagrams of calls, and their replies are read by whichever call next uses that socket.
+     */
+    private final class Router {
+        /** A short-lived client would not recover the cost of fetching the placement. */
+        private static final int ANSWERS_BEFORE_ROUTING = 64;
+        private static final long TICK_MS = 100;
+        private static final int PROBES_PER_TICK_MAX = 16;
+        /** Between probes of a listed server, and before a lost placement request is repeated. */
+        private static final long INTERVAL_MS_MIN = 1_000;
+        /** Between refreshes of the placement, and between probes of a member that never answers. */
+        private static final long INTERVAL_MS_MAX = 30_000;
+
+        private final boolean isRouting;
+        private final Map<SocketAddress, Suspect> suspects = new ConcurrentHashMap<>();
+        private final AtomicLong answers = new AtomicLong();
+        private volatile Placement placement;
+        /** The placement's members that may be contacted. */
+        private volatile Set<SocketAddress> usable = Set.of();
+        private volatile long tickAtMs;
+        // This object's monitor guards the rest.
+        private final Placement.Download download = new Placement.Download();
+        private long fetchAtMs;
+        private int missedFetches;
+
+        Router(boolean isRouting) {
+            this.isRouting = isRouting;
+        }
+
+        /** The listed servers in random order, then the suspects among them, the longest silent last. */
+        List<Server> turns() {
+            List<Server> turns = new ArrayList<>(servers);
+            Collections.shuffle(turns, ThreadLocalRandom.current());
+            if (!suspects.isEmpty()) {
+                // Other threads may change the suspects while this one sorts.
+                Map<Server, Integer> ranks = new IdentityHashMap<>(turns.size());
+                for (Server server : turns) {
+                    Suspect suspect = suspects.get(server.address);
+                    ranks.put(server, suspect == null ? -1 : suspect.missedProbes);
+                }
+                turns.sort(Comparator.comparing(ranks::get));
+            }
+            return turns;
+        }
+
+        /** Puts the key's first reachable replica in front. Retries therefore always go to listed servers. */
+        List<Server> route(byte[] key, List<Server> turns) {
+            Placement table = placement;
+            if (table == null || key.length == 0) {
+                return turns;
+            }
+            for (Server replica : table.liveReplicas(key)) {
+                if (usable.contains(replica.address) && !isSuspect(replica)) {
+                    List<Server> route = new ArrayList<>(turns.size() + 1);
+                    route.add(replica);
+                    for (Server server : turns) {
+                        if (server.address.equals(replica.address)) {
+                            route.set(0, server);
+                        } else {
+                            route.add(server);
+                        }
+                    }
+                    return route;
+                }
+            }
+            return turns;
+        }
+
+        boolean isSuspect(Server server) {
+            return suspects.containsKey(server.address);
+        }
+
+        synchronized void suspect(Server server) {
+            long now = nowMs();
+            if (suspects.putIfAbsent(server.address, new Suspect(server, now + TICK_MS)) == null && placement != null) {
+                fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
+            }
+        }
+
+        void trust(Server server) {
+            suspects.remove(server.address);
+        }
+
+        void onAnswer() {
+            if (answers.get() < ANSWERS_BEFORE_ROUTING && answers.incrementAndGet() == ANSWERS_BEFORE_ROUTING) {
+                tickAtMs = 0;
+            }
+        }
+
+        /** The inquiries that are due, which the caller must send. */
+        List<Inquiry> inquiries(long now) {
+            return now < tickAtMs ? List.of() : tick(now);
+        }
+
+        private synchronized List<Inquiry> tick(long now) {
+            tickAtMs = now + TICK_MS;
+            List<Inquiry> due = new ArrayList<>();
+            Set<SocketAddress> listed = addresses(servers);
+            boolean hasChoice = 1 < listed.size() || 1 < usable.size();
+            for (Suspect suspect : suspects.values()) {
+                boolean isListed = listed.contains(suspect.server.address);
+                if (!isListed && !usable.contains(suspect.server.address)) {
+                    suspects.remove(suspect.server.address);
+                } else if (hasChoice && suspect.probeAtMs <= now && due.size() < PROBES_PER_TICK_MAX) {
+                    suspect.probeAtMs = now + backoffMs(isListed ? 0 : suspect.missedProbes);
+                    suspect.missedProbes++;
+                    due.add(new Inquiry(suspect.server, IS_ALIVE, null));
+                }
+            }
+            if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {
+                fetchAtMs = now + backoffMs(missedFetches++);
+                due.add(new Inquiry(turns().get(0), GET_PLACEMENT, download.nextOffset()));
+            }
+            return due;
+        }
+
+        private long backoffMs(int misses) {
+            return (long) Math.min(INTERVAL_MS_MIN * Math.pow(2, misses), INTERVAL_MS_MAX);
+        }
+
+        synchronized void onReply(Inquiry inquiry, Reply reply) {
+            if (inquiry.code == IS_ALIVE) {
+                if (reply.status != Status.OVERLOAD) {
+                    trust(inquiry.server);
+                }
+            } else if (download.add(reply.value)) {
+                missedFetches = 0;
+                tickAtMs = 0;
+                fetchAtMs = 0;
+                if (download.isComplete()) {
+                    fetchAtMs = nowMs() + INTERVAL_MS_MAX;
+                    install(download.finish());
+                }
+            }
+        }
+
+        private void install(Placement table) {
+            Set<SocketAddress> listed = addresses(servers);
+            // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
+            if (table == null || Collections.disjoint(listed, addresses(table.liveMembers()))) {
+                placement = null;
+                usable = Set.of();
+                return;
+            }
+            Set<SocketAddress> members = new HashSet<>();
+            for (Server member : table.liveMembers()) {
+                if (listed.contains(member.address)) {
+                    members.add(member.address);
+                } else if (timeouts.isAdaptive()) {
+                    // Explicit waits might all be spent on an unlisted member. Otherwise it must first answer a probe.
+                    members.add(member.address);
+                    if (!usable.contains(member.address)) {
+                        suspects.put(member.address, new Suspect(member, 0));
+                    }
+                }
+            }
+            usable = members;
+            placement = table;
+        }
+    }
+
+    /** The cluster's partition table. A stale one costs only a forwarding hop. */
+    static final class Placement {
+        /** Format 1 with hash 1, which is XXH3. */
+        private static final int FORMAT = 0x0101;
+        private static final int PARTITIONS_LOG2_MAX = 16;
+        /** Above the largest table that a node can have. */
+        static final int BYTES_MAX = 4 << 20;
+
+        private final int partitionsLog2;
+        private final int replicas;
+        /** Null for those that are down. */
+        private final Server[] members;
+        private final char[] indices;
+
+        private Placement(ByteBuffer table) throws IOException {
+            int format = table.getShort();
+            partitionsLog2 = table.get() & 0xff;
+            replicas = table.get() & 0xff;
+            members = new Server[table.getChar()];
+            require(format == FORMAT && partitionsLog2 <= PARTITIONS_LOG2_MAX && table.getShort() == 0);
+            for (int index = 0; index < members.length; index++) {
+                InetAddress host = InetAddress.getByAddress(take(table, 16));
+                int port = table.getChar();
+                require(port != 0 && !host.isAnyLocalAddress() && !host.isMulticastAddress());
+                if (table.get() == 1) {
+                    members[index] = new Server(Servers.joined(host, port), new InetSocketAddress(host, port));
+                }
+            }
+            require(table.remaining() == Character.BYTES * (replicas << partitionsLog2));
+            indices = new char[replicas << partitionsLog2];
+            table.asCharBuffer().get(indices);
+            for (char index : indices) {
+                require(index < members.length);
+            }
+        }
+
+        private static void require(boolean condition) throws ProtocolException {
+            if (!condition) {
+                throw new ProtocolException("malformed placement");
+            }
+        }
+
+        List<Server> liveMembers() {
+            return Arrays.stream(members).filter(Objects::nonNull).collect(Collectors.toList());
+        }
+
+        /** The coordinator comes first. */
+        List<Server> liveReplicas(byte[] key) {
+            long hash = Xxh3.hash(key.length <= KEY_BYTES_MAX ? key : Blake3.hash(key));
+            int partition = partitionsLog2 == 0 ? 0 : (int) (hash >>> Long.SIZE - partitionsLog2);
+            List<Server> live = new ArrayList<>(replicas);
+            for (int place = partition * replicas; place < (partition + 1) * replicas; place++) {
+                if (members[indices[place]] != null) {
+                    live.add(members[indices[place]]);
+                }
+            }
+            return live;
+        }
+
+        /** Joins the pages of one version of the table. */
+        static final class Download {
+            private static final int HEAD_BYTES = 16;
+            private final ByteArrayOutputStream table = new ByteArrayOutputStream();
+            private long version;
+            private int tableBytes;
+
+            byte[] nextOffset() {
+                return littleEndian(new byte[Integer.BYTES]).putInt(table.size()).array();
+            }
+
+            /** Returns whether this was the next page. An error or another version restarts the download. */
+            boolean add(byte[] value) {
+                ByteBuffer page = littleEndian(value);
+                if (value.length <= HEAD_BYTES) {
+                    table.reset();
+                    return false;
+                }
+                long pageVersion = page.getLong();
+                int total = page.getInt();
+                int offset = page.getInt();
+                if (offset != table.size()) {
+                    return false;
+                }
+                if (0 < offset && (pageVersion != version || total != tableBytes)
+                        || total < offset + page.remaining() || BYTES_MAX < total) {
+                    table.reset();
+                    return false;
+                }
+                version = pageVersion;
+                tableBytes = total;
+                table.write(value, HEAD_BYTES, page.remaining());
+                return true;
+            }
+
+            boolean isComplete() {
+                return table.size() == tableBytes;
+            }
+
+            /** Returns the table, or null if it is malformed. */
+            Placement finish() {
+                try {
+                    return new Placement(littleEndian(table.toByteArray()));
+                } catch (IOException | BufferUnderflowException malformed) {
+                    return null;
+                } finally {
+                    table.reset();
+                }
+            }
+        }
+    }
+
+    /** XXH3-64 with seed 0, for the 1 to 32 bytes of a stored key. */
+    static final class Xxh3 {
+        private static final long PRIME_1 = 0x9e3779b185ebca87L;
+        private static final long PRIME_2 = 0xc2b2ae3d27d4eb4fL;
+        private static final long PRIME_3 = 0x165667b19e3779f9L;
+        private static final long PRIME_MX1 = 0x165667919e3779f9L;
+        private static final long PRIME_MX2 = 0x9fb21c651e98df25L;
+        /** The start of the default secret, as little-endian words. */
+        private static final long[] SECRET = {
+            0xbe4ba423396cfeb8L, 0x1cad21f72c81017cL, 0xdb979083e96dd4deL, 0x1f67b3b7a4a44072L,
+            0x78e5c0cc4ee679cbL, 0x2172ffcc7dd05a82L, 0x8e2443f7744608b8L,
+        };
+
+        private Xxh3() {}
+
+        static long hash(byte[] key) {
+            ByteBuffer input = littleEndian(key);
+            int length = key.length;
+            if (length <= 3) {
+                int combined = key[length / 2] << 24 | (key[0] & 0xff) << 16 | length << 8 | key[length - 1] & 0xff;
+                long hash = Integer.toUnsignedLong(combined ^ (int) SECRET[0] ^ (int) (SECRET[0] >>> 32));
+                return xorShift(xorShift(xorShift(hash, 33) * PRIME_2, 29) * PRIME_3, 32);
+            }
+            if (length <= 8) {
+                long hash = (long) input.getInt(0) << 32 | Integer.toUnsignedLong(input.getInt(length - 4));
+                hash ^= SECRET[1] ^ SECRET[2];
+                hash = (hash ^ Long.rotateLeft(hash, 49) ^ Long.rotateLeft(hash, 24)) * PRIME_MX2;
+                return xorShift((hash ^ ((hash >>> 35) + length)) * PRIME_MX2, 28);
+            }
+            if (length <= 16) {
+                long low = input.getLong(0) ^ SECRET[3] ^ SECRET[4];
+                long high = input.getLong(length - 8) ^ SECRET[5] ^ SECRET[6];
+                return avalanche(length + Long.reverseBytes(low) + high + fold(low, high));
+            }
+            return avalanche(length * PRIME_1 + fold(input.getLong(0) ^ SECRET[0], input.getLong(8) ^ SECRET[1])
+                + fold(input.getLong(length - 16) ^ SECRET[2], input.getLong(length - 8) ^ SECRET[3]));
+        }
+
+        /** The XOR of the halves of the unsigned 128-bit product. */
+        private static long fold(long left, long right) {
+            long high = Math.multiplyHigh(left, right) + (left >> 63 & right) + (right >> 63 & left);
+            return high ^ (left * right);
+        }
+
+        private static long avalanche(long hash) {
+            return xorShift(xorShift(hash, 37) * PRIME_MX1, 32);
+        }
+
+        private static long xorShift(long hash, int bits) {
+            return hash ^ hash >>> bits;
+        }
+    }
+
+    /** BLAKE3 for one chunk of 1 to 1,024 bytes, which covers every key. */
+    static final class Blake3 {
+        private static final int BLOCK_BYTES = 64;
+        private static final int ROUNDS = 7;
+        private static final int CHUNK_START = 1;
+        private static final int CHUNK_END = 2;
+        private static final int ROOT = 8;
+        private static final int[] IV = {
+            0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19,
+        };
+        private static final int[] PERMUTATION = {2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8};
+
+        private Blake3() {}
+
+        static byte[] hash(byte[] input) {
+            int[] chain = IV.clone();
+            for (int start = 0; start < input.length; start += BLOCK_BYTES) {
+                int length = Math.min(BLOCK_BYTES, input.length - start);
+                int flags = (start == 0 ? CHUNK_START : 0) | (start + length == input.length ? CHUNK_END | ROOT : 0);
+                int[] block = new int[16];
+                littleEndian(Arrays.copyOfRange(input, start, start + BLOCK_BYTES)).asIntBuffer().get(block);
+                compress(chain, block, length, flags);
+            }
+            ByteBuffer hash = littleEndian(new byte[chain.length * Integer.BYTES]);
+            hash.asIntBuffer().put(chain);
+            return hash.array();
+        }
+
+        private static void compress(int[] chain, int[] block, int length, int flags) {
+            int[] state = Arrays.copyOf(chain, 16);
+            System.arraycopy(IV, 0, state, 8, 4);
+            state[14] = length;
+            state[15] = flags;
+            for (int round = 0; round < ROUNDS; round++) {
+                mix(state, 0, 4, 8, 12, block[0], block[1]);
+                mix(state, 1, 5, 9, 13, block[2], block[3]);
+                mix(state, 2, 6, 10, 14, block[4], block[5]);
+                mix(state, 3, 7, 11, 15, block[6], block[7]);
+                mix(state, 0, 5, 10, 15, block[8], block[9]);
+                mix(state, 1, 6, 11, 12, block[10], block[11]);
+                mix(state, 2, 7, 8, 13, block[12], block[13]);
+                mix(state, 3, 4, 9, 14, block[14], block[15]);
+                int[] previous = block.clone();
+                for (int word = 0; word < block.length; word++) {
+                    block[word] = previous[PERMUTATION[word]];
+                }
+            }
+            for (int word = 0; word < chain.length; word++) {
+                chain[word] = state[word] ^ state[word + 8];
+            }
+        }
+
+        /** The specification's function G. */
+        private static void mix(int[] state, int a, int b, int c, int d, int first, int second) {
+            state[a] += state[b] + first;
+            state[d] = Integer.rotateRight(state[d] ^ state[a], 16);
+            state[c] += state[d];
+            state[b] = Integer.rotateRight(state[b] ^ state[c], 12);
+            state[a] += state[b] + second;
+            state[d] = Integer.rotateRight(state[d] ^ state[a], 8);
+            state[c] += state[d];
+            state[b] = Integer.rotateRight(state[b] ^ state[c], 7);
         }
     }
 
@@ -1866,19 +4335,6 @@ public final class Violet implements AutoCloseable {
                 out.write(datagram, 0, datagram.length);
             }
             return out.toByteArray();
-        }
-
-        /** The replies of a batch by the places of their requests. Omitted ones are empty; 0xff starts padding. */
-        static Map<Integer, byte[]> entries(byte[] value) {
-            Map<Integer, byte[]> entries = new LinkedHashMap<>();
-            ByteBuffer rest = ByteBuffer.wrap(value).order(ByteOrder.LITTLE_ENDIAN);
-            while (3 <= rest.remaining() && value[rest.position()] != (byte) 0xff) {
-                int place = rest.get() & 0xff;
-                byte[] datagram = new byte[Math.min(rest.getShort() & 0xffff, rest.remaining())];
-                rest.get(datagram);
-                entries.put(place, datagram);
-            }
-            return entries;
         }
 
         static Mac mac(byte[] key) {
@@ -2195,10 +4651,6 @@ public final class Violet implements AutoCloseable {
 
         private static ServersException wrong(String place, String why) {
             return new ServersException(place + ": " + why, null);
-        }
-
-        static String joined(DatagramPacket packet) {
-            return joined(packet.getAddress(), packet.getPort());
         }
 
         static String joined(InetAddress address, int port) {

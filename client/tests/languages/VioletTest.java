@@ -1,8 +1,11 @@
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.net.BindException;
 import java.net.DatagramPacket;
 import java.net.DatagramSocket;
 import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
@@ -21,14 +24,25 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
+import java.util.zip.CRC32;
 
 /**
  * Tests of java/Violet.java. languages.rs runs them; by hand, in this folder:
@@ -78,6 +92,21 @@ final class VioletTest {
         tests.put("lists of servers", VioletTest::lists);
         tests.put("a name stands for all its addresses, and a failed lookup keeps them", VioletTest::names);
         tests.put("a call follows a name to a new address", VioletTest::moves);
+        tests.put("key hashes match the reference implementations", VioletTest::hashes);
+        tests.put("timeouts follow the RTT and the deadline", VioletTest::schedules);
+        tests.put("a request passes silent and overloaded servers", VioletTest::failover);
+        tests.put("a silent server is probed until it returns", VioletTest::probes);
+        tests.put("only reachable members get requests", VioletTest::routing);
+        tests.put("malformed and mixed placements are dropped", VioletTest::placementPages);
+        tests.put("pieces are joined in any order", VioletTest::pieces);
+        tests.put("a streamed write is retried only while that is safe", VioletTest::streamRetries);
+        tests.put("a stream limits values and pipelined requests", VioletTest::streamLimits);
+        tests.put("without streams, only what fits a datagram is sent", VioletTest::noStreams);
+        tests.put("items go alone to a node that rejects them in batches", VioletTest::noItemsInBatches);
+        tests.put("a scan follows its cursor, and its errors name the cause", VioletTest::scans);
+        tests.put("interrupts and close end a call", VioletTest::interruptions);
+        tests.put("neither cancelled calls nor blocked callbacks delay others", VioletTest::cancellation);
+        tests.put("the queue of futures is bounded", VioletTest::queueLimits);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -216,10 +245,23 @@ final class VioletTest {
 
     /** A server that answers each datagram with those that its script returns for it. */
     private static final class Server implements AutoCloseable {
-        final DatagramSocket socket = new DatagramSocket(0, InetAddress.getLoopbackAddress());
+        DatagramSocket socket;
+        /** The same port for TCP. A test accepts its streams itself. */
+        ServerSocket listener;
         final List<byte[]> received = Collections.synchronizedList(new ArrayList<>());
+        /** The script for probes and placement requests, which are not recorded. */
+        volatile Function<byte[], List<byte[]>> onInquiry = request -> List.of();
 
         Server(Function<byte[], List<byte[]>> script) throws IOException {
+            while (socket == null) {
+                listener = new ServerSocket(0, 0, InetAddress.getLoopbackAddress());
+                try {
+                    socket = new DatagramSocket(listener.getLocalSocketAddress());
+                } catch (BindException taken) {
+                    listener.close();
+                }
+            }
+            listener.setSoTimeout((int) PATIENT.toMillis());
             new Thread(() -> serve(script)).start();
         }
 
@@ -230,8 +272,11 @@ final class VioletTest {
                     packet.setLength(65_507);
                     socket.receive(packet);
                     byte[] request = Arrays.copyOf(packet.getData(), packet.getLength());
-                    received.add(request);
-                    for (byte[] reply : script.apply(request)) {
+                    boolean isInquiry = Set.of(Violet.IS_ALIVE, Violet.GET_PLACEMENT).contains(command(unsealed(request)));
+                    if (!isInquiry) {
+                        received.add(request);
+                    }
+                    for (byte[] reply : (isInquiry ? onInquiry : script).apply(request)) {
                         socket.send(new DatagramPacket(reply, reply.length, packet.getSocketAddress()));
                     }
                 }
@@ -245,8 +290,9 @@ final class VioletTest {
         }
 
         @Override
-        public void close() {
+        public void close() throws IOException {
             socket.close();
+            listener.close();
         }
     }
 
@@ -273,17 +319,27 @@ final class VioletTest {
         return reply(request, 0, bytes(value), null);
     }
 
-    /** The requests of a batch; empty when it is none. */
-    private static List<byte[]> batched(byte[] request) {
-        List<byte[]> requests = new ArrayList<>();
+    private static int payloadStart(byte[] request) {
         int payload = 19;
         while (request[payload++] < 0) {
             // The length of the payload.
         }
-        if (request[payload + 1] != Violet.BATCH) {
+        return payload;
+    }
+
+    private static int command(byte[] request) {
+        return request[payloadStart(request) + 1];
+    }
+
+    /** The requests of a batch; empty when it is none. */
+    private static List<byte[]> batched(byte[] request) {
+        List<byte[]> requests = new ArrayList<>();
+        if (command(request) != Violet.BATCH) {
             return requests;
         }
-        int value = payload + 3;
+        int value = payloadStart(request) + 3;
+        boolean hasKey = request[value - 1] == 0x12;
+        value += hasKey ? 2 + "pieces".length() : 0;
         while (request[value++] < 0) {
             // The length of the value.
         }
@@ -679,14 +735,14 @@ final class VioletTest {
     private static void lengths() throws Exception {
         try (Server server = new Server(request -> List.of(reply(request, "")))) {
             Violet violet = new Violet(server.address(), PATIENT);
-            for (String key : List.of("", "x".repeat(33), "é".repeat(17))) {
+            for (String key : List.of("", "x".repeat(251), "é".repeat(126))) {
                 fails(Violet.LengthException.class, () -> violet.get(key));
                 fails(Violet.LengthException.class, () -> violet.put(key, "value"));
                 fails(Violet.LengthException.class, () -> violet.remove(key));
                 fails(Violet.LengthException.class, () -> violet.getMany("good", key));
             }
-            fails(Violet.LengthException.class, () -> violet.put("key", new byte[10_001]));
-            Map<String, byte[]> values = Map.of("good", new byte[0], "key", new byte[10_001]);
+            fails(Violet.LengthException.class, () -> violet.put("key", new byte[(1 << 20) + 1]));
+            Map<String, byte[]> values = Map.of("good", new byte[0], "key", new byte[(1 << 20) + 1]);
             fails(Violet.LengthException.class, () -> violet.putMany(values));
             fails(IllegalArgumentException.class, () -> violet.putMany(Map.of("key", 7)));
             fails(NullPointerException.class, () -> violet.put("key", (byte[]) null));
@@ -750,7 +806,7 @@ final class VioletTest {
                 Violet violet = new Violet(server.address(), PATIENT)) {
             fails(Violet.LengthException.class, () -> violet.getItem(""));
             fails(Violet.LengthException.class, () -> violet.getItem("x".repeat(251)));
-            fails(Violet.LengthException.class, () -> violet.set("key", Violet.Value.of(new byte[59_001])));
+            fails(Violet.LengthException.class, () -> violet.set("key", Violet.Value.of(new byte[(1 << 20) + 1])));
             fails(Violet.LengthException.class, () -> violet.putWithContext("key", new byte[0], new byte[1_001]));
             fails(Violet.LengthException.class, () -> violet.putWithContext("key", new byte[9_998], new byte[1]));
             for (long seconds : new long[] {0, -1, Long.MAX_VALUE}) {
@@ -796,6 +852,382 @@ final class VioletTest {
         equal(String.join(" ", found), expected);
     }
 
+    // Failover and routing
+
+    /** Repeats a step until it returns true. */
+    private static void eventually(Callable<Boolean> step) throws Exception {
+        long end = System.nanoTime() + 3 * PATIENT.toNanos();
+        while (!step.call()) {
+            equal(System.nanoTime() < end, true);
+            Thread.sleep(1);
+        }
+    }
+
+    private static byte[] pattern(int length) {
+        byte[] bytes = new byte[length];
+        for (int place = 0; place < length; place++) {
+            bytes[place] = (byte) (length + place * 167 % 251);
+        }
+        return bytes;
+    }
+
+    private static ByteBuffer buffer(int bytes) {
+        return ByteBuffer.allocate(bytes).order(ByteOrder.LITTLE_ENDIAN);
+    }
+
+    /** The CRC-32 of the hashes of every key length, as the PyPI packages xxhash and blake3 compute them. */
+    private static void hashes() {
+        CRC32 xxh3 = new CRC32();
+        CRC32 blake3 = new CRC32();
+        for (int length = 1; length <= 250; length++) {
+            blake3.update(Violet.Blake3.hash(pattern(length)));
+            for (int prefix = 1; prefix <= Math.min(length, 32); prefix++) {
+                xxh3.update(buffer(8).putLong(Violet.Xxh3.hash(Arrays.copyOf(pattern(length), prefix))).array());
+            }
+        }
+        equal(List.of(xxh3.getValue(), blake3.getValue()), List.of(0xc982451dL, 0x981e5f1L));
+    }
+
+    private static List<Long> schedule(long deadlineMs, long... samplesMs) {
+        Violet.Timeouts timeouts = new Violet.Timeouts(new long[0], deadlineMs);
+        Arrays.stream(samplesMs).forEach(timeouts.roundTrips.get(Violet.Workload.READ)::onSample);
+        return IntStream.range(0, 4).mapToObj(turn -> timeouts.waitMs(Violet.Workload.READ, turn))
+            .collect(Collectors.toList());
+    }
+
+    private static void schedules() {
+        equal(schedule(Long.MAX_VALUE), List.of(150L, 150L, 450L, 1_350L));
+        equal(schedule(Long.MAX_VALUE, 0), List.of(50L, 50L, 150L, 450L));
+        equal(schedule(Long.MAX_VALUE, 100), List.of(300L, 300L, 900L, 2_000L));
+        equal(schedule(Long.MAX_VALUE, 9_000), List.of(1_000L, 1_000L, 2_000L, 2_000L));
+        equal(schedule(500), List.of(83L, 83L, 166L, 166L));
+        equal(schedule(500, 9_000), Collections.nCopies(4, 166L));
+        equal(schedule(1), Collections.nCopies(4, 5L));
+        Violet.RoundTrip distant = new Violet.RoundTrip(150);
+        distant.onAmbiguousSample(200);
+        equal(distant.timeoutMs, 225L);
+    }
+
+    private static void failover() throws Exception {
+        // Only the third server to be asked answers, and only a second copy, as behind NAT.
+        List<Integer> order = new CopyOnWriteArrayList<>();
+        Function<Integer, Function<byte[], List<byte[]>>> script = number -> request -> {
+            order.add(number);
+            boolean isThird = order.stream().distinct().skip(2).anyMatch(number::equals);
+            return isThird && 1 < Collections.frequency(order, number) ? List.of(reply(request, "")) : List.of();
+        };
+        try (Server one = new Server(script.apply(1)); Server two = new Server(script.apply(2));
+                Server three = new Server(script.apply(3));
+                Violet violet = new Violet(List.of(one.address(), two.address(), three.address()))) {
+            equal(violet.remove("key"), true);
+            equal(id(one.received.get(0)), id(three.received.get(0)));
+        }
+        // The pause that the first server asks for exceeds the deadline.
+        AtomicBoolean isFirst = new AtomicBoolean(true);
+        Function<byte[], List<byte[]>> busy = one -> List.of(reply(one, isFirst.getAndSet(false) ? 3 : 0, null, 5_000));
+        try (Server one = new Server(busy); Server two = new Server(busy); Violet violet = new Violet(
+                List.of(one.address(), two.address()), new Violet.Options().deadline(Duration.ofMillis(4_999)))) {
+            equal(violet.remove("key"), true);
+        }
+    }
+
+    private static void probes() throws Exception {
+        try (Server dead = new Server(one -> List.of()); Server good = new Server(one -> List.of(reply(one, "")));
+                Violet violet = new Violet(List.of(dead.address(), good.address()))) {
+            AtomicBoolean isProbed = new AtomicBoolean();
+            dead.onInquiry = one -> {
+                isProbed.compareAndSet(false, command(one) == Violet.IS_ALIVE);
+                return List.of(reply(one, ""));
+            };
+            eventually(() -> violet.remove("key") && isProbed.get());
+            // It has answered the probe, so it gets requests again.
+            dead.received.clear();
+            eventually(() -> violet.remove("key") && !dead.received.isEmpty());
+        }
+    }
+
+    /** The only page of a table with one partition, which the first of these members holds. */
+    private static byte[] placement(Server... members) {
+        int bytes = 8 + 19 * members.length + 2;
+        ByteBuffer page = buffer(16 + bytes).putLong(7).putInt(bytes).putInt(0);
+        page.put(unhex("01010001")).putInt(members.length);
+        for (Server member : members) {
+            page.put(unhex("00*10 ffff 7f000001")).putShort((short) member.socket.getLocalPort()).put((byte) 1);
+        }
+        return page.array();
+    }
+
+    private static void routing() throws Exception {
+        try (Server listed = new Server(one -> List.of(reply(one, "listed")));
+                Server member = new Server(one -> List.of(reply(one, "member")));
+                Violet violet = new Violet(listed.address()); Violet behindNat = new Violet(listed.address())) {
+            AtomicInteger fetches = new AtomicInteger();
+            AtomicInteger probes = new AtomicInteger();
+            member.onInquiry = one -> {
+                probes.incrementAndGet();
+                return List.of();
+            };
+            listed.onInquiry = one -> {
+                fetches.incrementAndGet();
+                return List.of(reply(one, 0, placement(member), null));
+            };
+            eventually(() -> behindNat.remove("key") && 0 < fetches.get());
+            numbers(100).forEach(behindNat::remove);
+            equal(probes.get(), 0);
+
+            listed.onInquiry = one -> List.of(reply(one, 0, placement(member, listed), null));
+            eventually(() -> violet.remove("key") && 0 < probes.get());
+            numbers(100).forEach(violet::remove);
+            equal(member.received.size(), 0);
+            member.onInquiry = one -> List.of(reply(one, ""));
+            eventually(() -> text(violet.get("key")).get().equals("member"));
+            member.socket.close();
+            equal(text(violet.get("key")).get(), "listed");
+        }
+    }
+
+    private static void placementPages() {
+        byte[] page = unhex("07 00*7 1d000000 00*4 01010001 01000000 00*10 ffff 7f000001 3a11 01 0000");
+        Violet.Placement.Download download = new Violet.Placement.Download();
+        equal(download.add(page) && download.isComplete(), true);
+        equal(download.finish().liveReplicas(new byte[250]).get(0).name, "127.0.0.1:4410");
+        // The format, hash, partitions, replicas, members and a member index.
+        for (int place : new int[] {16, 17, 18, 19, 20, 43}) {
+            byte[] damaged = page.clone();
+            damaged[place] = 17;
+            equal(download.add(damaged) && download.finish() == null, true);
+        }
+        equal(download.add(buffer(17).putLong(7).putInt(Violet.Placement.BYTES_MAX + 1).array()), false);
+        equal(download.add(Arrays.copyOf(page, 17)), true);
+        equal(download.add(unhex("08 00*7 1d000000 01000000 01")), false);
+        equal(Arrays.equals(download.nextOffset(), new byte[4]), true);
+    }
+
+    // Large values and scans
+
+    private static byte[] piece(int checksum, int offset) {
+        return buffer(12).put(unhex("81 0900")).putInt(checksum).putShort((short) 2).putShort((short) offset)
+            .put((byte) offset).array();
+    }
+
+    private static void pieces() {
+        Violet.Pieces pieces = new Violet.Pieces();
+        for (byte[] part : List.of(piece(0, 1), piece(0, 1), piece(0, 2), piece(-1, 0), unhex("81 0100 00"))) {
+            equal(pieces.entries(part), Map.of());
+        }
+        equal(Arrays.toString(pieces.entries(piece(0, 0)).get(1)), "[0, 1]");
+        IntStream.range(0, Violet.Pieces.PARTIALS_MAX).forEach(checksum -> pieces.entries(piece(checksum, 0)));
+        equal(List.of(pieces.entries(piece(0, 1)).size(), pieces.entries(piece(-1, 1)).size()), List.of(1, 0));
+    }
+
+    private static List<byte[]> storing(byte[] request) {
+        return List.of(reply(request, 0, new byte[20], null));
+    }
+
+    private static Violet.Value filler(int bytes) {
+        return Violet.Value.of(new byte[bytes]);
+    }
+
+    private static Socket greet(Server server, int status, int valueBytesMax) throws IOException {
+        Socket stream = server.listener.accept();
+        stream.setSoTimeout((int) PATIENT.toMillis());
+        equal(Arrays.equals(stream.getInputStream().readNBytes(4), bytes("VltS")), true);
+        stream.getOutputStream().write(buffer(25).put(bytes("VltS")).put((byte) status).putInt(valueBytesMax).array());
+        return stream;
+    }
+
+    /** The next request from its ID on. */
+    private static ByteBuffer nextRequest(Socket stream) throws IOException {
+        int length = buffer(20).put(stream.getInputStream().readNBytes(20)).getInt(0);
+        return buffer(length).put(stream.getInputStream().readNBytes(length));
+    }
+
+    private static void respond(Socket stream, ByteBuffer request, int status) throws IOException {
+        stream.getOutputStream().write(
+            buffer(41).putInt(37).put(request.array(), 0, 16).put((byte) status).putLong(5).array());
+    }
+
+    private static <E extends Throwable> E failure(Class<E> kind, Future<?> future) {
+        return kind.cast(fails(ExecutionException.class, () -> future.get(10, TimeUnit.SECONDS)).getCause());
+    }
+
+    private static void streamRetries() throws Exception {
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            Future<Long> token = violet.async().set("key", filler(59_001));
+            greet(server, 3, 0).close();
+            ByteBuffer lost;
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                lost = nextRequest(stream);
+            }
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                ByteBuffer retry = nextRequest(stream);
+                equal(Arrays.equals(lost.array(), 0, 16, retry.array(), 0, 16) && retry.getInt(16) <= 5_000, true);
+                // The first attempt may have executed, so there must be no later one.
+                respond(stream, retry, 0x44);
+                says(failure(Violet.TimedOutException.class, token), "may have been executed");
+
+                token = violet.async().set("key", filler(59_001));
+                respond(stream, nextRequest(stream), 0x44);
+                equal(120_000 <= nextRequest(stream).getInt(16), true);
+                stream.getOutputStream().write(buffer(4).putInt((1 << 20) + 38).array());
+                says(failure(Violet.TimedOutException.class, token), "malformed reply");
+            }
+            equal(server.received.size(), 0);
+        }
+    }
+
+    private static void streamLimits() throws Exception {
+        try (Server server = new Server(VioletTest::storing);
+                Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
+            Future<?> tooLong = violet.async().batch(
+                Violet.Operation.remove("other"), Violet.Operation.set("key", filler(59_001)));
+            try (Socket stream = greet(server, 0, 59_000)) {
+                says(failure(Violet.LengthException.class, tooLong), "at most 59000");
+                Future<List<Long>> tokens = violet.async().setMany(
+                    numbers(65).stream().collect(Collectors.toMap(key -> key, key -> new byte[500])), PATIENT);
+                List<ByteBuffer> pipelined = new ArrayList<>();
+                while (pipelined.size() < 64) {
+                    pipelined.add(nextRequest(stream));
+                }
+                violet.async().remove("a round trip").get();
+                equal(stream.getInputStream().available(), 0);
+                for (ByteBuffer request : pipelined) {
+                    respond(stream, request, 0);
+                }
+                respond(stream, nextRequest(stream), 0);
+                equal(tokens.get(), Collections.nCopies(65, 5L));
+                equal(server.received.size(), 1);
+            }
+        }
+    }
+
+    private static void noStreams() throws Exception {
+        try (Server server = new Server(VioletTest::storing);
+                Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
+            Future<?> large = violet.async().setMany(Map.of("a", "", "b", new byte[59_001]), PATIENT);
+            server.listener.accept().close();
+            says(failure(Violet.VioletException.class, large), "need a stream");
+            equal(server.received.size(), 0);
+            // Now no greeting comes.
+            violet.set("key", filler(59_000));
+            equal(server.received.size(), 1);
+        }
+        try (Server server = new Server(one -> List.of(reply(one, 7, null, null)));
+                Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
+            server.listener.close();
+            says(fails(Violet.RefusedException.class, () -> violet.get("key")), "no TCP stream");
+            // The first two have limited-read IDs.
+            equal(server.received.stream().map(one -> command(one) + " " + id(one).startsWith("[-11, 86, 82, 101"))
+                .collect(Collectors.toList()), List.of("2 true", "43 true", "43 false"));
+        }
+    }
+
+    private static void noItemsInBatches() throws Exception {
+        Function<byte[], List<byte[]>> script = request -> {
+            ByteArrayOutputStream value = new ByteArrayOutputStream();
+            List<byte[]> requests = batched(request);
+            requests.forEach(one -> add(value, requests.indexOf(one), reply(one, 5, null, null)));
+            return requests.isEmpty() ? storing(request) : List.of(reply(request, 0, value.toByteArray(), null));
+        };
+        try (Server server = new Server(script); Violet violet = new Violet(server.address(), PATIENT)) {
+            violet.setMany(Map.of("a", "", "b", ""), PATIENT);
+            violet.setMany(Map.of("a", "", "b", ""), PATIENT);
+            equal(server.received.size(), 1 + 2 + 2);
+        }
+    }
+
+    private static void scans() throws Exception {
+        // By the end of the request: its cursor and the prefix "p".
+        Map<Integer, String> pages = Map.of(0, "0101 0161 0162", 1, "0102", 2, "00 0163");
+        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 11])), null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            ByteArrayOutputStream keys = new ByteArrayOutputStream();
+            violet.scan("p").forEach(keys::writeBytes);
+            equal(keys.toString(), "abc");
+            Violet.Async async = violet.async();
+            Violet.Page last = async.scan("p").thenCompose(async::nextPage).thenCompose(async::nextPage).get();
+            equal(List.of(last.keys().size(), last.hasNext()), List.of(1, false));
+            fails(Violet.LengthException.class, () -> violet.scan(new byte[251]));
+        }
+        Map<Integer, String> causes = Map.of(0, "malformed", 5, "support scan", 0x42, "scan=on", 0x43, "completed");
+        for (Map.Entry<Integer, String> cause : causes.entrySet()) {
+            try (Server server = new Server(request -> List.of(reply(request, cause.getKey(), null, null)));
+                    Violet violet = new Violet(server.address(), PATIENT)) {
+                says(fails(Violet.VioletException.class, () -> violet.scan("").iterator().next()), cause.getValue());
+            }
+        }
+    }
+
+    // Threads and futures
+
+    private static void interruptions() throws Exception {
+        for (int bytes : new int[] {1, 1 << 20}) {
+            for (boolean isClosing : new boolean[] {false, true}) {
+                try (Server server = new Server(one -> List.of())) {
+                    interruption(server, bytes, isClosing);
+                }
+            }
+        }
+    }
+
+    private static void interruption(Server server, int bytes, boolean isClosing) throws Exception {
+        Violet violet = new Violet(server.address(), PATIENT);
+        Class<? extends Exception> kind = isClosing ? IllegalStateException.class : Violet.InterruptedCallException.class;
+        FutureTask<Boolean> keptStatus = new FutureTask<>(() -> {
+            fails(kind, () -> violet.set("key", filler(bytes)));
+            return Thread.interrupted();
+        });
+        Thread caller = new Thread(keptStatus);
+        caller.start();
+        try (Socket stream = bytes == 1 ? null : greet(server, 0, bytes)) {
+            eventually(() -> 0 < (stream == null ? server.received.size() : stream.getInputStream().available()));
+            Future<?> future = violet.async().get("key");
+            Runnable stop = isClosing ? violet::close : caller::interrupt;
+            stop.run();
+            equal(keptStatus.get(10, TimeUnit.SECONDS), !isClosing);
+            violet.close();
+            says(failure(IllegalStateException.class, future), "closed");
+            says(failure(IllegalStateException.class, violet.async().get("key")), "closed");
+        }
+    }
+
+    private static void cancellation() throws Exception {
+        try (Server server = new Server(one -> command(one) == Violet.GET ? List.of(reply(one, "")) : List.of());
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            Violet.Async async = violet.async();
+            Future<?> stuck = async.remove("key");
+            eventually(() -> !server.received.isEmpty());
+            async.put("key", new byte[0]).cancel(false);
+            CompletableFuture<Void> isBlocking = new CompletableFuture<>();
+            Semaphore gate = new Semaphore(0);
+            async.get("key").thenRun(() -> {
+                isBlocking.complete(null);
+                gate.acquireUninterruptibly();
+            });
+            stuck.cancel(false);
+            isBlocking.get(10, TimeUnit.SECONDS);
+            async.get("key").get(10, TimeUnit.SECONDS);
+            gate.release();
+            equal(server.received.stream().map(VioletTest::command).collect(Collectors.toList()),
+                List.of(Violet.REMOVE, Violet.GET, Violet.GET));
+        }
+    }
+
+    private static void queueLimits() throws Exception {
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT);
+                Violet other = new Violet(server.address(), PATIENT);
+                Violet limited = new Violet(server.address(), patient().deadline(SHORT))) {
+            Future<?> many = violet.async().getMany(numbers(Violet.Async.QUEUED_OPERATIONS_MAX - 1));
+            equal(violet.async().get("last").isDone(), false);
+            says(failure(Violet.QueueFullException.class, violet.async().get("key")), "16384 operations");
+            many.cancel(false);
+            eventually(() -> !violet.async().get("key").isDone());
+            other.async().batch(Collections.nCopies(63, Violet.Operation.set("key", filler(1 << 20))));
+            says(failure(Violet.QueueFullException.class, other.async().set("key", filler(1 << 20))), "63 operations");
+            says(failure(Violet.TimedOutException.class, limited.async().get("key")), "deadline of 20 ms");
+        }
+    }
+
     // A real cluster
 
     private static void cluster(String servers) throws Exception {
@@ -814,7 +1246,11 @@ final class VioletTest {
             }
             options.clientKeyFile(key);
         }
-        try (Violet violet = new Violet(servers, options)) {
+        try (Violet violet = new Violet(servers, options);
+                Violet limited = new Violet(servers, options.datagramBytes(1_232))) {
+            sizes(violet);
+            sizes(limited);
+            mixed(limited);
             commandLine(violet, key);
             values(violet);
             many(violet);
@@ -882,6 +1318,38 @@ final class VioletTest {
         equal(parts(violet.getItem(key).get()), List.of("other", 0, second, Optional.empty()));
         equal(violet.removeItem(key, violet.replace(key, other).getAsLong()), true);
         equal(violet.removeItem(key), false);
+    }
+
+    private static void sizes(Violet violet) {
+        Map<String, byte[]> values = new LinkedHashMap<>();
+        for (int bytes : new int[] {0, 1_200, 10_001, 15_001, 59_000, 59_001, 1 << 20}) {
+            values.put("size " + bytes, pattern(bytes));
+            values.put("long".repeat(9) + bytes, pattern(bytes));
+        }
+        violet.setMany(values, Duration.ofHours(1));
+        Iterator<Optional<byte[]>> found = violet.getMany(values.keySet()).iterator();
+        values.forEach((key, value) -> {
+            equal(Arrays.equals(found.next().get(), value), true);
+            equal(Arrays.equals(violet.async().get(key).join().get(), value), true);
+        });
+        equal(violet.removeMany(values.keySet()), Collections.nCopies(values.size(), true));
+    }
+
+    private static void mixed(Violet violet) {
+        long token = violet.set("mixed", filler(1));
+        List<Violet.Operation<Violet.CasResult>> swaps = new ArrayList<>();
+        IntStream.of(70_000, 1, 2_000).forEach(bytes -> swaps.add(Violet.Operation.cas("mixed", filler(bytes), token)));
+        Violet.Operation<Optional<byte[]>> read = Violet.Operation.get("mixed");
+        Violet.Results results = violet.batch(swaps.get(0), swaps.get(1), Violet.Operation.increment("mixed", 1), read,
+            Violet.Operation.remove("mixed"), swaps.get(2));
+        equal(swaps.stream().map(swap -> results.get(swap).outcome().name()).collect(Collectors.joining(" ")),
+            "STORED CHANGED MISSING");
+        says(results.error(2).get(), "not a number");
+        equal(List.of(results.get(read).get().length, results.get(4)), List.of(70_000, true));
+        List<CompletableFuture<Long>> counts = IntStream.range(0, 500)
+            .mapToObj(call -> violet.async().increment("ordered " + call % 50, 1, 0, Violet.NO_EXPIRY))
+            .collect(Collectors.toList());
+        IntStream.range(0, 500).forEach(call -> equal(counts.get(call).join(), call / 50L));
     }
 
     private static void counters(Violet violet) {
