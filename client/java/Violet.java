@@ -237,7 +237,7 @@ public final class Violet implements AutoCloseable {
     private volatile boolean hasBatchReply;
     /** When item commands may be batched again. */
     private volatile long itemBatchesFromMs;
-    /** When a value that fits a datagram may try a stream again. */
+    /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
     private volatile long streamsFromMs;
     /** When batches may be tried next; never if the servers reject them. */
     private final AtomicLong batchesFromMs = new AtomicLong();
@@ -2093,7 +2093,7 @@ public final class Violet implements AutoCloseable {
             }
             if (reply.status == Status.UNKNOWN_COMMAND && (command.code == ITEM || command.code == SCAN)) {
                 String feature = command.code == SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
-                throw new RefusedException(reply, "it does not support " + feature + " and needs an upgrade");
+                throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
             }
             if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
                 throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);
@@ -2649,7 +2649,10 @@ public final class Violet implements AutoCloseable {
 
         Workload workload() {
             Command command = requests.get(0).command;
-            return isBatch() || command.code == SCAN ? Workload.BULK : command.isWrite ? Workload.WRITE : Workload.READ;
+            if (command.code == SCAN) {
+                return Workload.SCAN;
+            }
+            return isBatch() ? Workload.BATCH : command.isWrite ? Workload.WRITE : Workload.READ;
         }
 
         List<Request> remaining() {
@@ -3152,6 +3155,8 @@ public final class Violet implements AutoCloseable {
     /** The state of a request that travels over TCP. */
     private static final class Transfer {
         final Set<SocketAddress> tried = new HashSet<>();
+        /** Those of the tried servers that were sent the request. */
+        final Set<SocketAddress> asked = new HashSet<>();
         Stream stream;
         /** When to use a datagram instead, if no stream has opened. */
         long fallBackAtMs = NEVER;
@@ -3179,7 +3184,9 @@ public final class Violet implements AutoCloseable {
         void add(Request request) {
             request.transfer = new Transfer();
             if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX : engine.isLimited) {
-                request.transfer.fallBackAtMs = nowMs() + timeouts.fallBackMs;
+                // If TCP was blocked last time, it probably still is. A late greeting corrects that.
+                long waitMs = streamsFromMs == 0 ? NEVER : timeouts.streamWaitMs(false);
+                request.transfer.fallBackAtMs = nowMs() + Math.min(waitMs, timeouts.fallBackMs);
             }
             dispatch(request);
         }
@@ -3231,7 +3238,8 @@ public final class Violet implements AutoCloseable {
                     close(stream);
                     stream = null;
                 }
-                boolean hasOpened = stream != null && stream.phase == Phase.READY && request.sent == 0;
+                boolean hasOpened = stream != null && stream.phase == Phase.READY
+                    && !request.transfer.asked.contains(server.address);
                 if ((stream == null || !stream.isStalled) && (request.transfer.tried.add(server.address) || hasOpened)) {
                     try {
                         stream = stream == null ? new Stream(server, engine.selector) : stream;
@@ -3331,6 +3339,7 @@ public final class Violet implements AutoCloseable {
                     startByMs = request.sendByMs;
                 }
                 request.sent++;
+                request.transfer.asked.add(stream.server.address);
                 stream.send(request, startByMs);
             }
         }
@@ -3431,7 +3440,7 @@ public final class Violet implements AutoCloseable {
                 router.suspect(stream.server);
             }
             boolean isOld = stream.phase == Phase.GREETING && !(error instanceof ProtocolException);
-            String why = isOld ? "closed without a greeting; the node may need an upgrade" : error.getMessage();
+            String why = isOld ? "closed without a greeting; the node may need a newer release" : error.getMessage();
             for (Request request : stream.requests()) {
                 detach(request);
                 request.transfer.failure = stream.server.name + ": " + why;
@@ -3791,7 +3800,7 @@ public final class Violet implements AutoCloseable {
     }
 
     /** Kinds of datagrams whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
-    enum Workload { READ, WRITE, BULK }
+    enum Workload { READ, WRITE, BATCH, SCAN }
 
     /** Estimates a retransmission timeout as TCP does (RFC 6298). */
     static final class RoundTrip {
@@ -3833,7 +3842,7 @@ public final class Violet implements AutoCloseable {
         /** The total length of the adaptive schedule. */
         private static final long PATIENCE_MS = 6_450;
         /** A node can take this long to replicate a large value, and a retry is expensive. */
-        private static final long STREAM_WAIT_MS = 1_000;
+        private static final long STREAM_WAIT_MS = 2_000;
         /** Leaves time for TCP to resend a lost SYN. */
         private static final long FALL_BACK_MS_MAX = 2_000;
 

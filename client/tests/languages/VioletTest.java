@@ -100,6 +100,7 @@ final class VioletTest {
         tests.put("malformed and mixed placements are dropped", VioletTest::placementPages);
         tests.put("pieces are joined in any order", VioletTest::pieces);
         tests.put("a streamed write is retried only while that is safe", VioletTest::streamRetries);
+        tests.put("a stalled stream fails over, and its late reply counts", VioletTest::streamFailover);
         tests.put("a stream limits values and pipelined requests", VioletTest::streamLimits);
         tests.put("without streams, only what fits a datagram is sent", VioletTest::noStreams);
         tests.put("items go alone to a node that rejects them in batches", VioletTest::noItemsInBatches);
@@ -1073,6 +1074,32 @@ final class VioletTest {
                 says(failure(Violet.TimedOutException.class, token), "malformed reply");
             }
             equal(server.received.size(), 0);
+        }
+    }
+
+    private static void streamFailover() throws Exception {
+        ExecutorService pool = Executors.newCachedThreadPool();
+        try (Server one = new Server(request -> List.of()); Server two = new Server(request -> List.of());
+                Violet violet = new Violet(List.of(one.address(), two.address()), SHORT, PATIENT)) {
+            Future<Long> token = violet.async().set("key", filler(59_001));
+            AtomicBoolean isFirst = new AtomicBoolean(true);
+            CyclicBarrier bothAsked = new CyclicBarrier(2);
+            Function<Server, Callable<Long>> node = server -> () -> {
+                try (Socket stream = greet(server, 0, 1 << 20)) {
+                    ByteBuffer request = nextRequest(stream);
+                    boolean answers = isFirst.getAndSet(false);
+                    bothAsked.await(10, TimeUnit.SECONDS);
+                    if (answers) {
+                        respond(stream, request, 0);
+                    }
+                    return token.get();
+                }
+            };
+            for (Future<Long> seen : pool.invokeAll(List.of(node.apply(one), node.apply(two)))) {
+                equal(seen.get(), 5L);
+            }
+        } finally {
+            pool.shutdown();
         }
     }
 
