@@ -13,16 +13,14 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod error;
-
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::blocking::{Client, Error, Query};
 use crate::placement::stored_key;
+pub use crate::results::ItemError;
 use crate::wire::item::{self, Command, Expiry, Reply, VALUE_BYTES_MAX, Verb};
 use crate::wire::{KEY_BYTES_MAX, Operation, Status, Value};
-pub use error::ItemError;
 
 /// A value with its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

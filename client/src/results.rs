@@ -1,11 +1,14 @@
 //! The results and errors that all clients share, and the argument checks that produce errors.
 
+mod item_error;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
 use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
 use crate::wire::{Format, Key, Operation, Status, Value};
+pub use item_error::ItemError;
 
 /// Why an operation failed.
 #[derive(Debug)]

@@ -44,7 +44,7 @@ pub enum ItemError {
 }
 
 impl ItemError {
-    pub(super) fn of_status(server: SocketAddr, command: &Command<'_>, status: Status) -> Self {
+    pub(crate) fn of_status(server: SocketAddr, command: &Command<'_>, status: Status) -> Self {
         match (status, command.verb) {
             (Status::NoSuchKey, _) => Self::NoSuchKey,
             (Status::UnknownCommand, _) => Self::Unsupported(server),
