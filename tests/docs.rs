@@ -76,6 +76,7 @@ pages! {
     #[ignore = "needs curl"]
     examples_in_monitoring_needs_curl: "docs/monitoring.md",
     examples_in_clients: "docs/clients.md",
+    examples_in_command_line: "docs/clients/command-line.md",
     examples_in_applications: "docs/applications.md",
 }
 

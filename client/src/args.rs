@@ -23,7 +23,8 @@ Server selection:
   *-many, siblings,        with --zero-hop, the key's replicas first (for a
   add, replace, cas,       write, starting with the coordinator); *-many with
   touch, incr, decr, ttl,  many keys switches to the coordinators by itself
-  list, where
+  set, batch, scan, list,
+  where
   alive, pid, members,     all listed servers concurrently, one output line each
   stats, wipeout
   shutdown                 the only listed server, or all of them with --all
@@ -36,9 +37,10 @@ Server selection:
   activate
   verify, dump --snapshot  none
 
-Items (Violet only): TTLs, tokens, add, replace, cas, touch, incr, decr, keys of
-33 to 250 bytes, and values above 10,000 bytes (raw: 15,000) and up to 59,000
-need record format 2; see `activate`.
+Items (Violet only): TTLs, tokens, set, add, replace, cas, touch, incr, decr,
+keys of 33 to 250 bytes, and values above 10,000 bytes (raw: 15,000) and up to
+1 MiB need record format 2; on an upgraded cluster, see `activate`. Pass a large
+value with --file or on standard input.
 
 Concurrent values (Violet only): `siblings KEY` prints one line per value,
 `value VERSION TEXT` or `value-hex VERSION HEX`, followed by `context HEX`.
@@ -71,9 +73,10 @@ pub struct Arguments {
     #[arg(long, short, default_value = "protobuf", global = true)]
     pub format: FormatName,
 
-    /// Use the retry schedule of that year's course client (3.6 s, 6.45 s or 3.8 s in total)
-    #[arg(long, default_value = "2019", global = true, value_name = "YEAR")]
-    pub policy: PolicyName,
+    /// Use the retry schedule of that year's course client (3.6 s, 6.45 s or 3.8 s in total). Without this and --timeout-ms,
+    /// that of 2019 is fitted to the round-trip time and the deadline
+    #[arg(long, global = true, value_name = "YEAR")]
+    pub policy: Option<PolicyName>,
 
     /// Total timeout for a request and its retries, in milliseconds; failover and overload backoff add to it
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
@@ -82,6 +85,10 @@ pub struct Arguments {
     /// Hard time limit of each call, in milliseconds, including failover, overload backoff and all keys of a *-many command
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400_000))]
     pub deadline_ms: Option<u64>,
+
+    /// The largest datagram that the path carries without IP fragments, 512 to 59,000; off loopback 1,232 by default
+    #[arg(long, global = true, value_name = "N")]
+    pub datagram_bytes: Option<usize>,
 
     /// The key for nodes that have a client-key-file
     #[arg(long, env = "VIOLET_CLIENT_KEY_FILE", global = true, value_name = "FILE")]
@@ -153,6 +160,37 @@ pub enum Command {
     },
     /// Remove many keys in batches
     RemoveMany(KeysArguments),
+    /// Store many values in batches, with an optional TTL (Violet only)
+    ///
+    /// It reads the same lines as 'put-many'.
+    SetMany {
+        /// The input file; standard input if omitted or `-`
+        file: Option<PathBuf>,
+        /// Expire all keys after this time: seconds, or a number with ms, s, m, h or d
+        #[arg(long, value_parser = items::parse_ttl, allow_hyphen_values = true)]
+        ttl: Option<Duration>,
+    },
+    /// Run any mix of operations in batches, and print a JSON line for each
+    ///
+    /// Each input line is an object such as {"op":"set","key":"color","value":"red","ttl_ms":5000}. "op" is get, get_item, set,
+    /// add, replace, cas, touch, increment, decrement or remove. The other fields are key or key_hex, value or value_hex, ttl_ms,
+    /// version, token, delta and initial. If any line is invalid, nothing is sent. The batch is not atomic.
+    Batch {
+        /// The input file; standard input if omitted or `-`
+        file: Option<PathBuf>,
+    },
+    /// List the keys that start with a prefix, as JSON lines (Violet only)
+    ///
+    /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. The nodes
+    /// need scan=on.
+    Scan {
+        /// Up to 250 bytes; all keys if omitted
+        #[arg(allow_negative_numbers = true)]
+        prefix: Option<OsString>,
+        /// PREFIX is hex-encoded
+        #[arg(long)]
+        key_hex: bool,
+    },
     /// Check which servers respond
     Alive(Reach),
     /// Print each server's process ID
@@ -268,7 +306,10 @@ impl Command {
         match self {
             Self::Put { store, .. }
             | Self::Item(
-                ItemCommand::Add(store) | ItemCommand::Replace(store) | ItemCommand::Cas { store, .. },
+                ItemCommand::Set(store)
+                | ItemCommand::Add(store)
+                | ItemCommand::Replace(store)
+                | ItemCommand::Cas { store, .. },
             ) => Some(store),
             _ => None,
         }
@@ -354,7 +395,8 @@ impl Arguments {
         Self::try_parse().map_err(|mut error| {
             let typed = error.get(ContextKind::InvalidSubcommand).map(|name| name.to_string().to_lowercase());
             let meant = match typed.as_deref() {
-                Some("set") => "put",
+                Some("set" | "setex") => "set",
+                Some("keys") => "scan",
                 Some("del" | "delete" | "rm") => "remove",
                 Some("setnx") => "add",
                 Some("expire" | "persist") => "touch",
@@ -367,15 +409,15 @@ impl Arguments {
         })
     }
 
-    /// The retries that were asked for.
-    pub fn retry_policy(&self) -> RetryPolicy {
-        let policy = match self.policy {
+    /// The retries that were asked for, if any.
+    pub fn retry_policy(&self) -> Option<RetryPolicy> {
+        let policy = self.policy.map(|name| match name {
             PolicyName::Course2016 => RetryPolicy::course_2016(),
             PolicyName::Course2019 => RetryPolicy::course_2019(),
             PolicyName::Course2021 => RetryPolicy::course_2021(),
-        };
+        });
         match self.timeout_ms {
-            Some(millis) => policy.lasting(Duration::from_millis(millis)),
+            Some(millis) => Some(policy.unwrap_or_default().lasting(Duration::from_millis(millis))),
             None => policy,
         }
     }

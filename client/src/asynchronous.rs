@@ -3,6 +3,9 @@
 //! One background thread runs a [`Pipeline`], so concurrent calls from any number of tasks share batches.
 //! Operations are queued when the method is called, and [ordered per key](crate::pipeline#ordering) in call
 //! order. Those beyond the window wait in that queue, which holds at most one entry per live future.
+//! [`Options::deadline`] counts from the call, so it includes that wait.
+
+mod operations;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -10,11 +13,14 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::pipeline::{Command, Options, OptionsError, Output, Pipeline, SubmitError, Ticket};
-use crate::results::{Error, Stored};
+use crate::pipeline::{Command, Options, OptionsError, Output, Pipeline, Ticket};
+use crate::prepared::{Owned, Prepared};
+use crate::results::{Error, ItemError};
 use crate::servers::ServerList;
+use crate::wire::Format;
+pub use operations::Pages;
 
 /// An async client. Clones share one pipeline, whose thread exits when the last clone and future are dropped.
 /// The thread does not survive a `fork`.
@@ -25,33 +31,36 @@ pub struct AsyncClient(Arc<Handle>);
 /// operation may or may not be executed.
 #[derive(Debug)]
 #[must_use = "dropping the future may cancel the operation"]
-pub struct Call<T> {
+pub struct Call<T, E = Error> {
     handle: Arc<Handle>,
     number: u64,
-    convert: fn(Output) -> T,
+    convert: fn(Output) -> Result<T, E>,
 }
 
 #[derive(Debug)]
 struct Handle {
     state: Arc<Mutex<State>>,
     interrupt: Arc<mio::Waker>,
+    format: Format,
+    /// The origin of the pipeline's clock, if calls have a deadline.
+    started: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     next_number: u64,
-    queue: BTreeMap<u64, OwnedCommand>,
+    queue: BTreeMap<u64, Queued>,
     calls: HashMap<u64, Progress>,
     /// The thread has room for more operations and may be asleep.
     needs_interrupt: bool,
     is_closed: bool,
+    has_panicked: bool,
 }
 
 #[derive(Debug)]
-enum OwnedCommand {
-    Get(Vec<u8>),
-    Put(Vec<u8>, Vec<u8>, i32),
-    Remove(Vec<u8>),
+struct Queued {
+    command: Owned,
+    called_at: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -66,7 +75,7 @@ impl AsyncClient {
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] for the errors of [`Pipeline::new`], or the system's error.
     pub fn new(servers: &[SocketAddr], options: Options) -> io::Result<Self> {
-        Self::start(Pipeline::new(servers, options))
+        Self::start(Pipeline::new(servers, options.clone()), &options)
     }
 
     /// Creates a client that follows the list's host names, like [`Pipeline::from_list`]. Loading the list blocks, but
@@ -75,13 +84,13 @@ impl AsyncClient {
     /// # Errors
     /// As for [`Self::new`].
     pub fn from_list(list: ServerList, options: Options) -> io::Result<Self> {
-        Self::start(Pipeline::from_list(list, options))
+        Self::start(Pipeline::from_list(list, options.clone()), &options)
     }
 
-    fn start(pipeline: Result<Pipeline, OptionsError>) -> io::Result<Self> {
+    fn start(pipeline: Result<Pipeline, OptionsError>, options: &Options) -> io::Result<Self> {
         let mut pipeline = pipeline.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let interrupt = Arc::new(pipeline.waker()?);
-        let state = Arc::default();
+        let (state, started) = (Arc::default(), options.deadline.map(|_| pipeline.started()));
         let driver = Driver {
             pipeline,
             state: Arc::clone(&state),
@@ -89,30 +98,24 @@ impl AsyncClient {
             numbers: HashMap::new(),
         };
         std::thread::Builder::new().name("violet-client".into()).spawn(|| driver.run())?;
-        Ok(Self(Arc::new(Handle { state, interrupt })))
+        Ok(Self(Arc::new(Handle { state, interrupt, format: options.format, started })))
     }
 
-    /// Returns the value of a key, or `None` if the key does not exist.
-    pub fn get(&self, key: &[u8]) -> Call<Option<Stored>> {
-        self.call(OwnedCommand::Get(key.into()), Output::into_value)
+    /// Closes this client and its clones without blocking. Unfinished and later calls fail with [`ItemError::Closed`]; the
+    /// unfinished ones may or may not be executed.
+    pub fn close(&self) {
+        self.0.close();
     }
 
-    /// Stores a value and its version under a key.
-    pub fn put(&self, key: &[u8], value: &[u8], version: i32) -> Call<()> {
-        self.call(OwnedCommand::Put(key.into(), value.into(), version), drop)
-    }
-
-    /// Removes a key and returns whether it existed.
-    pub fn remove(&self, key: &[u8]) -> Call<bool> {
-        self.call(OwnedCommand::Remove(key.into()), |output| output == Output::Done)
-    }
-
-    fn call<T>(&self, command: OwnedCommand, convert: fn(Output) -> T) -> Call<T> {
+    fn call<T, E>(&self, command: Command<'_>, convert: fn(Output) -> Result<T, E>) -> Call<T, E> {
+        let command = Prepared::new(command, self.0.format).map(Owned::new);
         let mut state = lock(&self.0.state);
         let number = state.next_number;
         state.next_number += 1;
-        state.queue.insert(number, command);
-        state.calls.insert(number, Progress::default());
+        // The lock keeps these times in call order.
+        let called_at = self.0.started.map_or(Duration::ZERO, |started| started.elapsed());
+        let error = command.map(|command| state.queue.insert(number, Queued { command, called_at })).err();
+        state.calls.insert(number, Progress { waker: None, result: error.map(Err) });
         if std::mem::take(&mut state.needs_interrupt) {
             drop(state);
             self.0.interrupt();
@@ -121,21 +124,23 @@ impl AsyncClient {
     }
 }
 
-impl<T> Future for Call<T> {
-    type Output = Result<T, Error>;
+impl<T, E: From<Error>> Future for Call<T, E> {
+    type Output = Result<T, E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // Wakers are dropped and woken outside the lock, because that can drop other calls.
         let mut waker = Some(context.waker().clone());
         let mut state = lock(&self.handle.state);
-        assert!(!state.is_closed, "the client's thread panicked");
+        assert!(!state.has_panicked, "the client's thread panicked");
+        let is_closed = state.is_closed;
         let progress = state.calls.get_mut(&self.number).expect("only `drop` removes it");
         std::mem::swap(&mut progress.waker, &mut waker);
-        progress.result.take().map_or(Poll::Pending, |result| Poll::Ready(result.map(self.convert)))
+        let result = progress.result.take().or_else(|| is_closed.then(|| Err(ItemError::Closed.local())));
+        result.map_or(Poll::Pending, |result| Poll::Ready(result.map_err(E::from).and_then(self.convert)))
     }
 }
 
-impl<T> Drop for Call<T> {
+impl<T, E> Drop for Call<T, E> {
     fn drop(&mut self) {
         let mut state = lock(&self.handle.state);
         let _removed = (state.queue.remove(&self.number), state.calls.remove(&self.number));
@@ -144,6 +149,11 @@ impl<T> Drop for Call<T> {
 }
 
 impl Handle {
+    fn close(&self) {
+        lock(&self.state).is_closed = true;
+        self.interrupt();
+    }
+
     fn interrupt(&self) {
         // It fails only after the thread has exited.
         let _ = self.interrupt.wake();
@@ -152,8 +162,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        lock(&self.state).is_closed = true;
-        self.interrupt();
+        self.close();
     }
 }
 
@@ -187,38 +196,32 @@ impl Driver {
     fn synchronize(&mut self) -> Option<Vec<Waker>> {
         let (mut wakers, engine) = (Vec::new(), &mut self.pipeline.engine);
         let mut state = lock(&self.state);
+        if state.is_closed {
+            return None;
+        }
         while let Some(completion) = engine.next_completion() {
             let number = self.numbers.remove(&completion.ticket).expect("it was submitted below");
             wakers.extend(state.finish(number, completion.result));
         }
-        while let Some(entry) = state.queue.first_entry() {
-            let command = match entry.get() {
-                OwnedCommand::Get(key) => Command::Get(key),
-                OwnedCommand::Put(key, value, version) => Command::Put { key, value, version: *version },
-                OwnedCommand::Remove(key) => Command::Remove(key),
-            };
-            match engine.submit(command) {
-                Ok(ticket) => _ = self.numbers.insert(ticket, entry.remove_entry().0),
-                Err(SubmitError::Invalid(error)) => {
-                    let (number, _) = entry.remove_entry();
-                    wakers.extend(state.finish(number, Err(error)));
-                }
-                Err(SubmitError::Full) => break,
-            }
+        while !engine.is_full()
+            && let Some((number, queued)) = state.queue.pop_first()
+        {
+            self.numbers.insert(engine.submit_prepared(queued.command.prepared()), number);
+            engine.start_deadlines(|| queued.called_at);
         }
         state.needs_interrupt = !engine.is_full();
-        (!state.is_closed).then_some(wakers)
+        Some(wakers)
     }
 }
 
 impl Drop for Driver {
-    /// Propagates a panic to the waiting tasks, which would otherwise hang.
+    /// Wakes the waiting tasks, which then see that the client is closed or its thread has panicked.
     fn drop(&mut self) {
         let mut state = lock(&self.state);
-        state.is_closed = true;
-        let calls = std::mem::take(&mut state.calls);
+        state.has_panicked = std::thread::panicking();
+        let wakers = Vec::from_iter(state.calls.values_mut().filter_map(|progress| progress.waker.take()));
         drop(state);
-        calls.into_values().filter_map(|progress| progress.waker).for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -230,6 +233,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 mod tests {
     use super::*;
     use crate::pipeline::tests::cluster::Cluster;
+    use crate::results::Stored;
     use crate::servers::list::tests::moving;
     use std::net::UdpSocket;
     use std::sync::mpsc;
@@ -310,6 +314,24 @@ mod tests {
         block_on(first).unwrap();
         assert_eq!(block_on(read).unwrap().unwrap().bytes, b"kept");
         assert!(lock(&state).is_closed);
+    }
+
+    #[test]
+    fn closing_or_a_deadline_ends_sent_and_queued_calls() {
+        let (address, _silent) = server();
+        let policy = crate::RetryPolicy::once(Duration::from_secs(3_600));
+        for (deadline, expected) in [(None, "closed"), (Some(Duration::from_millis(5)), "no reply")] {
+            let options = Options { window: 2, deadline, policy: policy.clone(), ..Options::default() };
+            let client = AsyncClient::new(&[address], options).unwrap();
+            let calls = client.set_many(&[(&b"key"[..], &b"value"[..]); 5], None);
+            if deadline.is_none() {
+                client.close();
+            }
+            let later = block_on(client.scan(b"").next_page()).unwrap_err();
+            for error in block_on(calls).unwrap().into_iter().map(Result::unwrap_err).chain([later]) {
+                assert!(error.to_string().contains(expected), "{error}");
+            }
+        }
     }
 
     #[test]

@@ -4,6 +4,9 @@
 //! through the other servers. Any member may reply, so the sockets are unconnected and replies are matched by
 //! message ID. Administrative requests name their server; [`Client::ask_each`] sends to several concurrently.
 //!
+//! Unless a policy is set, timeouts follow the measured RTT and the deadline, and a silent server is asked last until it answers
+//! a probe. Values that do not fit a datagram go on the TCP streams of the client's [`Pipeline`].
+//!
 //! # At-most-once execution
 //!
 //! Every retry has the same ID and bytes, so a server's reply cache can deduplicate it. When the retry
@@ -21,21 +24,26 @@
 //! one per thread. After a `fork`, the child's copy switches to its own session and sockets.
 
 mod calls;
+mod execute;
 mod names;
+mod suspects;
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use crate::command::{Command, Output};
 use crate::cookies::{Cookies, Keys};
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
 use crate::ids::{MessageIds, Session, random_number};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
+use crate::prepared::{Kind, Prepared};
+pub(crate) use crate::results::parse_key;
 pub use crate::results::{Error, Stored};
-pub(crate) use crate::results::{parse_key, parse_put};
+use crate::timing::{Pace, Rtt};
 use crate::wire::access::AccessKey;
-use crate::wire::batch::split_reply_id;
-use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status, item};
+use crate::wire::batch::{pieces, split_reply_id};
+use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
 
@@ -43,17 +51,6 @@ use calls::{Call, Sockets};
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
 /// The longest value that fits in a datagram. The servers' limit is lower: [`Format::value_bytes_max`].
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
-
-impl Stored {
-    /// What the reply to a GET says.
-    fn found(server: SocketAddr, reply: Reply) -> Result<Option<Self>, Error> {
-        if !was_there(server, &reply)? {
-            return Ok(None);
-        }
-        // Some servers leave an empty value out.
-        Ok(Some(Self { bytes: reply.value.unwrap_or_default(), version: reply.version }))
-    }
-}
 
 /// A blocking client of a cluster.
 #[derive(Debug)]
@@ -67,7 +64,8 @@ pub struct Client {
     session: Session,
     keeps_id: bool,
     /// The time limit of each call.
-    call_limit: Option<Duration>,
+    pub(crate) call_limit: Option<Duration>,
+    rtt: Rtt,
     ids: MessageIds,
     random: u64,
     sockets: Sockets,
@@ -84,13 +82,13 @@ pub struct Client {
 pub(crate) struct Query<'a> {
     /// Decides the route and the kind of ID.
     pub(crate) operation: Operation<'a>,
-    /// Sent in place of `operation`, which is then a GET or PUT of the item's key.
-    pub(crate) item: Option<item::Command<'a>>,
+    /// The command that `operation` stands for.
+    prepared: Option<Prepared<'a>>,
 }
 
 impl<'a> From<Operation<'a>> for Query<'a> {
     fn from(operation: Operation<'a>) -> Self {
-        Self { operation, item: None }
+        Self { operation, prepared: None }
     }
 }
 
@@ -110,7 +108,7 @@ pub(crate) struct Told {
 }
 
 impl Client {
-    /// Creates a client with the defaults: protobuf, [`RetryPolicy::course_2019`], failover, and [retries on
+    /// Creates a client with the defaults: protobuf, adaptive timeouts, failover, and [retries on
     /// overload](Self::patient).
     ///
     /// # Errors
@@ -131,6 +129,7 @@ impl Client {
             session: Session::new(random_number()),
             keeps_id: false,
             call_limit: None,
+            rtt: Rtt::default(),
             ids: MessageIds::new(),
             random: random_number(),
             sockets: Sockets::new(),
@@ -147,12 +146,12 @@ impl Client {
         self
     }
 
-    /// Sets the retry policy and turns off [`Self::patient`], to match the course clients. Call `patient`
+    /// Sets a fixed retry policy and turns off [`Self::patient`], to match the course clients. Call `patient`
     /// afterwards to turn it back on.
     #[must_use]
     pub fn with_policy(mut self, policy: RetryPolicy) -> Self {
         let options = self.reconfigure();
-        (options.policy, options.patient) = (policy, false);
+        (options.policy, options.patient, options.adaptive) = (policy, false, false);
         self
     }
 
@@ -179,7 +178,7 @@ impl Client {
     }
 
     /// Ends every call after this time, including failover, overload backoff and all keys of a multi-key call. Unfinished
-    /// operations fail with [`Error::TimedOut`].
+    /// operations fail with [`Error::TimedOut`]. Unless a policy is set, retries speed up to reach several servers in time.
     #[must_use]
     pub fn with_deadline(mut self, limit: Duration) -> Self {
         self.call_limit = Some(limit);
@@ -259,9 +258,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub fn put(&mut self, key: &[u8], value: &[u8], version: i32) -> Result<(), Error> {
-        let operation = parse_put(self.options.format, key, value, version)?;
-        let (server, reply) = self.ask_any(operation)?;
-        succeed(server, &reply)
+        self.run_command(Command::Put { key, value, version }).map(drop)
     }
 
     /// Returns the value of a key, or `None` if the key does not exist.
@@ -269,8 +266,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Stored>, Error> {
-        let (server, reply) = self.ask_any(Operation::Get { key: parse_key(key)? })?;
-        Stored::found(server, reply)
+        self.run_command(Command::Get(key)).map(Output::into_value)
     }
 
     /// Removes a key and returns whether it existed.
@@ -278,8 +274,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, Error> {
-        let (server, reply) = self.ask_any(Operation::Remove { key: parse_key(key)? })?;
-        was_there(server, &reply)
+        Ok(self.run_command(Command::Remove(key))? == Output::Done)
     }
 
     /// Checks that a server responds. An error status counts as alive, because 2015 and 2016 servers do not
@@ -402,7 +397,7 @@ impl Client {
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let id = self.draw_id(&operation);
-        let mut call = Call::of(vec![server], self.exchange(id, operation.into()));
+        let mut call = Call::of(vec![server], self.exchange(id, operation.into(), &self.options.policy));
         self.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
@@ -450,11 +445,15 @@ impl Client {
     ) -> Told {
         let is_ipv4 = servers[0].is_ipv4();
         servers.retain(|server| server.is_ipv4() == is_ipv4);
-        let id = earlier.as_ref().map_or_else(|| self.draw_id(&query.operation), |earlier| earlier.id);
+        let id = earlier.as_ref().map_or_else(|| self.draw_query_id(&query), |earlier| earlier.id);
         let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
-        let mut call = Call::of(servers, self.exchange(id, query).continuing(first_sent_at));
+        let adapted = self.pace().map(Pace::policy);
+        let exchange = self.exchange(id, query, adapted.as_ref().unwrap_or(&self.options.policy));
+        let mut call = Call::of(servers, exchange.continuing(first_sent_at));
         call.follows_list = self.options.failover;
+        self.sockets.probe(self.options.format, &mut self.ids);
         self.run(std::slice::from_mut(&mut call));
+        self.learn_from(&call);
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }
@@ -465,6 +464,21 @@ impl Client {
             first_sent_at: call.exchange.first_sent_at(),
             result: call.into_result(),
         }
+    }
+
+    /// The ID for a routed request. That of a read asks for a reply without IP fragments.
+    fn draw_query_id(&mut self, query: &Query<'_>) -> MessageId {
+        let id = self.draw_id(&query.operation);
+        let read = query.prepared.filter(|prepared| prepared.kind.is_read());
+        match read.and_then(|_| self.options.single_bytes_max(&self.servers)) {
+            Some(bytes) => pieces::limited_read_id(bytes as u16, u128::from_be_bytes(id.0) as u64),
+            None => id,
+        }
+    }
+
+    /// `None` if the policy is fixed.
+    pub(crate) fn pace(&self) -> Option<Pace> {
+        self.options.adaptive.then(|| self.rtt.pace(self.call_limit))
     }
 
     /// The ID for the only request in flight. That of a write acknowledges all earlier writes.
@@ -512,7 +526,7 @@ impl Client {
     ) -> Vec<Result<Reply, Error>> {
         let call = |&server| {
             let id = self.draw_plain_id(&operation);
-            Call::of(vec![server], self.exchange(id, operation.into()))
+            Call::of(vec![server], self.exchange(id, operation.into(), &self.options.policy))
         };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.run(&mut calls);
@@ -525,12 +539,21 @@ impl Client {
         Ok(reply)
     }
 
-    fn exchange(&self, id: MessageId, Query { operation, item }: Query<'_>) -> Exchange {
-        let Options { format, ref policy, .. } = self.options;
-        let exchange = match item {
-            Some(command) => Exchange::of_item(&command, format, id, policy),
-            None => Exchange::new(&Request { format, id, operation }, policy),
+    fn exchange(&self, id: MessageId, query: Query<'_>, policy: &RetryPolicy) -> Exchange {
+        let format = self.options.format;
+        let request = Request { format, id, operation: query.operation };
+        let exchange = match query.prepared {
+            Some(item) if item.kind.is_item() => {
+                item.with_item(format, |command| Exchange::of_item(command, format, id, policy))
+            }
+            Some(scan) if scan.kind == Kind::Scan => {
+                let mut datagram = Vec::new();
+                scan.encode(&request, &mut datagram);
+                Exchange::of_datagram(format, scan.kind.number(), id, datagram, policy)
+            }
+            _ => Exchange::new(&request, policy),
         };
+        let exchange = exchange.joining_pieces();
         let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
         if self.options.patient { exchange.patient() } else { exchange }
     }
@@ -541,7 +564,7 @@ impl Client {
         self.servers[place]
     }
 
-    /// The servers of the list in a random order, in which they are asked until one replies; a single one for a client that
+    /// The servers of the list in a random order with suspects last, in which they are asked until one replies; a single one for a client that
     /// asks no second.
     pub(crate) fn turns(&mut self) -> Vec<SocketAddr> {
         if !self.options.failover {
@@ -551,6 +574,7 @@ impl Client {
         for place in (1..servers.len()).rev() {
             servers.swap(place, self.random_below(place + 1));
         }
+        servers.sort_by_key(|&server| self.is_suspect(server));
         servers
     }
 
@@ -565,15 +589,6 @@ pub(crate) fn succeed(server: SocketAddr, reply: &Reply) -> Result<(), Error> {
         Status::Success => Ok(()),
         status => Err(Error::Refused { server, status }),
     }
-}
-
-/// Whether the key of a request was there, as the reply says.
-fn was_there(server: SocketAddr, reply: &Reply) -> Result<bool, Error> {
-    if reply.status == Status::NoSuchKey {
-        return Ok(false);
-    }
-    succeed(server, reply)?;
-    Ok(true)
 }
 
 #[cfg(test)]

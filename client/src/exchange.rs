@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use crate::wire::batch::{self, Batch};
+use crate::wire::batch::{self, Batch, pieces};
 use crate::wire::item;
 use crate::wire::text_parts::{self, Reassembly};
 use crate::wire::{self, Format, MESSAGE_ID_BYTES, MessageId, Operation, Request, Response, Status};
@@ -78,6 +78,11 @@ impl RetryPolicy {
         }
         self.waits = waits;
         self
+    }
+
+    /// The sum of the timeouts.
+    pub(crate) fn total(&self) -> Duration {
+        self.waits.iter().copied().fold(Duration::ZERO, Duration::saturating_add)
     }
 
     fn of_millis(waits: &[u64]) -> Self {
@@ -214,6 +219,8 @@ pub struct Exchange {
     has_timed_out: bool,
     /// Set if the reply may arrive in parts.
     parts: Option<Reassembly>,
+    /// Set for a [limited read](pieces::limited_read_id).
+    pieces: Option<pieces::Reassembly>,
     state: State,
 }
 
@@ -303,7 +310,13 @@ impl Exchange {
         self
     }
 
-    fn of_datagram(
+    /// Joins the pieces of the reply, if the ID is that of a limited read.
+    pub(crate) fn joining_pieces(self) -> Self {
+        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
+    }
+
+    /// Prepares an encoded request that changes nothing.
+    pub(crate) fn of_datagram(
         format: Format,
         command: u32,
         id: MessageId,
@@ -324,6 +337,7 @@ impl Exchange {
             first_sent_at: None,
             has_timed_out: false,
             parts: None,
+            pieces: None,
             state: State::Sending { attempt: 0 },
         }
     }
@@ -340,7 +354,7 @@ impl Exchange {
             State::Pausing { until } if until <= now => {
                 let may_have_executed = self.mutates && self.has_timed_out;
                 if !(self.keeps_id || self.is_patient && may_have_executed) {
-                    self.id = successor(self.id);
+                    self.id = self.next_id();
                     wire::replace_id(self.format, &mut self.datagram, self.id);
                     // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
                     self.first_sent_at = self.first_sent_at.filter(|_| self.has_timed_out);
@@ -354,6 +368,14 @@ impl Exchange {
             State::Pausing { until } => Step::WaitUntil(until),
             State::Done(_) => Step::Done,
         }
+    }
+
+    /// The ID for a restart. A limited read stays one.
+    fn next_id(&self) -> MessageId {
+        let id = successor(self.id);
+        let limit =
+            self.pieces.as_ref().and(pieces::batch_id_of(self.id)).and_then(batch::reply_datagram_bytes);
+        limit.map_or(id, |limit| pieces::limited_read_id(limit as u16, u128::from_be_bytes(id.0) as u64))
     }
 
     fn send_attempt(&mut self, attempt: usize, now: Duration) -> Step {
@@ -385,7 +407,7 @@ impl Exchange {
             return Verdict::Foreign;
         };
         if response.id != self.id {
-            return Verdict::Foreign;
+            return self.join(&response).map_or(Verdict::Foreign, |whole| self.on_datagram(now, &whole));
         }
         let overload = self.overload_wait_ms(&response);
         match (&self.state, overload) {
@@ -409,6 +431,12 @@ impl Exchange {
                 Verdict::Accepted
             }
         }
+    }
+
+    /// Takes a piece of the reply, and returns the whole after the last one.
+    fn join(&mut self, response: &Response<'_>) -> Option<Vec<u8>> {
+        let pieces = self.pieces.as_mut().filter(|_| pieces::batch_id_of(self.id) == Some(response.id))?;
+        pieces.replies(response.value?.bytes).find_map(|(_, reply)| reply).map(Vec::from)
     }
 
     /// The time to wait of a reply that says "overloaded, come back": only the envelope can say it.

@@ -1,4 +1,4 @@
-//! `violet-client add`, `replace`, `cas`, `touch`, `incr`, `decr` and `ttl`, and the `--token` of `get` and `remove`.
+//! `violet-client set`, `add`, `replace`, `cas`, `touch`, `incr`, `decr` and `ttl`, and the `--token` of `get` and `remove`.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use violet_client::{Client, Item, ItemError};
 impl Session<'_> {
     pub(super) fn item_command(&mut self, command: ItemCommand) -> Result<(), Failure> {
         match command {
+            ItemCommand::Set(store) => self.store(store, Client::set),
             ItemCommand::Add(store) => self.store(store, Client::add),
             ItemCommand::Replace(store) => self.store(store, Client::replace),
             ItemCommand::Cas { store, token } => self.store(store, |client, key, value, flags, ttl| {
@@ -50,7 +51,7 @@ impl Session<'_> {
         let value = value_bytes(value, file)?;
         let (key, token) =
             self.ask_item(&key, |client, key| call(client, key, &value, version.cast_unsigned(), ttl))?;
-        self.report.done_with(&key, "", json!({ "token": token.to_string() }))
+        self.report.stored(&key, token)
     }
 
     fn count(
@@ -60,7 +61,7 @@ impl Session<'_> {
     ) -> Result<(), Failure> {
         let (key, number) = self
             .ask_item(&count.key, |client, key| call(client, key, count.delta, count.initial, count.ttl))?;
-        self.report.done_with(&key, &number.to_string(), json!({ "value": number.to_string() }))
+        self.report.number(&key, number)
     }
 
     fn read_item(&mut self, key: &KeyArguments) -> Result<(Vec<u8>, Item), Failure> {

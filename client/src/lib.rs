@@ -21,6 +21,7 @@
 #[cfg(any(feature = "async", test))]
 pub mod asynchronous;
 pub mod blocking;
+mod command;
 mod cookies;
 pub mod exchange;
 pub mod extensions;
@@ -31,9 +32,12 @@ pub mod members;
 pub mod overview;
 pub mod pipeline;
 pub mod placement;
+mod prepared;
 mod results;
 mod routing;
+mod scan;
 pub mod servers;
+mod timing;
 mod udp;
 pub mod wire;
 pub mod zero_hop;
@@ -41,13 +45,16 @@ pub mod zero_hop;
 #[cfg(any(feature = "async", test))]
 pub use asynchronous::AsyncClient;
 pub use blocking::{Client, Error, Stored};
+pub use command::{Command, Counter, Entry, Output};
 pub use cookies::Keys;
 pub use exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 pub use extensions::SiblingValues;
 pub use ids::MessageIds;
-pub use items::{Item, ItemError};
+pub use items::{Cas, Item, ItemError};
 pub use pipeline::Pipeline;
 pub use placement::Placement;
+pub use results::ScanPage;
+pub use scan::Scan;
 pub use servers::{Server, ServerList, ServersError};
 pub use wire::access::{AccessKey, Refusal};
 pub use wire::{Context, Format, Key, MessageId, Operation, Request, Response, Siblings, Status, Value};

@@ -3,6 +3,7 @@
 
 mod activate;
 mod args;
+mod batch_line;
 mod dump;
 mod dump_line;
 mod forget;
@@ -10,7 +11,6 @@ mod interrupt;
 mod item_commands;
 mod leave;
 mod many_keys;
-mod plain_or_item;
 mod recover;
 mod replicas;
 mod report;
@@ -32,11 +32,11 @@ use top::TopArguments;
 use violet_cli_support::{text, usage};
 use violet_client::overview::Watcher;
 use violet_client::servers::{Found, ServerList};
-use violet_client::wire::KEY_BYTES_MAX;
-use violet_client::{AccessKey, Client, Error, Format, Operation, Server, ServersError};
+use violet_client::wire::{KEY_BYTES_MAX, item};
+use violet_client::{AccessKey, Client, Error, Format, ItemError, Key, Operation, Server, ServersError};
 
 /// A longer file is the wrong one. Other values that are too long are refused with their length.
-const VALUE_FILE_BYTES_MAX: usize = 1024 * 1024;
+const VALUE_FILE_BYTES_MAX: usize = 2 * item::LARGE_VALUE_BYTES_MAX;
 
 fn main() -> ExitCode {
     let arguments = match Arguments::read() {
@@ -73,8 +73,13 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     {
         return Err(Failure::Usage("the raw format has no versions; omit --version".into()));
     }
-    let mut client =
-        Client::from_list(server_list).with_format(arguments.format.into()).with_policy(policy).patient();
+    let mut client = Client::from_list(server_list).with_format(arguments.format.into());
+    if let Some(policy) = policy {
+        client = client.with_policy(policy).patient();
+    }
+    if let Some(bytes) = arguments.datagram_bytes {
+        client = client.with_datagram_bytes(bytes).map_err(|error| Failure::Usage(error.to_string()))?;
+    }
     if arguments.no_second_server {
         client = client.without_second_server();
     }
@@ -114,13 +119,25 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Remove { key, token: None } => session.remove(&key),
         Command::Remove { key, token: Some(token) } => session.remove_with_token(&key, token),
         Command::Item(command) => session.item_command(command),
-        Command::GetMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().get(&keys)),
+        Command::GetMany(keys) => session.many().get(&bytes_of_keys(&keys)?),
         Command::PutMany { file } => {
             let format = arguments.format.into();
             let records = many_keys::read_records(&file.unwrap_or_else(|| "-".into()), format);
-            records.map(|records| session.many().put(&records, format))
+            session.many().put(&records?)
         }
-        Command::RemoveMany(keys) => bytes_of_keys(&keys).map(|keys| session.many().remove(&keys)),
+        Command::SetMany { file, ttl } => {
+            let records =
+                many_keys::read_records(&file.unwrap_or_else(|| "-".into()), arguments.format.into())?;
+            session.many().set(&records, ttl)
+        }
+        Command::Batch { file } => {
+            let lines = many_keys::read_batch(&file.unwrap_or_else(|| "-".into()), arguments.format.into())?;
+            session.many().batch(&lines)
+        }
+        Command::Scan { prefix, key_hex } => {
+            session.scan(&bytes_of_key(&prefix.unwrap_or_default(), key_hex)?)
+        }
+        Command::RemoveMany(keys) => session.many().remove(&bytes_of_keys(&keys)?),
         Command::Alive(reach) => session.each(&reach, Operation::IsAlive),
         Command::Pid(reach) => session.each(&reach, Operation::GetPid),
         Command::Members(reach) => session.each(&reach, Operation::GetMembershipCount),
@@ -136,7 +153,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Hot(how) => watch::hot(&mut session.client, list, arguments.json, &how),
         Command::Slow(how) => watch::slow(&mut session.client, list, arguments.json, &how),
         Command::Follow { key, how } => {
-            let key = plain_or_item::key_of(&key_bytes(&key)?)?;
+            let key = placed_key(&key_bytes(&key)?)?;
             watch::follow(&mut session.client, list, arguments.json, key.as_bytes(), &how)
         }
         Command::Replicas(arguments) => replicas::change(&mut session.client, list, &arguments),
@@ -174,7 +191,13 @@ impl<'a> Session<'a> {
     ) -> Result<(), Failure> {
         let key = key_bytes(&key)?;
         let value = value_bytes(value, file)?;
-        self.ask(|client| plain_or_item::put(client, &key, &value, version, ttl))?;
+        self.ask(|client| match ttl {
+            None => Ok(client.put(&key, &value, version)?),
+            Some(_) => client
+                .set(&key, &value, version.cast_unsigned(), ttl)
+                .map(drop)
+                .map_err(|error| Failure::of_item(&key, error)),
+        })?;
         self.report.done(&key)
     }
 
@@ -203,7 +226,7 @@ impl<'a> Session<'a> {
     fn get(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
         let started = Instant::now();
-        match self.ask(|client| plain_or_item::get(client, &key))? {
+        match self.ask(|client| client.get(&key))? {
             Some(found) => self.report.found(&key, &found),
             None => {
                 self.look_under_the_other_format(&key, started);
@@ -214,7 +237,7 @@ impl<'a> Session<'a> {
 
     /// Raw keys have 32 bytes, so the same word is another key in each format. Who mixes them up is told.
     fn look_under_the_other_format(&mut self, key: &[u8], started: Instant) {
-        if !plain_or_item::is_plain(key) {
+        if KEY_BYTES_MAX < key.len() {
             return;
         }
         let is_padded = |key: &&[u8]| key.len() == KEY_BYTES_MAX && key.ends_with(b"\0");
@@ -239,10 +262,19 @@ impl<'a> Session<'a> {
 
     fn remove(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
-        if !self.ask(|client| plain_or_item::remove(client, &key))? {
+        if !self.ask(|client| client.remove(&key))? {
             return Err(Failure::NoSuchKey(key));
         }
         self.report.done(&key)
+    }
+
+    fn scan(&mut self, prefix: &[u8]) -> Result<(), Failure> {
+        for key in self.client.scan(prefix) {
+            if !self.report.listed(&key.map_err(|error| Failure::of_item(prefix, error))?)? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn list(&mut self) -> Result<(), Failure> {
@@ -252,7 +284,7 @@ impl<'a> Session<'a> {
 
     fn locate(&mut self, key: &KeyArguments) -> Result<(), Failure> {
         let key = key_bytes(key)?;
-        let wanted = plain_or_item::key_of(&key)?;
+        let wanted = placed_key(&key)?;
         let (address, reply) = self.ask(|client| client.ask_any(Operation::Locate { key: wanted }))?;
         self.report.holders(&key, &self.name_of(address), address, &reply)
     }
@@ -335,6 +367,11 @@ impl<'a> Session<'a> {
     fn addresses_of(&self, name: &str) -> BTreeSet<SocketAddr> {
         self.servers.iter().filter(|server| server.name == name).map(|server| server.address).collect()
     }
+}
+
+/// The key under which nodes place and trace this name.
+fn placed_key(name: &[u8]) -> Result<Key, Failure> {
+    item::key_of(name).map_err(|_| Failure::of_item(name, ItemError::KeyLength(name.len())))
 }
 
 fn key_bytes(key: &KeyArguments) -> Result<Vec<u8>, Failure> {

@@ -1,4 +1,4 @@
-//! Multi-key operations, which run on a [`Pipeline`].
+//! Multi-key operations and streams, which run on a [`Pipeline`].
 //!
 //! These operations are not atomic: some requests may succeed while others fail.
 
@@ -6,10 +6,13 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use crate::blocking::{Client, Error, Stored};
-use crate::pipeline::{Command, Completion, Options, OptionsError, Output, Pipeline, SubmitError};
+use crate::command::Entry;
+use crate::pipeline::{Command, Completion, Options, OptionsError, Output, Pipeline};
+use crate::prepared::Prepared;
+use crate::results::ItemError;
 
 impl Client {
-    /// Sets [`Options::datagram_bytes`] for the multi-key calls.
+    /// Sets [`Options::datagram_bytes`].
     ///
     /// # Errors
     /// [`OptionsError`] if the size is out of range.
@@ -50,6 +53,39 @@ impl Client {
         self.run_many(keys.iter().map(|key| Command::Remove(key)), |output| output == Output::Done)
     }
 
+    /// Stores `(key, value)` entries with one TTL in batches, not atomically, and returns their tokens.
+    ///
+    /// # Errors
+    /// As for [`Client::batch`].
+    pub fn set_many(
+        &mut self,
+        entries: &[(&[u8], &[u8])],
+        ttl: Option<Duration>,
+    ) -> Result<Vec<Result<u64, ItemError>>, ItemError> {
+        let commands = entries.iter().map(|&(key, value)| Command::Set(Entry { key, value, flags: 0, ttl }));
+        Ok(self.batch(&Vec::from_iter(commands))?.into_iter().map(|result| result?.into_token()).collect())
+    }
+
+    /// Runs any commands in batches, not atomically. Those for one key run in order. Results are in the order of `commands`.
+    ///
+    /// # Errors
+    /// If any argument is invalid, the call fails and sends nothing. Other errors are per command.
+    pub fn batch(&mut self, commands: &[Command<'_>]) -> Result<Vec<Result<Output, ItemError>>, ItemError> {
+        commands.iter().try_for_each(|command| command.check())?;
+        let results = self.run_many(commands.iter().copied(), |output| output);
+        Ok(results.into_iter().map(|result| Ok(result?)).collect())
+    }
+
+    /// Runs an item command on a stream, within the deadline of the current call.
+    pub(crate) fn run_on_stream(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
+        let mut pipeline = self.take_pipeline();
+        pipeline.engine.submit_to_stream(prepared);
+        let result = pipeline.wait().expect("one operation is pending").result;
+        self.asked.clear();
+        self.keep_pipeline(pipeline);
+        result
+    }
+
     fn run_many<'a, T>(
         &mut self,
         commands: impl ExactSizeIterator<Item = Command<'a>>,
@@ -64,51 +100,47 @@ impl Client {
         convert: impl Fn(Output) -> T,
     ) -> Vec<Result<T, Error>> {
         let mut pipeline = self.take_pipeline();
-        let deadline = pipeline.now().saturating_add(self.time_left());
-        let first = pipeline.engine.next_ticket();
+        let (started, first) = (pipeline.now(), pipeline.engine.next_ticket());
         let mut results = Vec::with_capacity(commands.len());
         // The position in `results` of each ticket from `first` on.
         let mut positions = Vec::with_capacity(commands.len());
         let record = |results: &mut [_], positions: &[usize], Completion { ticket, result }| {
             results[positions[(ticket.0 - first.0) as usize]] = Some(result.map(&convert));
         };
-        let is_late = |pipeline: &Pipeline| deadline < Duration::MAX && deadline <= pipeline.now();
         for command in commands {
             while pipeline.is_full()
-                && let Some(completion) = pipeline.wait_until(deadline)
+                && let Some(completion) = pipeline.wait()
             {
                 record(&mut results, &positions, completion);
             }
-            if let Some(outage) = pipeline.engine.outage {
-                results.push(Some(command.check(self.options.format).and(Err(outage.error(0)))));
-                continue;
-            }
-            if is_late(&pipeline) {
-                results.push(command.check(self.options.format).err().map(Err));
-                continue;
-            }
-            match pipeline.submit(command) {
-                Ok(_) => {
-                    positions.push(results.len());
-                    results.push(None);
+            let error = match (Prepared::new(command, self.options.format), pipeline.engine.outage) {
+                (Err(error), _) => Some(error),
+                (Ok(_), Some(outage)) => Some(outage.error(0)),
+                (Ok(_), None) if self.time_left().is_zero() => {
+                    Some(Error::TimedOut { server: self.servers()[0], attempts: 1 })
                 }
-                Err(SubmitError::Invalid(error)) => results.push(Some(Err(error))),
-                // `wait_until` gives up only at the deadline.
-                Err(SubmitError::Full) => results.push(None),
-            }
+                (Ok(prepared), None) => {
+                    pipeline.engine.submit_prepared(prepared);
+                    pipeline.engine.start_deadlines(|| started);
+                    pipeline.send_burst();
+                    positions.push(results.len());
+                    None
+                }
+            };
+            results.push(error.map(Err));
         }
-        if !is_late(&pipeline) {
-            pipeline.flush();
-        }
-        while let Some(completion) = pipeline.wait_until(deadline) {
+        pipeline.flush();
+        while let Some(completion) = pipeline.wait() {
             record(&mut results, &positions, completion);
         }
+        self.keep_pipeline(pipeline);
+        results.into_iter().map(|result| result.expect("nothing is pending")).collect()
+    }
+
+    fn keep_pipeline(&mut self, mut pipeline: Box<Pipeline>) {
         pipeline.engine.outage = None;
         self.adopt_list(pipeline.list.as_ref());
-        // Operations that missed the deadline must not be resent during the next call.
-        self.pipeline = (pipeline.pending() == 0).then_some(AssertUnwindSafe(pipeline));
-        let timed_out = || Err(Error::TimedOut { server: self.servers()[0], attempts: 1 });
-        results.into_iter().map(|result| result.unwrap_or_else(timed_out)).collect()
+        self.pipeline = Some(AssertUnwindSafe(pipeline));
     }
 
     fn take_pipeline(&mut self) -> Box<Pipeline> {
@@ -125,6 +157,10 @@ impl Client {
         if let Some(placement) = self.placement() {
             pipeline.engine.seed_placement(pipeline.now(), placement);
         }
+        for server in self.suspects() {
+            pipeline.engine.seed_suspect(pipeline.now(), server);
+        }
+        pipeline.engine.set_deadline(self.call_limit.map(|_| self.time_left()));
         pipeline
     }
 }

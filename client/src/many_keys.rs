@@ -1,18 +1,17 @@
-//! `violet-client get-many`, `put-many` and `remove-many`: many keys in few datagrams.
+//! `violet-client get-many`, `put-many`, `set-many`, `remove-many` and `batch`: many keys in few datagrams.
 //!
 //! Results are printed as [dump lines](super::dump_line), and input files have the same format. Unlike `load`, `put-many` writes
-//! as an ordinary client: it needs no cluster key and overwrites existing values. Batches cannot hold item commands, so
-//! keys that need one are sent one at a time.
+//! as an ordinary client: it needs no cluster key and overwrites existing values.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::batch_line::BatchLine;
 use super::dump_line::{BadLine, Form, Reader, Record};
-use super::plain_or_item::{self, complete_get, is_plain};
 use super::report::{Failure, Report};
 use violet_cli_support::text;
-use violet_client::wire::item::{self, Command, Expiry, Verb};
-use violet_client::{Client, Error, Format, ItemError, Value};
+use violet_client::wire::item::{self, Expiry, Verb};
+use violet_client::{Client, Command, Format, Output, Value};
 
 /// The largest input file. Use `load` for larger ones, because it streams.
 const FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -27,117 +26,103 @@ pub struct Run<'a> {
     pub limit: Option<Duration>,
 }
 
-/// A line of `put-many`.
-struct Put<'a> {
-    name: &'a [u8],
-    value: Value<'a>,
-    expiry: Expiry,
-}
-
-impl<'a> Put<'a> {
-    fn of(record: &'a Record) -> Self {
-        let (bytes, expires_at) =
-            record.item().map_or((&record.value[..], 0), |item| (item.value, item.expires_at));
-        let expiry = if expires_at == 0 { Expiry::Never } else { Expiry::AtMs(expires_at) };
-        Self { name: record.name(), value: Value { bytes, version: record.version }, expiry }
-    }
+/// A command, and the key to report it under.
+struct Keyed<'a> {
+    key: &'a [u8],
+    command: Command<'a>,
 }
 
 impl Run<'_> {
     /// Prints the values of these keys.
-    pub fn get(self, keys: &[Vec<u8>]) {
-        self.each(
-            keys,
-            |key| (key, is_plain(key)),
-            |client, keys| {
-                let results = client.get_many(&slices(keys));
-                keys.iter().zip(results).map(|(key, result)| complete_get(client, key, result)).collect()
-            },
-            |client, key| plain_or_item::get(client, key),
-            |report, key, found| match found {
-                Some(found) => report.found_among(key, &found),
-                None => Err(Failure::NoSuchKey(key.to_vec())),
-            },
-        );
+    pub fn get(self, keys: &[Vec<u8>]) -> Result<(), Failure> {
+        self.each(keys.iter().map(|key| Keyed { key, command: Command::Get(key) }), Report::output)
     }
 
     /// Removes these keys.
-    pub fn remove(self, keys: &[Vec<u8>]) {
-        self.each(
-            keys,
-            |key| (key, is_plain(key)),
-            |client, keys| failures(client.remove_many(&slices(keys))),
-            |client, key| plain_or_item::remove(client, key),
-            |report, key, existed| match existed {
-                true => report.done(key),
-                false => Err(Failure::NoSuchKey(key.to_vec())),
-            },
-        );
+    pub fn remove(self, keys: &[Vec<u8>]) -> Result<(), Failure> {
+        self.each(keys.iter().map(|key| Keyed { key, command: Command::Remove(key) }), Report::output)
     }
 
     /// Stores these records. They keep their expiry, but get new tokens.
-    pub fn put(self, records: &[Record], format: Format) {
-        let fits =
-            |put: &Put<'_>| put.expiry == Expiry::Never && put.value.bytes.len() <= format.value_bytes_max();
-        self.each(
-            &Vec::from_iter(records.iter().map(Put::of)),
-            |put| (put.name, is_plain(put.name) && fits(put)),
-            |client, puts| {
-                let values = puts.iter().map(|put| (put.name, put.value.bytes, put.value.version));
-                failures(client.put_many(&Vec::from_iter(values)))
-            },
-            |client, &Put { name, value, expiry }| {
-                let command = Command { verb: Verb::Set, name, value, expiry, ..Command::default() };
-                client.item_command(command).map(drop).map_err(|error| Failure::of_item(name, error))
-            },
-            |report, key, ()| report.done(key),
-        );
+    pub fn put(self, records: &[Record]) -> Result<(), Failure> {
+        let commands = records.iter().map(set_of).map(|set| {
+            let put = Command::Put { key: set.name, value: set.value.bytes, version: set.value.version };
+            Keyed {
+                key: set.name,
+                command: if set.expiry == Expiry::Never { put } else { Command::Item(set) },
+            }
+        });
+        self.each(commands, |report, key, _| report.done(key))
     }
 
-    /// Runs `batch` on the entries that `describe` calls plain and `single` on the others, in input order, and reports every
-    /// result. A failed key does not stop the others, except that no `single` follows one that timed out.
-    fn each<Entry, T>(
+    /// Stores these records as items. A TTL replaces their expiry.
+    pub fn set(self, records: &[Record], ttl: Option<Duration>) -> Result<(), Failure> {
+        let commands = records.iter().map(set_of).map(|set| {
+            let expiry = ttl.map_or(set.expiry, |ttl| Expiry::AfterMs(ttl.as_millis() as u64));
+            Keyed { key: set.name, command: Command::Item(item::Command { expiry, ..set }) }
+        });
+        self.each(commands, |report, key, output| match output {
+            Output::Item(item) => report.stored(key, item.token),
+            output => report.output(key, output),
+        })
+    }
+
+    /// Runs these operations, and prints an object for each.
+    pub fn batch(self, lines: &[BatchLine]) -> Result<(), Failure> {
+        self.report.use_json();
+        self.each(lines.iter().map(|line| Keyed { key: &line.key, command: line.command() }), Report::output)
+    }
+
+    /// Runs commands and reports every result, in input order. A failed or invalid one does not stop the others.
+    fn each<'a>(
         self,
-        entries: &[Entry],
-        describe: impl Fn(&Entry) -> (&[u8], bool),
-        batch: impl Fn(&mut Client, &[Entry]) -> Vec<Result<T, Failure>>,
-        single: impl Fn(&mut Client, &Entry) -> Result<T, Failure>,
-        say: impl Fn(&Report, &[u8], T) -> Result<(), Failure>,
-    ) {
+        commands: impl Iterator<Item = Keyed<'a>>,
+        say: fn(&Report, &[u8], Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let (Self { mut client, report, limit }, started) = (self, Instant::now());
-        let mut has_timed_out = false;
-        let runs = entries.chunk_by(|left, right| describe(left).1 && describe(right).1);
-        for entries in runs.flat_map(|run| run.chunks(KEYS_MAX)) {
+        let mut commands = commands.peekable();
+        while commands.peek().is_some() {
+            let chunk = Vec::from_iter(commands.by_ref().take(KEYS_MAX));
             if let Some(limit) = limit {
                 client = client.with_deadline(limit.saturating_sub(started.elapsed()));
             }
+            let valid = chunk.iter().map(|keyed| keyed.command).filter(|command| command.check().is_ok());
             let waiting = report.waiting();
-            let results = if describe(&entries[0]).1 {
-                batch(&mut client, entries)
-            } else if has_timed_out {
-                vec![Err(Failure::NotReached("not sent, because an earlier request timed out".into()))]
-            } else {
-                let result = single(&mut client, &entries[0]);
-                has_timed_out = matches!(result, Err(Failure::Server(Error::TimedOut { .. })));
-                vec![result]
-            };
+            let results = client.batch(&Vec::from_iter(valid));
             drop(waiting);
-            for ((key, _), result) in entries.iter().map(&describe).zip(results) {
-                if let Err(failure) = result.and_then(|result| say(report, key, result)) {
+            let mut results = results.map_err(|error| Failure::Usage(error.to_string()))?.into_iter();
+            for Keyed { key, command } in chunk {
+                let result =
+                    command.check().and_then(|()| results.next().expect("each valid command has one"));
+                let result = result.map_err(|error| Failure::of_item(key, error));
+                if let Err(failure) = result.and_then(|output| say(report, key, output)) {
                     report.failure_among(key, &failure);
                 }
             }
         }
         report.refusals();
+        Ok(())
     }
 }
 
-fn slices(keys: &[Vec<u8>]) -> Vec<&[u8]> {
-    keys.iter().map(Vec::as_slice).collect()
+/// The item command that stores a record.
+fn set_of(record: &Record) -> item::Command<'_> {
+    let (bytes, expires_at) =
+        record.item().map_or((&record.value[..], 0), |item| (item.value, item.expires_at));
+    let expiry = if expires_at == 0 { Expiry::Never } else { Expiry::AtMs(expires_at) };
+    let value = Value { bytes, version: record.version };
+    item::Command { verb: Verb::Set, name: record.name(), value, expiry, ..item::Command::default() }
 }
 
-fn failures<T>(results: Vec<Result<T, Error>>) -> Vec<Result<T, Failure>> {
-    results.into_iter().map(|result| Ok(result?)).collect()
+/// Reads and checks the operations for `batch`.
+pub fn read_batch(path: &Path, format: Format) -> Result<Vec<BatchLine>, Failure> {
+    let text = text::read(path, FILE_BYTES_MAX).map_err(Failure::Usage)?;
+    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
+    lines
+        .map(|(number, line)| {
+            BatchLine::parse(line, format).map_err(|why| bad_line(path, number, &why, "Nothing was sent"))
+        })
+        .collect()
 }
 
 /// Reads the keys of a dump, or of the output of `dump --keys`.
@@ -162,10 +147,6 @@ pub fn read_records(path: &Path, format: Format) -> Result<Vec<Record>, Failure>
         }
         if record.version != 0 && format == Format::Raw {
             return Err(wrong(number, "the raw format has no versions"));
-        }
-        let bytes = Put::of(&record).value.bytes.len();
-        if item::VALUE_BYTES_MAX < bytes {
-            return Err(wrong(number, &ItemError::ValueLength(bytes).to_string()));
         }
         records.push(*record);
     }

@@ -1,6 +1,6 @@
 //! A pipelined client: submit many operations, then poll for their completions.
 //!
-//! [`Pipeline`] drives the sans-I/O [`Engine`] over UDP sockets. Requests are sent and retried only inside its
+//! [`Pipeline`] drives the sans-I/O [`Engine`] over UDP sockets, and TCP streams for large values. Requests are sent and retried only inside its
 //! methods; it starts threads only to [resolve names](Pipeline::from_list).
 //!
 //! ```no_run
@@ -30,6 +30,7 @@ mod key_order;
 mod receive_buffer;
 mod router;
 mod sockets;
+mod streams;
 #[cfg(test)]
 pub(crate) mod tests;
 mod types;
@@ -38,24 +39,29 @@ mod window;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+pub use crate::command::{Command, Counter, Entry, Output};
 use crate::ids::random_number;
 use crate::results::Error;
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
 pub use engine::{Engine, Flush};
 use sockets::Sockets;
+use streams::Streams;
 pub use types::*;
 
 /// Receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
 const RECEIVES_MAX: usize = WINDOW_MAX;
 
 /// A pipelined client for one thread. Do not use it in both processes after a `fork`.
+///
+/// Dropping it closes its sockets at once. Pending operations may or may not be executed.
 #[derive(Debug)]
 pub struct Pipeline {
     pub(crate) engine: Engine,
     /// The server list, if it has host names.
     pub(crate) list: Option<ServerList>,
     sockets: Sockets,
+    streams: Streams<mio::net::TcpStream>,
     datagrams: Datagrams,
     started: Instant,
 }
@@ -66,12 +72,22 @@ impl Pipeline {
     /// # Errors
     /// [`OptionsError`] if the list is empty or an option is out of range.
     pub fn new(servers: &[SocketAddr], options: Options) -> Result<Self, OptionsError> {
+        let streams = Streams::new(&options);
         let (mut engine, mut sockets) = (Engine::new(servers, options, random_number())?, Sockets::new());
+        engine.enable_streams();
+        engine.adapt_timeouts();
         // Both address families have the same limits.
         if let Some((receive, send)) = servers.iter().find_map(|&server| sockets.buffer_bytes(server).ok()) {
             engine.set_socket_buffers(receive, send);
         }
-        Ok(Self { engine, list: None, sockets, datagrams: Datagrams::default(), started: Instant::now() })
+        Ok(Self {
+            engine,
+            list: None,
+            sockets,
+            streams,
+            datagrams: Datagrams::default(),
+            started: Instant::now(),
+        })
     }
 
     /// Creates a pipeline that follows the list's host names. After a timeout it resolves them again on another thread.
@@ -97,10 +113,16 @@ impl Pipeline {
     #[inline]
     pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
         let ticket = self.engine.submit(command)?;
+        self.engine.start_deadlines(|| self.started.elapsed());
+        self.send_burst();
+        Ok(ticket)
+    }
+
+    #[inline]
+    pub(crate) fn send_burst(&mut self) {
         if self.engine.has_burst() {
             self.send(Flush::Full);
         }
-        Ok(ticket)
     }
 
     /// Whether [`Self::submit`] would return [`SubmitError::Full`].
@@ -142,12 +164,6 @@ impl Pipeline {
         self.poll(Duration::MAX)
     }
 
-    /// Like [`Self::wait`], but does no I/O after `deadline`.
-    #[inline]
-    pub(crate) fn wait_until(&mut self, deadline: Duration) -> Option<Completion> {
-        self.engine.next_completion().or_else(|| self.poll(deadline.checked_sub(self.now())?))
-    }
-
     /// Sends, then waits for a datagram, a timer, `until` or the waker, and handles what arrived.
     pub(crate) fn run_once(&mut self, mut until: Duration) {
         self.follow_list();
@@ -157,7 +173,7 @@ impl Pipeline {
         }
         if !self.engine.has_completion() {
             let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
-            self.sockets.wait(until.saturating_sub(self.now()));
+            self.sockets.wait(until.min(self.streams.wake_at()).saturating_sub(self.now()));
         }
         self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
@@ -187,13 +203,38 @@ impl Pipeline {
     }
 
     fn send(&mut self, flush: Flush) {
+        if self.engine.has_overdue(self.now()) {
+            // Its reply may have arrived while the caller was not polling.
+            self.receive();
+        }
         let now = self.now();
+        self.run_streams(now);
         while let Some(to) = self.engine.transmit(now, flush, &mut self.datagrams) {
             match self.sockets.send(to, &self.datagrams) {
                 Ok(too_large) => (0..too_large).for_each(|_| self.engine.on_too_large(to)),
                 Err(error) => self.engine.on_send_error(now, to, &error),
             }
         }
+    }
+
+    fn run_streams(&mut self, now: Duration) {
+        self.engine.start_deadlines(|| now);
+        while let Some(job) = self.engine.next_stream_job() {
+            self.streams.submit(now, job);
+        }
+        if self.streams.is_empty() {
+            return;
+        }
+        let timeouts = self.engine.stream_timeouts();
+        for (job, end) in self.streams.run(now, timeouts, &mut |server| self.sockets.connect(server)) {
+            self.engine.on_stream_end(&job, end);
+        }
+    }
+
+    /// The origin of [`Self::now`].
+    #[cfg(any(feature = "async", test))]
+    pub(crate) fn started(&self) -> Instant {
+        self.started
     }
 
     pub(crate) fn now(&self) -> Duration {

@@ -16,7 +16,7 @@ use super::dump_line;
 use serde_json::{Map, Value, json};
 use violet_cli_support::text::{bytes_shown, json_shown, lines_shown, shown as in_one_line};
 use violet_client::{
-    Error, Item, ItemError, Operation, Refusal, Reply, ServersError, SiblingValues, Status, Stored,
+    Error, Item, ItemError, Operation, Output, Refusal, Reply, ServersError, SiblingValues, Status, Stored,
 };
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
@@ -63,7 +63,8 @@ pub enum Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::Server(error)
+        // No `Error` stands for a missing key, so the key is not needed.
+        Self::of_item(&[], error.into())
     }
 }
 
@@ -76,6 +77,8 @@ impl Failure {
             ItemError::NumberLost => Self::NumberLost,
             ItemError::KeyLength(_)
             | ItemError::ValueLength(_)
+            | ItemError::ValueLimit { .. }
+            | ItemError::PrefixLength(_)
             | ItemError::ZeroTtl
             | ItemError::ZeroToken => Self::Usage(error.to_string()),
             ItemError::Exists
@@ -83,6 +86,9 @@ impl Failure {
             | ItemError::NotANumber
             | ItemError::TooLong
             | ItemError::HasSiblings => Self::Conflict(error.to_string()),
+            ItemError::NoStream { cause, .. } if cause != io::ErrorKind::Unsupported => {
+                Self::NotReached(error.to_string())
+            }
             _ => Self::Refused(error.to_string()),
         }
     }
@@ -232,6 +238,38 @@ impl Report {
         let mut line = Vec::new();
         dump_line::push_found(key, &found.bytes, found.version, &mut line);
         print(&[&line])
+    }
+
+    /// Prints all that follows as JSON.
+    pub fn use_json(&mut self) {
+        self.is_json = true;
+    }
+
+    /// Prints the result for one key of many, or returns its unmet condition.
+    pub fn output(&self, key: &[u8], output: Output) -> Result<(), Failure> {
+        match output.applied().map_err(|error| Failure::of_item(key, error))? {
+            Output::Value(found) => self.found_among(key, &found),
+            Output::Item(item) => self.token(key, &item),
+            Output::Stored(token) => self.stored(key, token),
+            Output::Number(number) => self.number(key, number),
+            _ => self.done(key),
+        }
+    }
+
+    /// An item was stored: in JSON, prints its token.
+    pub fn stored(&self, key: &[u8], token: u64) -> Result<(), Failure> {
+        self.done_with(key, "", json!({ "token": token.to_string() }))
+    }
+
+    /// Prints the new value of a counter.
+    pub fn number(&self, key: &[u8], number: u64) -> Result<(), Failure> {
+        self.done_with(key, &number.to_string(), json!({ "value": number.to_string() }))
+    }
+
+    /// Prints a key as `dump --keys` does. Returns whether the output still has a reader.
+    pub fn listed(&self, key: &[u8]) -> Result<bool, Failure> {
+        let object = if self.is_json { json!({ "outcome": "success" }) } else { json!({}) };
+        deliver(&[json_shown(&with_bytes(object, "key", key).to_string()).as_bytes(), b"\n"])
     }
 
     /// A failure that concerns one key of many.
@@ -513,13 +551,18 @@ fn print_json(object: &Value) -> Result<(), Failure> {
 
 /// Writes to standard output. A reader that has gone away wants no more, which is no failure.
 fn print(parts: &[&[u8]]) -> Result<(), Failure> {
+    deliver(parts).map(drop)
+}
+
+/// Like [`print`], and returns whether the reader is still there.
+fn deliver(parts: &[&[u8]]) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     let written = parts.iter().try_for_each(|part| out.write_all(part)).and_then(|()| out.flush());
     match written {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::Usage(format!("cannot write to standard output: {error}")))
         }
-        _ => Ok(()),
+        written => Ok(written.is_ok()),
     }
 }
 

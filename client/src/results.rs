@@ -5,9 +5,11 @@ mod item_error;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use crate::wire::item::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
-use crate::wire::{Format, Key, Operation, Status, Value};
+use crate::wire::{Key, Status};
 pub use item_error::ItemError;
 
 /// Why an operation failed.
@@ -15,7 +17,7 @@ pub use item_error::ItemError;
 pub enum Error {
     /// The client was given no servers.
     NoServers,
-    /// The key is empty or longer than 32 bytes.
+    /// The key is empty or longer than 250 bytes; for siblings, 32.
     KeyLength(usize),
     /// The value is longer than the protocol allows.
     ValueLength(usize),
@@ -41,7 +43,8 @@ pub enum Error {
     },
     /// The server reported success, but the requested data is missing or malformed.
     Incomplete(SocketAddr),
-    /// A socket operation failed.
+    /// A socket operation failed. This enum cannot grow, so `source` also carries the causes that only [`ItemError`] has a
+    /// variant for; `ItemError::from` unpacks them.
     Io {
         /// The destination server.
         server: SocketAddr,
@@ -54,12 +57,14 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoServers => f.write_str("the server list is empty"),
-            Self::KeyLength(bytes) => write!(f, "the key has {bytes} bytes; 1 to 32 are allowed"),
-            Self::ValueLength(bytes) => {
-                let [most, raw] = [Format::Protobuf, Format::Raw].map(Format::value_bytes_max);
-                write!(f, "the value has {bytes} bytes; at most {most} are allowed")?;
-                if raw < *bytes { write!(f, ", {raw} in the raw format") } else { Ok(()) }
+            Self::KeyLength(bytes @ 1..=NAME_BYTES_MAX) => {
+                write!(f, "the key has {bytes} bytes; 1 to 32 are allowed")
             }
+            Self::KeyLength(bytes) => ItemError::KeyLength(*bytes).fmt(f),
+            Self::ValueLength(bytes @ ..=LARGE_VALUE_BYTES_MAX) => {
+                write!(f, "the value has {bytes} bytes; at most {VALUE_BYTES_MAX} fit a datagram")
+            }
+            Self::ValueLength(bytes) => ItemError::ValueLength(*bytes).fmt(f),
             Self::ContextLength(bytes) => {
                 write!(f, "the context has {bytes} bytes; at most {CONTEXT_BYTES_MAX} are allowed")
             }
@@ -74,6 +79,9 @@ impl fmt::Display for Error {
             Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
             Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
             Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
+            Self::Io { source, .. } if source.get_ref().is_some_and(|cause| cause.is::<ItemError>()) => {
+                source.fmt(f)
+            }
             Self::Io { server, source } => write!(f, "cannot reach {server}: {source}"),
         }
     }
@@ -105,22 +113,43 @@ pub struct Stored {
     pub version: i32,
 }
 
+/// A value with its metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Item {
+    /// The bytes.
+    pub value: Vec<u8>,
+    /// Application-defined: memcached's flags, and the same 32 bits as the `version` of [`crate::Client::put`].
+    pub flags: u32,
+    /// Changes with every new value; see [`crate::Client::cas`].
+    pub token: u64,
+    /// The time until it expires, if it does.
+    pub ttl: Option<Duration>,
+}
+
+/// The result of a compare-and-set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the value may not have been stored"]
+pub enum Cas {
+    /// The value was stored, and has this token.
+    Stored(u64),
+    /// The item has another token, or the key has siblings.
+    Changed,
+    /// The key does not exist.
+    Missing,
+}
+
+/// One page of a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScanPage {
+    /// In no particular order. Any page can be empty.
+    pub keys: Vec<Vec<u8>>,
+    /// Where to continue; empty after the last page.
+    pub cursor: Vec<u8>,
+}
+
 #[inline]
 pub(crate) fn parse_key(key: &[u8]) -> Result<Key, Error> {
     Key::parse(key).map_err(|_| Error::KeyLength(key.len()))
-}
-
-/// A PUT that servers of this format take.
-#[inline]
-pub(crate) fn parse_put<'a>(
-    format: Format,
-    key: &[u8],
-    bytes: &'a [u8],
-    version: i32,
-) -> Result<Operation<'a>, Error> {
-    let key = parse_key(key)?;
-    if format.value_bytes_max() < bytes.len() {
-        return Err(Error::ValueLength(bytes.len()));
-    }
-    Ok(Operation::Put { key, value: Value { bytes, version } })
 }

@@ -13,7 +13,7 @@
 use std::net::SocketAddr;
 
 use crate::blocking::{Client, Error, Query, Told, succeed};
-use crate::exchange::Reply;
+use crate::exchange::{Reply, RetryPolicy};
 use crate::placement::{Pages, Placement, stored_key};
 pub use crate::routing::ZeroHop;
 use crate::routing::page_policy;
@@ -47,15 +47,14 @@ impl Client {
     /// # Errors
     /// Any [`Error`]; [`Error::Incomplete`] if the table is invalid or keeps changing between pages.
     pub fn fetch_placement(&mut self, server: SocketAddr) -> Result<Placement, Error> {
-        self.within_deadline(|client| client.fetch_pages(server))
+        self.within_deadline(|client| client.fetch_pages(server, &page_policy()))
     }
 
-    fn fetch_pages(&mut self, server: SocketAddr) -> Result<Placement, Error> {
-        let policy = page_policy();
+    fn fetch_pages(&mut self, server: SocketAddr, policy: &RetryPolicy) -> Result<Placement, Error> {
         let mut pages = Pages::default();
         for _ in 0..PAGES_MAX {
             let operation = Operation::GetPlacement { offset: pages.wanted() };
-            let reply = self.ask_patiently(server, operation, &policy)?;
+            let reply = self.ask_patiently(server, operation, policy)?;
             succeed(server, &reply)?;
             let field = reply.value.unwrap_or_default();
             let page = Page::decode(&field).map_err(|_| Error::Incomplete(server))?;
@@ -75,6 +74,7 @@ impl Client {
         let mut listed = self.turns();
         listed.retain(|server| !targets.contains(server));
         targets.extend(listed);
+        targets.sort_by_key(|&server| self.is_suspect(server));
         let first = targets[0];
         if !self.options.failover {
             targets.truncate(1);
@@ -117,10 +117,18 @@ impl Client {
             return;
         }
         let (mut tellers, list_changes) = (self.tellers(), self.list_changes);
-        let mut told = None;
+        let (mut told, mut policy) = (None, page_policy());
+        // A dead server must leave time for the request itself.
+        if let Some(wait) = self.pace().and_then(|pace| pace.wait_max).filter(|&wait| wait < policy.total()) {
+            policy = policy.lasting(wait);
+        }
         for turn in 0..TELLERS_MAX {
             let Some(&server) = tellers.get(turn) else { break };
-            told = self.fetch_placement(server).ok();
+            let result = self.fetch_pages(server, &policy);
+            if matches!(result, Err(Error::TimedOut { .. })) {
+                self.suspect(server);
+            }
+            told = result.ok();
             if told.is_some() {
                 break;
             }
@@ -150,7 +158,7 @@ impl Client {
                 .map(|member| member.address)
                 .collect();
             tellers.extend(in_reach.get(draw % in_reach.len().max(1)));
-            tellers.sort_by_key(|server| known.is_silent(now, *server));
+            tellers.sort_by_key(|server| known.is_silent(now, *server) || self.is_suspect(*server));
         }
         tellers.dedup();
         tellers.truncate(TELLERS_MAX);

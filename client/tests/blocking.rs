@@ -418,14 +418,15 @@ fn many_servers_are_asked_at_once() {
 fn what_cannot_be_sent_is_refused_before_it_is() {
     let mut client = client(&[unreachable()], once());
     assert!(matches!(client.get(b""), Err(Error::KeyLength(0))));
-    assert!(matches!(client.get(&[1; 33]), Err(Error::KeyLength(33))));
-    let long_value = client.put(b"key", &[0; 10_001], 0);
-    assert!(matches!(long_value, Err(Error::ValueLength(10_001))));
-    let long_value = client.put_many(&[(b"key", &[0; 10_001], 0)]).remove(0);
-    assert!(matches!(long_value, Err(Error::ValueLength(10_001))));
+    assert!(matches!(client.get(&[1; 251]), Err(Error::KeyLength(251))));
+    assert!(matches!(client.get_siblings(&[1; 33]), Err(Error::KeyLength(33))));
+    let long_value = client.put(b"key", &vec![0; 1_048_577], 0);
+    assert!(matches!(long_value, Err(Error::ValueLength(1_048_577))));
+    let long_value = client.put_many(&[(b"key", &vec![0; 1_048_577], 0)]).remove(0);
+    assert!(matches!(long_value, Err(Error::ValueLength(1_048_577))));
     let long_value =
-        self::client(&[unreachable()], once()).with_format(Format::Raw).put(b"key", &[0; 15_001], 0);
-    assert!(matches!(long_value, Err(Error::ValueLength(15_001))));
+        self::client(&[unreachable()], once()).with_format(Format::Raw).put(b"key", &vec![0; 1_048_577], 0);
+    assert!(matches!(long_value, Err(Error::ValueLength(1_048_577))));
     let long_context = client.put_with_context(b"key", b"", 0, &[0; 1_001]);
     assert!(matches!(long_context, Err(Error::ContextLength(1_001))));
     let long_value = client.put_with_context(b"key", &[0; 8_999], 0, &[0; 1_000]);
@@ -473,4 +474,22 @@ fn a_datagram_that_the_system_cannot_send_fails_at_once() {
     let result =
         client(&servers.each_ref().map(Server::address), policy).ask_any(Operation::Put { key, value });
     assert!(result.unwrap_err().to_string().contains("exceeds this system's UDP datagram limit"));
+}
+
+#[test]
+fn a_silent_server_is_remembered() {
+    let servers = [Server::open(), Server::open()];
+    let addresses = servers.each_ref().map(Server::address);
+    let (mut client, [_silent, live]) = (Client::new(addresses.into()).unwrap(), servers);
+    let script = Script::play(move || {
+        let requests = std::iter::repeat_with(|| live.receive());
+        requests
+            .take_while(|request| !request.bytes.is_empty())
+            .for_each(|request| live.answer(&request, Status::NoSuchKey));
+    });
+    let starts_at_silent =
+        |_: &u32| client.get(b"key").unwrap().is_none() && client.asked()[0] == addresses[0];
+    assert_eq!((0..64).filter(starts_at_silent).count(), 1);
+    std::net::UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], addresses[1]).unwrap();
+    script.end();
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::scripted::{Script, Server};
 use violet_client::exchange::RESEND_AGE_MAX;
 use violet_client::wire::item::{CONFLICT, Command, Expiry, NOT_ACTIVATED, Verb};
+use violet_client::wire::scan;
 use violet_client::wire::session::SessionId;
 use violet_client::{Client, Exchange, Format, ItemError, MessageId, RetryPolicy, Status, Step, Value};
 
@@ -95,7 +96,12 @@ fn a_status_is_read_by_its_verb() {
     check_status(CONFLICT, |it| it.compare_and_remove(b"k", 1), "Err(Changed)");
     check_status(CONFLICT, |it| it.decrement(b"k", 1, None, None), "Err(NotANumber)");
     check_status(CONFLICT, |it| it.touch(b"k", None), "Err(HasSiblings)");
-    check_status(Status::InvalidValue, |it| it.get_item(b"k"), "Err(TooLarge)");
+    check_status(CONFLICT, |it| it.cas(b"k", b"", 0, None, 1), "Ok(Changed)");
+    check_status(Status::NoSuchKey, |it| it.cas(b"k", b"", 0, None, 1), "Ok(Missing)");
+    check_status(Status::NoSuchKey, |it| Ok(it.get(&[1; 250])?), "Ok(None)");
+    check_status(Status::UnknownCommand, |it| it.scan(b"").last().unwrap(), "Err(ScanUnsupported");
+    check_status(scan::DISABLED, |it| it.scan(b"").last().unwrap(), "Err(ScanDisabled)");
+    check_status(scan::INCOMPLETE, |it| it.scan(b"").last().unwrap(), "Err(ScanIncomplete)");
     check_status(NOT_ACTIVATED, |it| it.get_item(b"k"), "Err(NotActivated)");
     check_status(Status::UnknownCommand, |it| it.get_item(b"k"), "Err(Unsupported");
 }
@@ -106,10 +112,17 @@ fn bad_arguments_are_not_sent() {
     let mut client = client(server.address());
     assert!(matches!(client.get_item(b""), Err(ItemError::KeyLength(0))));
     assert!(matches!(client.get_item(&[1; 251]), Err(ItemError::KeyLength(251))));
-    assert!(matches!(client.set(b"k", &vec![0; 59_001], 0, None), Err(ItemError::ValueLength(59_001))));
+    assert!(matches!(client.set(b"k", &vec![0; 1_048_577], 0, None), Err(ItemError::ValueLength(1_048_577))));
     assert!(matches!(client.touch(b"k", Some(Duration::ZERO)), Err(ItemError::ZeroTtl)));
     assert!(matches!(client.compare_and_set(b"k", b"", 0, None, 0), Err(ItemError::ZeroToken)));
     assert!(matches!(client.compare_and_remove(b"k", 0), Err(ItemError::ZeroToken)));
+    assert!(matches!(
+        client.set_many(&[(b"k", b"v"), (&[1; 251], b"v")], None),
+        Err(ItemError::KeyLength(251))
+    ));
+    assert!(matches!(client.scan(&[1; 251]).next(), Some(Err(ItemError::PrefixLength(251)))));
+    let page = client.execute(violet_client::Command::Scan { prefix: b"", cursor: &[1; 256] });
+    assert!(matches!(page, Err(ItemError::CursorLength(256))));
     assert!(server.receive_soon().is_none());
 }
 

@@ -99,8 +99,8 @@ fn any_node_serves_values_up_to_a_mebibyte_and_exact_counters() {
         assert_eq!(client.get(&format!("{name}3")).len(), 0);
 
         let mut native = violet_client::Client::new(vec![([127, 0, 0, 1], cluster.port - 4).into()]).unwrap();
-        let too_large = native.get_item(format!("{name}1").as_bytes());
-        assert!(matches!(too_large, Err(violet_client::ItemError::TooLarge)), "{too_large:?}");
+        let large = native.get(format!("{name}1").as_bytes()).unwrap().unwrap();
+        assert!(large.bytes == pattern(sizes[1]));
 
         // In the default mode sets of different keys overlap, so these exceed the window of a connection.
         client.send((0..100).map(|key| format!("ms w{key} 1 k\r\nx\r\n")).collect::<String>());

@@ -15,6 +15,8 @@ const DAY_MS: u64 = 86_400_000;
 /// A command that needs record format 2.
 #[derive(Debug, Subcommand)]
 pub enum ItemCommand {
+    /// Store a value of up to 1 MiB, with an optional TTL (Violet only)
+    Set(StoreArguments),
     /// Store a value if the key does not exist (Violet only)
     Add(StoreArguments),
     /// Store a value if the key exists (Violet only)
@@ -95,7 +97,7 @@ pub fn parse_token(text: &str) -> Result<u64, &'static str> {
         .ok_or("expected the positive number that 'get --token' printed")
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, String> {
+pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", DAY_MS)];
     let with_unit = units.into_iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, ms)));
     let (number, unit_ms) = with_unit.unwrap_or((text, 1_000));

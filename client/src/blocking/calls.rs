@@ -9,9 +9,10 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::Error;
+use super::suspects::Suspects;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
-use crate::ids::random_number;
+use crate::ids::{MessageIds, random_number};
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
 use crate::udp::{is_passing, is_too_large, open, too_large};
@@ -226,6 +227,7 @@ impl Sender<'_> {
 pub(super) struct Sockets {
     pub(super) started: Instant,
     pub(super) cookies: Cookies,
+    pub(super) suspects: Suspects,
     /// When the current call of the client must end, measured from `started`.
     pub(super) deadline: Option<Duration>,
     /// The client's list, if it has host names.
@@ -240,6 +242,7 @@ impl Sockets {
         Self {
             started: Instant::now(),
             cookies: Cookies::default(),
+            suspects: Suspects::default(),
             deadline: None,
             list: None,
             ipv4: None,
@@ -251,6 +254,16 @@ impl Sockets {
     /// Closes the sockets; the next call opens new ones.
     pub(super) fn close(&mut self) {
         (self.ipv4, self.ipv6) = (None, None);
+    }
+
+    /// Sends the probes that are due. They need no seal, because a refusal is a sign of life too.
+    pub(super) fn probe(&mut self, format: Format, ids: &mut MessageIds) {
+        while let Some((server, datagram)) = self.suspects.next_probe(self.started.elapsed(), format, ids) {
+            if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
+                // After an error it stays a suspect.
+                let _ = socket.send_to(&datagram, server);
+            }
+        }
     }
 
     /// Runs calls to their ends: those to IPv4 servers all at once, then those to IPv6 servers.
@@ -304,6 +317,7 @@ impl Sockets {
                 Err(error) => return Err(error),
             };
             let now = self.started.elapsed();
+            self.suspects.on_datagram(from, bytes);
             // The id tells which call a reply belongs to. A reply that fits no call is late or foreign.
             let _ = calls.iter_mut().any(|call| {
                 call.on_challenge(now, from, bytes, &mut sender) || call.on_datagram(now, from, bytes)

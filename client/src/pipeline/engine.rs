@@ -6,12 +6,14 @@
 //! flights hold sequence numbers, which stop resolving once the operation is complete.
 
 mod access;
+mod deadlines;
+mod large;
 mod receive;
 mod relist;
 mod retry;
 mod transmit;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,9 +29,12 @@ use crate::cookies::Cookies;
 use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
 use crate::placement::Placement;
+use crate::prepared::{Kind, Owned, Prepared};
+use crate::timing::{Pace, Rtt};
 use crate::wire::batch::REQUESTS_MAX;
 use crate::wire::batch::pieces::Reassembly;
-use crate::wire::{self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Value};
+use crate::wire::{MessageId, Operation, Request};
+use deadlines::Expiry;
 pub(crate) use retry::Outage;
 pub use transmit::Flush;
 
@@ -41,12 +46,17 @@ const BURST_OPERATIONS: usize = 3 * REQUESTS_MAX;
 const REPLY_OVERHEAD_BYTES: usize = 46;
 /// The assumed size of a GET reply until one arrives.
 const FIRST_REPLY_BYTES: usize = 512;
+/// The window is full while it holds this many bytes of values for streams.
+const STREAM_BYTES_MAX: usize = 32 << 20;
 
 /// The state machine behind [`super::Pipeline`], for use in your own event loop.
 ///
 /// After [`Self::submit`], [`Self::on_datagram`] or [`Self::on_timeout`], call [`Self::transmit`] and
 /// [`Self::next_completion`] until they return `None`, then sleep until [`Self::deadline`]. `now` is measured
 /// from any fixed origin.
+///
+/// On its own it has no streams, so values are limited to 59,000 bytes, and it adapts its timeouts only if there is an
+/// [`Options::deadline`]. That counts from the first [`Self::transmit`] after the submission.
 #[derive(Debug)]
 pub struct Engine {
     options: Options,
@@ -91,6 +101,23 @@ pub struct Engine {
     /// A GET has been answered, so `reply_bytes` is more than a guess.
     has_read: bool,
     receive_buffer: ReceiveBuffer,
+    rtt: Rtt,
+    /// What `options.policy` was derived from; `None` if it is fixed.
+    pace: Option<Pace>,
+    /// In ticket order, which is also the order of their times.
+    expiries: VecDeque<Expiry>,
+    /// See [`Options::single_bytes_max`].
+    single_bytes_max: Option<usize>,
+    /// Makes the IDs of limited reads unique.
+    read_salt: u64,
+    /// A node refused an item command in a batch, so they go alone until this time.
+    items_alone_until: Duration,
+    has_streams: bool,
+    /// By sequence number, the commands that the streams have yet to take.
+    stream_commands: BTreeMap<u32, Owned>,
+    /// Those of them that no longer wait for their key.
+    stream_queue: VecDeque<u32>,
+    stream_bytes: usize,
 }
 
 /// What is known about the servers' support for batches.
@@ -102,12 +129,15 @@ enum Batching {
     Unsupported,
 }
 
-/// The discriminants are the command numbers.
+/// How an operation travels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Put = 1,
-    Get = 2,
-    Remove = 3,
+enum Transport {
+    Datagram,
+    Stream {
+        value_bytes: u32,
+    },
+    /// No stream could be opened, so it goes alone, in datagrams of any size.
+    Fragments,
 }
 
 /// An incomplete operation.
@@ -115,6 +145,7 @@ enum Kind {
 struct Slot {
     ticket: Ticket,
     kind: Kind,
+    transport: Transport,
     hash: u64,
     sequence: u32,
     id: MessageId,
@@ -141,6 +172,7 @@ struct Attempts {
     started_at: Option<Duration>,
     /// [`Engine::answered`] at the first attempt.
     answered_before: u64,
+    first_server: usize,
     backoff: Backoff,
 }
 
@@ -185,7 +217,7 @@ impl Engine {
             return Err(OptionsError(Error::NoServers.to_string()));
         }
         options.check()?;
-        Ok(Self {
+        let mut engine = Self {
             router: Router::new(servers, &options, scramble(!seed)),
             cookies: Cookies::new(options.keys.clone()),
             sealed: Datagrams::default(),
@@ -216,8 +248,22 @@ impl Engine {
             reply_bytes: FIRST_REPLY_BYTES,
             has_read: false,
             receive_buffer: ReceiveBuffer::new(),
+            rtt: Rtt::default(),
+            pace: None,
+            expiries: VecDeque::new(),
+            single_bytes_max: options.single_bytes_max(servers),
+            read_salt: scramble(scramble(seed)),
+            items_alone_until: Duration::ZERO,
+            has_streams: false,
+            stream_commands: BTreeMap::new(),
+            stream_queue: VecDeque::new(),
+            stream_bytes: 0,
             options,
-        })
+        };
+        if engine.options.deadline.is_some() {
+            engine.adapt_timeouts();
+        }
+        Ok(engine)
     }
 
     /// Limits the data in flight to what the socket can hold. Pass `SO_RCVBUF` and `SO_SNDBUF` as the system reports them.
@@ -233,46 +279,81 @@ impl Engine {
     /// # Errors
     /// [`SubmitError`] if the window is full or the command is invalid. Nothing was queued.
     pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
-        let format = self.options.format;
-        command.check(format).map_err(SubmitError::Invalid)?;
+        let prepared = Prepared::new(command, self.options.format).map_err(SubmitError::Invalid)?;
+        if !self.has_streams && !prepared.fits_datagram() {
+            return Err(SubmitError::Invalid(Error::ValueLength(prepared.arguments.value.bytes.len())));
+        }
         if self.is_full() {
             return Err(SubmitError::Full);
         }
-        let key = Key::parse(command.key()).expect("it was just checked");
-        let (kind, operation) = match command {
-            Command::Get(_) => (Kind::Get, Operation::Get { key }),
-            Command::Put { value, version, .. } => {
-                (Kind::Put, Operation::Put { key, value: Value { bytes: value, version } })
-            }
-            Command::Remove(_) => (Kind::Remove, Operation::Remove { key }),
-        };
-        let is_padded = format == Format::Raw && command.key().len() < KEY_BYTES_MAX;
-        let hash = if is_padded { xxh3_64(key.padded().as_bytes()) } else { xxh3_64(command.key()) };
+        Ok(self.submit_prepared(prepared))
+    }
+
+    /// Queues an operation. The window must have room.
+    #[inline(always)]
+    pub(crate) fn submit_prepared(&mut self, prepared: Prepared<'_>) -> Ticket {
+        if prepared.needs_stream(self.single_bytes_max) && self.has_streams {
+            return self.submit_to_stream(prepared);
+        }
+        let format = self.options.format;
+        let operation = prepared.operation(format);
+        let index = self.open_slot(prepared.kind, &operation);
+        let slot = &mut self.slots[index];
+        prepared.encode(&Request { format, id: slot.id, operation }, &mut slot.datagram);
+        self.start(index)
+    }
+
+    /// Fills a slot, except for its datagram.
+    #[inline(always)]
+    fn open_slot(&mut self, kind: Kind, operation: &Operation<'_>) -> usize {
+        // Any node serves a scan.
+        let hash = operation.key().map_or(self.read_salt, |key| xxh3_64(key.as_bytes()));
         let index = self.free_slots.pop().unwrap_or(self.slots.len());
         let (sequence, id) = self.window.open(index);
         let ticket = self.next_ticket();
         self.submitted += 1;
         let slot = |datagram| {
             let attempts = Attempts::default();
-            Slot { ticket, kind, hash, sequence, id, datagram, server: 0, flight: None, attempts }
+            Slot {
+                ticket,
+                kind,
+                transport: Transport::Datagram,
+                hash,
+                sequence,
+                id,
+                datagram,
+                server: 0,
+                flight: None,
+                attempts,
+            }
         };
         match self.slots.get_mut(index) {
             Some(old) => *old = slot(std::mem::take(&mut old.datagram)),
             None => self.slots.push(slot(Vec::new())),
         }
-        let datagram = &mut self.slots[index].datagram;
-        datagram.clear();
-        wire::encode_request(&Request { format, id, operation }, datagram);
-        if self.order.acquire(hash, index, kind != Kind::Get) {
-            self.enqueue(index);
+        self.slots[index].datagram.clear();
+        if self.options.deadline.is_some() {
+            self.expiries.push_back(Expiry { ticket, index, at: None });
         }
-        Ok(ticket)
+        index
     }
 
-    /// Whether [`Options::window`] operations are pending, or the oldest is 65,536 submissions behind.
+    /// Queues a new operation, or lets it wait for its key.
+    #[inline(always)]
+    fn start(&mut self, index: usize) -> Ticket {
+        let Slot { ticket, kind, hash, .. } = self.slots[index];
+        if self.order.acquire(hash, index, !kind.is_read()) {
+            self.enqueue(index);
+        }
+        ticket
+    }
+
+    /// Whether [`Options::window`] operations or 32 MiB for streams are pending, or the oldest is 65,536 submissions behind.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.options.window <= self.pending() || self.window.is_full()
+        self.options.window <= self.pending()
+            || self.window.is_full()
+            || STREAM_BYTES_MAX <= self.stream_bytes
     }
 
     /// The number of submitted operations whose completions have not been taken.
@@ -291,7 +372,8 @@ impl Engine {
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         let backoff = self.backoffs.first().map_or(Duration::MAX, |&(until, _)| until);
-        Some(self.timeout_at.min(self.linger_until).min(backoff)).filter(|&time| time < Duration::MAX)
+        Some(self.timeout_at.min(self.linger_until).min(backoff).min(self.next_expiry()))
+            .filter(|&time| time < Duration::MAX)
     }
 
     pub(super) fn has_completion(&self) -> bool {
@@ -311,12 +393,22 @@ impl Engine {
         self.router.seed_placement(now, placement);
     }
 
+    pub(crate) fn seed_suspect(&mut self, now: Duration, server: SocketAddr) {
+        self.router.seed_suspect(now, server);
+    }
+
     /// Routes an operation and queues it. Retries go first.
     fn enqueue(&mut self, index: usize) {
         let slot = &mut self.slots[index];
+        if matches!(slot.transport, Transport::Stream { .. }) {
+            return self.stream_queue.push_back(slot.sequence);
+        }
         let is_new = slot.attempts.sent == 0;
         // Behind NAT only the node that was asked can reply, and it takes a retry to make it proxy the reply.
-        let stays = slot.attempts.single_timeouts == 1
+        // Only a schedule for a deadline has enough attempts to do that at every node.
+        let timeouts = slot.attempts.single_timeouts;
+        let stays = timeouts % 2 == 1
+            && (timeouts == 1 || self.pace.is_some_and(|pace| pace.wait_max.is_some()))
             && !self.router.is_routing()
             && self.router.is_listed(slot.server)
             && self.links[slot.server].send_error.is_none();
@@ -371,6 +463,7 @@ impl Engine {
     fn release(&mut self, index: usize) {
         let Slot { hash, sequence, .. } = self.slots[index];
         self.detach(index);
+        self.leave_stream(index);
         self.window.close(sequence);
         self.free_slots.push(index);
         let mut unblocked = Vec::new();

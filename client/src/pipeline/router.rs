@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{LOOPBACK_DATAGRAM_BYTES, NETWORK_DATAGRAM_BYTES};
+use super::types::default_datagram_bytes;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
 use crate::exchange::{Exchange, Outcome, Step, Verdict};
 use crate::placement::{Pages, Placement};
@@ -116,12 +116,7 @@ impl Router {
     }
 
     pub(super) fn datagram_bytes(&self, server: usize) -> usize {
-        let is_loopback = self.address(server).ip().to_canonical().is_loopback();
-        self.datagram_bytes.unwrap_or(if is_loopback {
-            LOOPBACK_DATAGRAM_BYTES
-        } else {
-            NETWORK_DATAGRAM_BYTES
-        })
+        self.datagram_bytes.unwrap_or_else(|| default_datagram_bytes(self.address(server)))
     }
 
     /// Whether operations go to their replicas rather than to any listed server.
@@ -150,14 +145,35 @@ impl Router {
     /// stays with a healthy first choice, and later ones rotate.
     #[inline]
     pub(super) fn route(&self, hash: u64, spread: usize, retries: usize) -> usize {
-        let replicas = match self.table.placement() {
-            Some(table) if !self.members.is_empty() => table.replicas_of(table.partition_of_hash(hash)),
-            _ => &[],
-        };
+        let replicas = self.replicas(hash);
         let coordinator = replicas.first().and_then(|&member| self.members[usize::from(member)]);
         match coordinator {
             Some(server) if retries == 0 && self.is_healthy(server) => server,
             _ => self.route_among(replicas, spread, retries),
+        }
+    }
+
+    #[inline]
+    fn replicas(&self, hash: u64) -> &[u16] {
+        match self.table.placement() {
+            Some(table) if !self.members.is_empty() => table.replicas_of(table.partition_of_hash(hash)),
+            _ => &[],
+        }
+    }
+
+    /// Up to `count` distinct servers for a key: its coordinator, then the list, with suspects last.
+    pub(super) fn candidates(&self, hash: u64, count: usize) -> Vec<SocketAddr> {
+        let coordinator = self.replicas(hash).first().and_then(|&member| self.members[usize::from(member)]);
+        let listed = self.listed.iter().copied().filter(|&server| Some(server) != coordinator);
+        let mut servers = Vec::from_iter(coordinator.into_iter().chain(listed));
+        servers.sort_by_key(|&server| !self.is_healthy(server));
+        servers.into_iter().take(count).map(|server| self.address(server)).collect()
+    }
+
+    /// Adopts the caller's suspicion of a server that has never replied here.
+    pub(super) fn seed_suspect(&mut self, now: Duration, address: SocketAddr) {
+        if let Some(server) = self.index(address).filter(|&server| self.servers[server].heard_at.is_none()) {
+            self.suspect(now, server);
         }
     }
 

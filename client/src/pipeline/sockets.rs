@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mio::net::UdpSocket;
+use mio::net::{TcpStream, UdpSocket};
 use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
@@ -18,6 +18,11 @@ use crate::wire::DATAGRAM_BYTES_MAX;
 const SEGMENTS_MAX: usize = 64;
 /// Room for any datagram or GRO train.
 const RECEIVE_BYTES: usize = 1 << 16;
+
+/// Readiness events per wait. They only end the wait, and further ones end the next.
+const EVENTS_MAX: usize = 16;
+/// The token of all streams, after those of the two sockets and the waker.
+const STREAMS: Token = Token(3);
 
 /// The longest single wait. The system's timeouts are 32-bit milliseconds.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
@@ -40,8 +45,7 @@ impl Sockets {
         Self {
             sockets: [None, None],
             poll: None,
-            // Two sockets and a waker.
-            events: Events::with_capacity(3),
+            events: Events::with_capacity(EVENTS_MAX),
             is_drained: true,
             buffer: vec![0; RECEIVE_BYTES],
             refused_segment_bytes: usize::MAX,
@@ -74,6 +78,15 @@ impl Sockets {
             self.sockets[family] = Some(socket);
         }
         Ok(self.sockets[family].as_ref().expect("it was just opened"))
+    }
+
+    /// Starts to open a stream, whose readiness ends [`Self::wait`].
+    pub(super) fn connect(&mut self, to: SocketAddr) -> io::Result<TcpStream> {
+        let mut stream = TcpStream::connect(to)?;
+        // It only affects speed, and some systems refuse it while connecting.
+        let _ = stream.set_nodelay(true);
+        self.poll()?.registry().register(&mut stream, STREAMS, Interest::READABLE | Interest::WRITABLE)?;
+        Ok(stream)
     }
 
     /// The receive and send buffer sizes that the system granted.

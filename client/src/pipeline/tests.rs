@@ -2,7 +2,9 @@
 
 mod access;
 pub(crate) mod cluster;
+mod deadlines;
 mod guard;
+mod items;
 mod network;
 mod world;
 
@@ -101,10 +103,10 @@ fn reads_shrink_for_a_node_that_does_not_split_replies() {
 fn the_largest_values_respect_flow_control_and_need_no_timeout() {
     for format in [Format::Raw, Format::Protobuf] {
         let mut world = World::new(1, Options { format, ..Options::default() });
-        let value = vec![7; format.value_bytes_max() + 1];
-        let refused = world.engine.submit(put(b"key", &value));
+        let value = vec![7; format.value_bytes_max()];
+        let refused = world.engine.submit(put(b"key", &vec![7; 59_001]));
         assert!(matches!(refused, Err(SubmitError::Invalid(Error::ValueLength(_)))));
-        (0..200).for_each(|key| world.submit(put(&[key], &value[1..])));
+        (0..200).for_each(|key| world.submit(put(&[key], &value)));
         world.transmit();
         assert!(world.sent.iter().map(|sent| sent.1).sum::<usize>() <= Options::default().in_flight_bytes);
         world.check();

@@ -1,11 +1,12 @@
-//! The options, commands and results of a pipeline.
+//! The options and completions of a pipeline.
 
 use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
 
-use super::Error;
+use super::{Error, Output};
 use crate::cookies::Keys;
 use crate::exchange::RetryPolicy;
-use crate::results::{Stored, parse_key, parse_put};
 use crate::wire::{Format, batch};
 
 /// The largest [`Options::window`]; a node's default `pending-max`.
@@ -27,6 +28,10 @@ pub struct Options {
     pub format: Format,
     /// The retry schedule. A batch gets its first two timeouts; then each request gets all of them alone.
     pub policy: RetryPolicy,
+    /// Fit the timeouts to the measured RTT and the deadline, unless `policy` was changed. Default: on.
+    pub adaptive: bool,
+    /// An operation fails with [`Error::TimedOut`] this long after it was submitted. Default: none.
+    pub deadline: Option<Duration>,
     /// Retry on overload like [`crate::Exchange::patient`]. Default: on.
     pub patient: bool,
     /// Retry at other servers. Default: on.
@@ -41,7 +46,7 @@ pub struct Options {
     /// Sending pauses at this many bytes of unanswered requests or expected replies, or sooner if the socket's
     /// buffers are too small for that. Default: 256 KiB.
     pub in_flight_bytes: usize,
-    /// The size limit of batches and their replies, 512 to 59,000. A larger request is sent alone. Default:
+    /// The size limit of datagrams, 512 to 59,000. A larger item goes on a stream, and a larger PUT alone. Default:
     /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.
     pub datagram_bytes: Option<usize>,
     /// The keys for nodes with access control. Default: none.
@@ -53,6 +58,8 @@ impl Default for Options {
         Self {
             format: Format::Protobuf,
             policy: RetryPolicy::default(),
+            adaptive: true,
+            deadline: None,
             patient: true,
             failover: true,
             routing: true,
@@ -66,6 +73,16 @@ impl Default for Options {
 }
 
 impl Options {
+    pub(crate) fn is_adaptive(&self) -> bool {
+        self.adaptive && self.policy == RetryPolicy::default()
+    }
+
+    /// The size limit of single requests and replies; `None` if any datagram reaches these servers unfragmented.
+    pub(crate) fn single_bytes_max(&self, servers: &[SocketAddr]) -> Option<usize> {
+        let by_path = || servers.iter().copied().map(default_datagram_bytes).min();
+        self.datagram_bytes.or_else(|| by_path().filter(|&bytes| bytes < batch::BYTES_MAX))
+    }
+
     pub(crate) fn check(&self) -> Result<(), OptionsError> {
         for (name, value, min, max) in [
             ("window", Some(self.window), 1, WINDOW_MAX),
@@ -80,6 +97,10 @@ impl Options {
     }
 }
 
+pub(super) fn default_datagram_bytes(server: SocketAddr) -> usize {
+    if server.ip().to_canonical().is_loopback() { LOOPBACK_DATAGRAM_BYTES } else { NETWORK_DATAGRAM_BYTES }
+}
+
 /// An empty server list, or an option that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OptionsError(pub(super) String);
@@ -92,41 +113,6 @@ impl fmt::Display for OptionsError {
 
 impl std::error::Error for OptionsError {}
 
-/// An operation to submit. Its key and value are copied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Command<'a> {
-    /// Read this key.
-    Get(&'a [u8]),
-    /// Store a value.
-    Put {
-        /// The key.
-        key: &'a [u8],
-        /// The value.
-        value: &'a [u8],
-        /// The application-defined version, which the raw format cannot carry.
-        version: i32,
-    },
-    /// Remove this key.
-    Remove(&'a [u8]),
-}
-
-impl<'a> Command<'a> {
-    #[inline]
-    pub(super) fn key(self) -> &'a [u8] {
-        let (Self::Get(key) | Self::Put { key, .. } | Self::Remove(key)) = self;
-        key
-    }
-
-    #[inline]
-    pub(crate) fn check(self, format: Format) -> Result<(), Error> {
-        match self {
-            Self::Get(key) | Self::Remove(key) => parse_key(key).map(drop),
-            Self::Put { key, value, version } => parse_put(format, key, value, version).map(drop),
-        }
-    }
-}
-
 /// Identifies a submitted operation. A pipeline numbers them consecutively from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
@@ -136,7 +122,7 @@ pub struct Ticket(pub u64);
 pub enum SubmitError {
     /// The window is full. Take completions, then submit again.
     Full,
-    /// The key or value has an invalid length.
+    /// An argument is invalid, such as the length of the key or value.
     Invalid(Error),
 }
 
@@ -159,29 +145,6 @@ pub struct Completion {
     pub ticket: Ticket,
     /// The result, with the errors of the blocking [`crate::Client`].
     pub result: Result<Output, Error>,
-}
-
-/// The result of a successful [`Command`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Output {
-    /// A GET found this value.
-    Value(Stored),
-    /// A PUT stored its value, or a REMOVE deleted its key.
-    Done,
-    /// The key of a GET or REMOVE does not exist.
-    NoSuchKey,
-}
-
-impl Output {
-    /// The value that a GET found, if any.
-    #[must_use]
-    pub fn into_value(self) -> Option<Stored> {
-        match self {
-            Self::Value(stored) => Some(stored),
-            Self::Done | Self::NoSuchKey => None,
-        }
-    }
 }
 
 /// A reusable buffer of outgoing datagrams for one server.

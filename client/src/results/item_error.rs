@@ -1,19 +1,19 @@
-//! The errors of item calls, and the statuses that they stand for.
+//! The errors of item calls and scans.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::results::Error;
-use crate::wire::Status;
-use crate::wire::item::{CONFLICT, Command, NAME_BYTES_MAX, NOT_ACTIVATED, VALUE_BYTES_MAX, Verb};
+use super::Error;
+use crate::wire::item::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// Why an item call failed. Only after [`Self::NumberLost`] and [`Self::Request`] can the item have changed.
+/// Why an item call failed. Only after [`Self::NumberLost`], [`Self::Closed`] and [`Self::Request`] can the item have changed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ItemError {
     /// The key is empty or longer than [`NAME_BYTES_MAX`].
     KeyLength(usize),
-    /// The value is longer than [`VALUE_BYTES_MAX`].
+    /// The value is longer than [`LARGE_VALUE_BYTES_MAX`].
     ValueLength(usize),
     /// The TTL is zero.
     ZeroTtl,
@@ -31,7 +31,7 @@ pub enum ItemError {
     TooLong,
     /// The key has siblings, which conditional commands do not change.
     HasSiblings,
-    /// The stored value does not fit into a datagram.
+    /// The stored value does not fit into a datagram, and no stream could be opened.
     TooLarge,
     /// The counter has changed, but the cluster no longer knows the result. Repeating the call would count twice.
     NumberLost,
@@ -41,28 +41,62 @@ pub enum ItemError {
     Unsupported(SocketAddr),
     /// The request failed as any other can.
     Request(Error),
+    /// The value is longer than the nodes store in their mode.
+    ValueLimit {
+        /// The length of the value.
+        bytes: usize,
+        /// The nodes' limit.
+        bytes_max: usize,
+    },
+    /// The value does not fit into a datagram, and no stream could be opened.
+    NoStream {
+        /// One of the servers that were tried.
+        server: SocketAddr,
+        /// [`io::ErrorKind::Unsupported`] if it has no streams.
+        cause: io::ErrorKind,
+    },
+    /// The prefix of a scan is longer than [`NAME_BYTES_MAX`].
+    PrefixLength(usize),
+    /// The cursor is longer than that of any page.
+    CursorLength(usize),
+    /// This server does not know scans.
+    ScanUnsupported(SocketAddr),
+    /// The cluster does not have the setting `scan=on`.
+    ScanDisabled,
+    /// Some keys may exist on no reachable node.
+    ScanIncomplete,
+    /// The client was closed before the operation ended.
+    Closed,
 }
 
 impl ItemError {
-    pub(crate) fn of_status(server: SocketAddr, command: &Command<'_>, status: Status) -> Self {
-        match (status, command.verb) {
-            (Status::NoSuchKey, _) => Self::NoSuchKey,
-            (Status::UnknownCommand, _) => Self::Unsupported(server),
-            (Status::InvalidValue, Verb::Get) => Self::TooLarge,
-            (NOT_ACTIVATED, _) => Self::NotActivated,
-            (CONFLICT, Verb::Add) => Self::Exists,
-            (CONFLICT, _) if command.token != 0 => Self::Changed,
-            (CONFLICT, Verb::Increment | Verb::Decrement) => Self::NotANumber,
-            (CONFLICT, Verb::Append | Verb::Prepend) => Self::TooLong,
-            (CONFLICT, _) => Self::HasSiblings,
-            _ => Self::Request(Error::Refused { server, status }),
+    /// Packs it for a call that returns [`Error`]. `From` reverses this.
+    #[cold]
+    pub(crate) fn at(self, server: SocketAddr) -> Error {
+        match self {
+            Self::KeyLength(bytes) => Error::KeyLength(bytes),
+            Self::ValueLength(bytes) => Error::ValueLength(bytes),
+            Self::Request(error) => error,
+            cause => Error::Io { server, source: io::Error::other(cause) },
         }
+    }
+
+    /// Like [`Self::at`], for an error that involves no server.
+    pub(crate) fn local(self) -> Error {
+        self.at((Ipv4Addr::UNSPECIFIED, 0).into())
     }
 }
 
 impl From<Error> for ItemError {
     fn from(error: Error) -> Self {
-        Self::Request(error)
+        match error {
+            Error::KeyLength(bytes) if !(1..=NAME_BYTES_MAX).contains(&bytes) => Self::KeyLength(bytes),
+            Error::ValueLength(bytes) if LARGE_VALUE_BYTES_MAX < bytes => Self::ValueLength(bytes),
+            Error::Io { server, source } => {
+                source.downcast().unwrap_or_else(|source| Self::Request(Error::Io { server, source }))
+            }
+            error => Self::Request(error),
+        }
     }
 }
 
@@ -74,7 +108,7 @@ impl fmt::Display for ItemError {
                 write!(f, "the key has {bytes} bytes; 1 to {NAME_BYTES_MAX} are allowed")
             }
             Self::ValueLength(bytes) => {
-                write!(f, "the value has {bytes} bytes; at most {VALUE_BYTES_MAX} are allowed")
+                write!(f, "the value has {bytes} bytes; at most {LARGE_VALUE_BYTES_MAX} are allowed")
             }
             Self::ZeroTtl => f.write_str("the TTL is zero; omit it for an item that does not expire"),
             Self::ZeroToken => f.write_str("the token is 0, which no item has"),
@@ -90,7 +124,7 @@ impl fmt::Display for ItemError {
             Self::HasSiblings => f.write_str("the key has siblings; put one value first"),
             Self::TooLarge => write!(
                 f,
-                "the value has more than {VALUE_BYTES_MAX} bytes; read it through the memcached port or with 'violet-client dump'"
+                "the value has more than {VALUE_BYTES_MAX} bytes and needs a TCP stream; the nodes need a newer release, or their TCP port is blocked"
             ),
             Self::NumberLost => f.write_str(
                 "the counter was changed, but the result was lost; read the key instead of retrying",
@@ -98,6 +132,30 @@ impl fmt::Display for ItemError {
             Self::NotActivated => write!(f, "{NEEDS} record format 2; run 'violet-client activate'"),
             Self::Unsupported(server) => write!(f, "{NEEDS} a newer release than {server} runs"),
             Self::Request(error) => error.fmt(f),
+            Self::ValueLimit { bytes, bytes_max } => {
+                write!(f, "the value has {bytes} bytes; at most {bytes_max} are allowed in the nodes' mode")
+            }
+            Self::NoStream { server, cause } => {
+                write!(f, "values above {VALUE_BYTES_MAX} bytes need a TCP stream, ")?;
+                match cause {
+                    io::ErrorKind::Unsupported => write!(f, "and so a newer release than {server} runs"),
+                    cause => write!(f, "but none could be opened to {server}: {cause}"),
+                }
+            }
+            Self::PrefixLength(bytes) => {
+                write!(f, "the prefix has {bytes} bytes; at most {NAME_BYTES_MAX} are allowed")
+            }
+            Self::CursorLength(bytes) => {
+                write!(f, "the cursor has {bytes} bytes; pass that of the previous page")
+            }
+            Self::ScanUnsupported(server) => write!(f, "scan needs a newer release than {server} runs"),
+            Self::ScanDisabled => {
+                f.write_str("the cluster does not allow scans; its nodes need the setting scan=on")
+            }
+            Self::ScanIncomplete => {
+                f.write_str("the scan cannot be completed, because some keys may be on no reachable node")
+            }
+            Self::Closed => f.write_str("the client is closed"),
         }
     }
 }

@@ -4,8 +4,10 @@ use std::thread;
 
 use expect_test::expect;
 use violet_client::members::operations::ACTIVATE;
+use violet_client::wire::batch::pieces::batch_id_of;
 use violet_client::wire::item::{CONFLICT, NOT_ACTIVATED, key_of};
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
+use violet_client::wire::scan::Query;
 use violet_client::wire::{Operation, Status};
 
 use super::{bulk, run};
@@ -42,6 +44,7 @@ fn each_command_sends_its_verb() {
     let lines = [
         "put k v --ttl 90",
         "add k v --ttl 250ms --json",
+        "set k v --json",
         "replace k v",
         "cas k v --token 5",
         "remove k --token 5",
@@ -59,6 +62,7 @@ fn each_command_sends_its_verb() {
     expect![[r#"
         put k v --ttl 90 => Set AfterMs(90000) 0 0 None; out: "" err: "" exit: 0
         add k v --ttl 250ms --json => Add AfterMs(250) 0 0 None; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n" err: "" exit: 0
+        set k v --json => Set Never 0 0 None; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n" err: "" exit: 0
         replace k v => Replace Never 0 0 None; out: "" err: "" exit: 0
         cas k v --token 5 => Set Never 5 0 None; out: "" err: "" exit: 0
         remove k --token 5 => Remove Never 5 0 None; out: "" err: "" exit: 0
@@ -87,16 +91,18 @@ fn items_are_used_only_where_a_plain_request_cannot_be() {
         transcript("put k", &[0; 10_000], &[Status::Success]),
         transcript("put k", &[0; 10_001], &[Status::Success]),
         transcript("get k", b"", &[Status::InvalidValue, Status::Success]),
-        transcript("get-many k LONG", b"", &[Status::InvalidValue, Status::Success, Status::Success]),
-        transcript("remove-many LONG k", b"", &[Status::Success; 2]),
+        transcript("get-many k", b"", &[Status::InvalidValue, Status::Success]),
+        transcript("remove-many LONG", b"", &[Status::Success]),
+        transcript("set-many --ttl 5", lines.as_bytes(), &[Status::Success; 3]),
         transcript("put-many", lines.as_bytes(), &[Status::Success; 3]),
     ];
     expect![[r#"
         put k => plain 1; out: "" err: "" exit: 0
         put k => Set Never 0 0 None; out: "" err: "" exit: 0
         get k => plain 2; Get Never 0 0 None; out: "42" err: "" exit: 0
-        get-many k LONG => plain 2; Get Never 0 0 None; Get Never 0 0 None; out: "{\"key\":\"k\",\"value\":\"42\",\"version\":3}\n{\"key\":\"LONG\",\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
-        remove-many LONG k => Remove Never 0 0 None; plain 3; out: "" err: "" exit: 0
+        get-many k => plain 2; Get Never 0 0 None; out: "{\"key\":\"k\",\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
+        remove-many LONG => Remove Never 0 0 None; out: "" err: "" exit: 0
+        set-many --ttl 5 => Set AfterMs(5000) 0 0 None; Set AfterMs(5000) 0 0 None; Set AfterMs(5000) 0 0 None; out: "" err: "" exit: 0
         put-many => Set Never 0 0 None; plain 1; Set AtMs(1766282874000) 0 0 None; out: "" err: "" exit: 0
     "#]].assert_eq(&transcripts.concat());
 }
@@ -137,6 +143,53 @@ fn failed_conditions_and_bad_input_have_their_exit_codes() {
         touch k => out: "" err: "violet-client: the following required arguments were not provided: --ttl <TTL> (see --help)\n" exit: 2
         add k v --format raw --version 1 => out: "" err: "violet-client: the raw format has no versions; omit --version\n" exit: 2
     "#]].assert_eq(&cases.map(|(line, answers)| transcript(line, b"", answers)).concat());
+}
+
+#[test]
+fn a_batch_reports_each_line_or_sends_nothing() {
+    let lines = br#"{"op":"set","key":"k","value_hex":"ff","ttl_ms":5}
+        {"op":"cas","key":"k","value":"v","token":"18446744073709551615"}
+        {"op":"increment","key_hex":"6b","initial":3,"ttl_ms":null}
+        {"op":"get","key":"k"}"#;
+    let mut shown =
+        transcript("batch", lines, &[Status::Success, CONFLICT, Status::Success, Status::NoSuchKey]);
+    for bad in [
+        r#"{"op":"set","key":"k","value":"v","token":1}"#,
+        r#"{"op":"touch","key":"k","ttl_ms":-1}"#,
+        r#"{"op":"get","key":""}"#,
+        r#"{"op":"add","key":"k"}"#,
+    ] {
+        shown += &transcript("batch", &[lines, &b"\n"[..], bad.as_bytes()].concat(), &[]);
+    }
+    expect![[r#"
+        batch => Set AfterMs(5) 0 0 None; Set Never 18446744073709551615 0 None; Increment Never 0 1 Some(3); plain 2; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n{\"error\":\"the token does not match; the key was written since it was read, or has siblings\",\"key\":\"k\",\"outcome\":\"conflict\"}\n{\"key\":\"k\",\"outcome\":\"success\",\"value\":\"42\"}\n{\"error\":\"no such key\",\"key\":\"k\",\"outcome\":\"no such key\"}\n" err: "" exit: 1
+        batch => out: "" err: "violet-client: standard input line 5: this operation has no field \"token\". Nothing was sent\n" exit: 2
+        batch => out: "" err: "violet-client: standard input line 5: ttl_ms is not a whole number, or is out of range. Nothing was sent\n" exit: 2
+        batch => out: "" err: "violet-client: standard input line 5: the key has 0 bytes; 1 to 250 are allowed. Nothing was sent\n" exit: 2
+        batch => out: "" err: "violet-client: standard input line 5: expected a string in either value or value_hex. Nothing was sent\n" exit: 2
+    "#]].assert_eq(&shown);
+}
+
+#[test]
+fn a_scan_follows_its_cursor_past_empty_pages() {
+    let pages = |server: Server| {
+        for (cursor, page) in [(&b""[..], &b"\x01A\x02p1"[..]), (b"A", b"\x01B"), (b"B", b"\x00\x02p\xff")] {
+            let request = server.receive();
+            server.answer_value(&request, page, 0);
+            assert_eq!(Query::decode(request.format(), &request.bytes), Ok(Query { cursor, prefix: b"p" }));
+            assert!(batch_id_of(request.id()).is_some(), "it is a limited read");
+        }
+    };
+    super::check(
+        &["scan", "p", "--datagram-bytes", "600"],
+        b"",
+        pages,
+        expect![[r#"
+        out: "{\"key\":\"p1\"}\n{\"key_hex\":\"70ff\"}\n"
+        err: ""
+        exit: 0
+    "#]],
+    );
 }
 
 #[test]

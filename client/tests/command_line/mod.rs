@@ -5,6 +5,7 @@ mod bulk;
 mod forget;
 mod items;
 mod keys;
+mod large;
 mod many;
 mod recover;
 mod servers;
@@ -193,14 +194,14 @@ fn a_value_that_is_too_long_is_not_sent() {
     let said = |arguments: &[&str], input: &[u8]| {
         run(&address, &[&["--servers", "SERVER", "--timeout-ms", "1"], arguments].concat(), input)
     };
-    let long = "v".repeat(59_001);
+    let long = "v".repeat(1_048_577);
     let line = format!("{{\"key\":\"a\",\"value\":\"short\"}}\n{{\"key\":\"b\",\"value\":\"{long}\"}}\n");
     expect![[r#"
         out: ""
-        err: "violet-client: the value has 59001 bytes; at most 59000 are allowed\n"
+        err: "violet-client: the value has 1048577 bytes; at most 1048576 are allowed\n"
         exit: 2
         out: ""
-        err: "violet-client: standard input line 2: the value has 59001 bytes; at most 59000 are allowed. Nothing was stored\n"
+        err: "violet-client: standard input line 2: value: 1048577 bytes; allowed: up to 1048576. Nothing was stored\n"
         exit: 2
     "#]]
     .assert_eq(&[said(&["put", "a"], long.as_bytes()), said(&["put-many"], line.as_bytes())].concat());
@@ -223,7 +224,7 @@ fn the_list_may_come_from_the_environment() {
 
 #[test]
 fn the_commands_of_other_stores_get_the_right_tip() {
-    for (typed, meant) in [("set", "put"), ("SET", "put"), ("del", "remove"), ("delete", "remove")] {
+    for (typed, meant) in [("keys", "scan"), ("SET", "set"), ("del", "remove"), ("delete", "remove")] {
         let said = run("none", &[typed, "key"], b"");
         assert!(said.contains(&format!("exists: '{meant}' (see")) && said.ends_with("exit: 2\n"), "{said}");
     }

@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Batching, Engine, Kind};
-use crate::pipeline::Output;
-use crate::results::{Error, Stored};
+use super::{Batching, Engine};
 use crate::wire::access::{self, RefusalReply};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
 
 /// How long to avoid batches when only single requests were answered. The server may just have been starting.
 const BATCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long to send item commands alone after a node refused one in a batch. It may be upgraded.
+const ITEMS_ALONE_FOR: Duration = Duration::from_secs(30);
 /// The congestion window grows by one byte for this many bytes of completed operations.
 const GROWTH_DIVISOR: usize = 4;
 /// Each GET reply lowers the estimated reply size by at most this fraction.
@@ -73,7 +73,7 @@ impl Engine {
             }
             Format::Raw => {
                 let index = self.find(MessageId(*datagram.first_chunk()?));
-                let command = index.map_or(batch::COMMAND, |index| self.slots[index].kind as u32);
+                let command = index.map_or(batch::COMMAND, |index| self.slots[index].kind.number());
                 Some((wire::raw::decode_response(command, datagram).ok()?, index))
             }
         }
@@ -81,7 +81,8 @@ impl Engine {
 
     #[inline]
     fn find(&self, id: MessageId) -> Option<usize> {
-        let index = self.window.slot(SessionId::of(id)?.sequence)?;
+        let Some(SessionId { sequence, .. }) = SessionId::of(id) else { return self.find_limited(id) };
+        let index = self.window.slot(sequence)?;
         (self.slots[index].id == id && 0 < self.slots[index].attempts.sent).then_some(index)
     }
 
@@ -98,6 +99,7 @@ impl Engine {
         {
             self.batching = Batching::Unknown(now + BATCH_RETRY_INTERVAL);
         }
+        self.record_rtt(now, from, index);
         self.on_result(from, index, response);
     }
 
@@ -112,6 +114,14 @@ impl Engine {
                 for index in self.slots_in(number, omitted) {
                     self.slots[index].attempts.may_have_executed = true;
                     self.requeue(index);
+                }
+            } else if omitted != 0 {
+                // An item can be too long for any batch.
+                for index in self.slots_in(number, omitted) {
+                    if self.slots[index].kind.is_item() && self.slots[index].kind.is_read() {
+                        self.batching = Batching::Supported;
+                        self.requeue_alone(index);
+                    }
                 }
             }
             return;
@@ -131,6 +141,7 @@ impl Engine {
     /// Handles the entries of a batch reply. Returns a bit for each position without a usable reply.
     fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8]) -> u64 {
         let (mut omitted, mut pieces) = (0, std::mem::take(&mut self.pieces));
+        let mut is_first = true;
         for (position, datagram) in pieces.replies(entries) {
             let Some((response, Some(index))) = &self.decode(datagram.as_deref().unwrap_or_default()) else {
                 omitted |= 1_u64.checked_shl(position as u32).unwrap_or(0);
@@ -139,7 +150,12 @@ impl Engine {
             self.batching = Batching::Supported;
             if response.status == Status::Overload {
                 self.on_overload(now, from, *index, response.overload_wait_ms);
+            } else if response.status == Status::UnknownCommand && self.slots[*index].kind.is_item() {
+                self.on_item_unbatchable(now, *index);
             } else {
+                if std::mem::take(&mut is_first) {
+                    self.record_rtt(now, from, *index);
+                }
                 self.on_result(from, *index, response);
             }
         }
@@ -147,12 +163,24 @@ impl Engine {
         omitted
     }
 
+    /// Release `111c48e` runs item commands only outside batches.
+    #[cold]
+    fn on_item_unbatchable(&mut self, now: Duration, index: usize) {
+        self.items_alone_until = now + ITEMS_ALONE_FOR;
+        if self.slots[index].flight.is_some_and(|number| self.flights[number].batch_id.is_some()) {
+            self.requeue_alone(index);
+        }
+    }
+
     #[inline]
     fn on_result(&mut self, server: SocketAddr, index: usize, response: &Response<'_>) {
+        if self.slots[index].kind.is_outgrown(response.status) && self.move_up(index) {
+            return;
+        }
         let slot = &self.slots[index];
         // Some servers omit an empty value.
         let value = response.value.unwrap_or_default();
-        if slot.kind == Kind::Get {
+        if slot.kind.is_read() {
             self.has_read = true;
             let decayed = self.reply_bytes - self.reply_bytes / DECAY_DIVISOR;
             self.reply_bytes = decayed.max(super::REPLY_OVERHEAD_BYTES + value.bytes.len());
@@ -160,14 +188,7 @@ impl Engine {
         let growth = (slot.datagram.len() + value.bytes.len()) / GROWTH_DIVISOR;
         self.in_flight_bytes_max = (self.in_flight_bytes_max + growth).min(self.options.in_flight_bytes);
         (self.answered, self.consecutive_failures) = (self.answered + 1, 0);
-        let result = match (response.status, slot.kind) {
-            (Status::Success, Kind::Get) => {
-                Ok(Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version }))
-            }
-            (Status::Success, Kind::Put | Kind::Remove) => Ok(Output::Done),
-            (Status::NoSuchKey, Kind::Get | Kind::Remove) => Ok(Output::NoSuchKey),
-            (status, _) => Err(Error::Refused { server, status }),
-        };
+        let result = slot.kind.output(server, response.status, value);
         self.complete(index, result);
     }
 }

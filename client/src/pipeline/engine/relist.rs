@@ -13,6 +13,7 @@ impl Engine {
             return;
         }
         self.router.set_listed(now, servers);
+        self.single_bytes_max = self.options.single_bytes_max(servers);
         let queued: Vec<u32> = self.links.iter_mut().flat_map(|link| link.queue.drain(..)).collect();
         for sequence in queued {
             if let Some(index) = self.window.slot(sequence) {

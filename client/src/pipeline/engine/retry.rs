@@ -137,7 +137,7 @@ impl Engine {
         let (slot, waits) = (&self.slots[index], &self.options.policy.waits);
         let is_too_old = |started_at| RESEND_AGE_MAX < now.saturating_sub(started_at);
         waits.len() <= slot.attempts.single_timeouts as usize
-            || (slot.kind != Kind::Get && slot.attempts.started_at.is_some_and(is_too_old))
+            || (!slot.kind.is_read() && slot.attempts.started_at.is_some_and(is_too_old))
     }
 
     pub(super) fn requeue(&mut self, index: usize) {
@@ -189,7 +189,8 @@ impl Engine {
                 Batching::Supported => false,
                 Batching::Unsupported => true,
             };
-        if needs_new_id && !self.window.is_full() {
+        // Under a new ID, a counter could step twice.
+        if needs_new_id && !slot.kind.is_item() && !self.window.is_full() {
             self.window.close(slot.sequence);
             (slot.sequence, slot.id) = self.window.open(index);
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);

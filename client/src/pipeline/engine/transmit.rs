@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Batching, Engine, Flight, Kind, REPLY_OVERHEAD_BYTES};
+use super::{Batching, Engine, Flight, Kind, REPLY_OVERHEAD_BYTES, Transport};
 use crate::pipeline::Datagrams;
 use crate::pipeline::receive_buffer::{self, DATAGRAM_OVERHEAD_BYTES};
-use crate::wire::MessageId;
 use crate::wire::batch::{self, LENGTH_BYTES, OVERHEAD_BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
+use crate::wire::{self, MessageId};
 
 /// The longest that a partial batch waits for more operations. Without this, each reply would admit a few
 /// operations per server, and batches would shrink to single requests.
@@ -46,6 +46,7 @@ impl Engine {
     /// is nothing to send.
     pub fn transmit(&mut self, now: Duration, flush: Flush, out: &mut Datagrams) -> Option<SocketAddr> {
         out.clear();
+        self.expire(now);
         (self.has_burst, self.linger_until) = (false, Duration::MAX);
         if self.options.routing
             && UNROUTED_OPERATIONS < self.submitted
@@ -117,7 +118,7 @@ impl Engine {
             let batch_id = self.launch(now, server, &selection, charge);
             out.push(|out| match batch_id {
                 Some(id) => self.encode_batch(self.request_bytes_max(now, server), id, &selection, out),
-                None => out.extend_from_slice(&self.slots[selection.slots[0]].datagram),
+                None => self.encode_single(selection.slots[0], out),
             });
         }
     }
@@ -134,10 +135,17 @@ impl Engine {
         for (entry, &sequence) in link.queue.iter().enumerate() {
             let Some(index) = self.window.slot(sequence) else { continue };
             let slot = &self.slots[index];
-            let is_single =
-                batch_attempts <= slot.attempts.batch_timeouts || 0 < slot.attempts.single_timeouts;
+            let is_single = batch_attempts <= slot.attempts.batch_timeouts
+                || 0 < slot.attempts.single_timeouts
+                || match slot.kind {
+                    Kind::Put | Kind::Get | Kind::Remove => false,
+                    Kind::Item { .. } => {
+                        now < self.items_alone_until || slot.transport == Transport::Fragments
+                    }
+                    Kind::Scan => true,
+                };
             let request = request_bytes + LENGTH_BYTES + slot.datagram.len();
-            let expected = if slot.kind == Kind::Get { self.reply_bytes } else { REPLY_OVERHEAD_BYTES };
+            let expected = if slot.kind.is_read() { self.reply_bytes } else { REPLY_OVERHEAD_BYTES };
             let reply = reply_bytes + REPLY_HEAD_BYTES + expected;
             is_full = is_single || request_bytes_max < request || reply_bytes_max < reply;
             // A batch has one timer, so its operations must be on the same attempt.
@@ -162,7 +170,7 @@ impl Engine {
         let mut bytes = selection.reply_bytes;
         if !self.has_read {
             let slots = selection.slots[..selection.count].iter();
-            let reads = slots.filter(|&&index| self.slots[index].kind == Kind::Get).count();
+            let reads = slots.filter(|&&index| self.slots[index].kind.is_read()).count();
             bytes = batch::BYTES_MAX.min(bytes + reads * self.options.format.value_bytes_max());
         }
         receive_buffer::charge(selection.count, bytes, self.router.datagram_bytes(server))
@@ -186,6 +194,7 @@ impl Engine {
             let slot = &mut self.slots[index];
             if slot.attempts.sent == 0 {
                 slot.attempts.answered_before = self.answered;
+                slot.attempts.first_server = server;
             }
             slot.attempts.sent += 1;
             slot.attempts.started_at.get_or_insert(now);
@@ -220,6 +229,14 @@ impl Engine {
         let link = &mut self.links[server];
         (link.flights, link.sent_at, link.send_error) = (link.flights + 1, now, None);
         batch_id
+    }
+
+    fn encode_single(&self, index: usize, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&self.slots[index].datagram);
+        if let Some(id) = self.limited_id(index) {
+            wire::replace_id(self.options.format, &mut out[start..], id);
+        }
     }
 
     fn encode_batch(&self, bytes_max: usize, id: MessageId, selection: &Selection, out: &mut Vec<u8>) {

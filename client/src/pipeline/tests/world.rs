@@ -101,6 +101,7 @@ impl World {
                 self.model.insert(key.into(), Stored { bytes: value.into(), version });
                 Some(Output::Done)
             }
+            _ => unreachable!("the model has only plain commands"),
         };
         self.writes += usize::from(!matches!(command, Command::Get(_)));
         self.expected.insert(self.engine.submit(command).unwrap(), expected.unwrap_or(Output::NoSuchKey));

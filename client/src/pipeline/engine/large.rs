@@ -1,0 +1,134 @@
+//! Values that exceed a packet: limited reads, reads that move to a larger transport, and the handover to the streams.
+//!
+//! An operation on a stream keeps its slot, so it keeps its place in the key order and the session.
+
+use super::{Attempts, Engine, Slot, Transport};
+use crate::pipeline::Ticket;
+use crate::pipeline::streams::{End, Job, Timeouts};
+use crate::prepared::{Kind, Owned, Prepared};
+use crate::results::ItemError;
+use crate::wire::batch::pieces::limited_read_id;
+use crate::wire::session::SessionId;
+use crate::wire::{self, Accept, MessageId, item};
+
+/// The servers that one operation may try streams to.
+const STREAM_SERVERS_MAX: usize = 5;
+
+impl Engine {
+    /// The caller will run the jobs of [`Self::next_stream_job`].
+    pub(crate) fn enable_streams(&mut self) {
+        self.has_streams = true;
+    }
+
+    /// Queues an item command for a stream. The window must have room.
+    #[inline(never)]
+    pub(crate) fn submit_to_stream(&mut self, prepared: Prepared<'_>) -> Ticket {
+        let index = self.open_slot(prepared.kind, &prepared.operation(self.options.format));
+        self.enter_stream(index, prepared);
+        self.start(index)
+    }
+
+    fn enter_stream(&mut self, index: usize, prepared: Prepared<'_>) {
+        let (slot, value_bytes) = (&mut self.slots[index], prepared.arguments.value.bytes.len());
+        slot.transport = Transport::Stream { value_bytes: value_bytes as u32 };
+        self.stream_bytes += value_bytes;
+        self.stream_commands.insert(slot.sequence, Owned::new(prepared));
+    }
+
+    #[inline]
+    pub(super) fn leave_stream(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        if let Transport::Stream { value_bytes } = slot.transport {
+            slot.transport = Transport::Fragments;
+            self.stream_bytes -= value_bytes as usize;
+            self.stream_commands.remove(&slot.sequence);
+        }
+    }
+
+    pub(in crate::pipeline) fn next_stream_job(&mut self) -> Option<Job> {
+        let mut queued = std::iter::from_fn(|| self.stream_queue.pop_front());
+        let index = queued.find_map(|sequence| self.window.slot(sequence))?;
+        let Slot { ticket, hash, sequence, id, .. } = self.slots[index];
+        let command = self.stream_commands.remove(&sequence).expect("it is queued once");
+        let servers =
+            self.router.candidates(hash, if self.options.failover { STREAM_SERVERS_MAX } else { 1 });
+        Some(Job { ticket, sequence, id, command, servers, expires_at: self.expiry_of(ticket) })
+    }
+
+    pub(in crate::pipeline) fn stream_timeouts(&self) -> Timeouts {
+        Timeouts::new(&self.options.policy, self.options.deadline)
+    }
+
+    pub(in crate::pipeline) fn on_stream_end(&mut self, job: &Job, end: End) {
+        let Some(index) = self.window.slot(job.sequence) else { return };
+        let prepared = job.command.prepared();
+        let result = match end {
+            End::Answered(result) => {
+                self.answered += 1;
+                result
+            }
+            // Only a limited read can have been refused a value that fits a datagram.
+            End::NoStream(_) if prepared.kind.is_read() && self.single_bytes_max.is_none() => {
+                Err(ItemError::TooLarge.at(job.servers[0]))
+            }
+            End::NoStream(_) if prepared.fits_datagram() => {
+                self.leave_stream(index);
+                let slot = &mut self.slots[index];
+                prepared.encode_item(self.options.format, slot.id, &mut slot.datagram);
+                return self.enqueue(index);
+            }
+            End::NoStream(error) | End::Failed(error) => {
+                self.note_silence();
+                Err(error)
+            }
+        };
+        self.complete(index, result);
+    }
+
+    /// Repeats a read whose value is too long: a plain GET as an item Get, and that on a stream. Returns whether it can.
+    #[cold]
+    pub(super) fn move_up(&mut self, index: usize) -> bool {
+        let Slot { kind, transport, sequence, id, server, .. } = self.slots[index];
+        if kind != Kind::Get && (!self.has_streams || transport == Transport::Fragments) {
+            return false;
+        }
+        // After a late reply, a retry is already scheduled.
+        if self.slots[index].flight.is_none() {
+            self.links[server].queue.retain(|&queued| queued != sequence);
+            self.backoffs.retain(|&(_, paused)| paused != sequence);
+        }
+        self.detach(index);
+        let (slot, format) = (&mut self.slots[index], self.options.format);
+        let datagram = std::mem::take(&mut slot.datagram);
+        // Further replies to the old request must not match. The session of a read has no other meaning.
+        let old = SessionId::of(id).expect("the window issued it");
+        (slot.id, slot.attempts) =
+            (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
+        if kind == Kind::Get {
+            let request = wire::decode_request(&datagram, Accept::Auto).expect("it was encoded here");
+            let prepared = Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes());
+            slot.kind = prepared.kind;
+            prepared.encode_item(format, slot.id, &mut slot.datagram);
+        } else {
+            let (_, arguments) = item::Command::decode(format, &datagram).expect("it was encoded here");
+            self.enter_stream(index, Prepared { kind, arguments });
+        }
+        self.enqueue(index);
+        true
+    }
+
+    /// The ID under which a read is sent alone, so that its reply needs no IP fragments. It differs after [`Self::move_up`].
+    pub(super) fn limited_id(&self, index: usize) -> Option<MessageId> {
+        let slot = &self.slots[index];
+        let limit =
+            self.single_bytes_max.filter(|_| slot.kind.is_read() && slot.transport == Transport::Datagram)?;
+        let number = u64::from(slot.kind.is_item()) << u32::BITS | u64::from(slot.sequence);
+        Some(limited_read_id(limit as u16, self.read_salt ^ number))
+    }
+
+    /// The operation that has this [`Self::limited_id`].
+    pub(super) fn find_limited(&self, id: MessageId) -> Option<usize> {
+        let index = self.window.slot(u128::from_be_bytes(id.0) as u32 ^ self.read_salt as u32)?;
+        (self.limited_id(index) == Some(id) && 0 < self.slots[index].attempts.sent).then_some(index)
+    }
+}

@@ -1,0 +1,383 @@
+//! Runs item commands on TCP streams, at most one stream per server. The caller supplies the time and the sockets.
+//!
+//! A command takes the first of its servers that has a working stream. If one is slow to open or stops answering, the next is
+//! tried as well, and the first reply counts. A server without a stream is remembered, so that later commands do not wait for it.
+
+mod connection;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{Options, Output, Ticket};
+use crate::exchange::RetryPolicy;
+use crate::prepared::Owned;
+use crate::results::{Error, ItemError};
+use crate::wire::access::AccessKey;
+use crate::wire::{Format, MessageId, Status};
+use connection::{Connection, Fault};
+use transfer::Transfer;
+
+/// The time to connect and shake hands. It covers one lost SYN.
+const OPEN_MAX: Duration = Duration::from_secs(3);
+/// An idle stream is closed after half the time that a node allows.
+const REUSE_MAX: Duration = Duration::from_secs(5);
+/// How long a failed server is remembered.
+const FAILURE_MEMORY: Duration = Duration::from_secs(30);
+/// The longest [`Timeouts::stall`].
+const STALL_MAX: Duration = Duration::from_secs(1);
+/// A stall may take this part of a deadline, which leaves the rest for failover.
+const STALLS_PER_DEADLINE: u32 = 3;
+/// The shortest [`Timeouts::step`], so that retries cannot spin.
+const STEP_MIN: Duration = Duration::from_millis(1);
+
+/// A command to run.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) ticket: Ticket,
+    pub(super) sequence: u32,
+    pub(super) id: MessageId,
+    pub(super) command: Owned,
+    /// Best first; never empty.
+    pub(super) servers: Vec<SocketAddr>,
+    pub(super) expires_at: Duration,
+}
+
+/// How a job ended.
+#[derive(Debug)]
+pub(super) enum End {
+    Answered(Result<Output, Error>),
+    /// Nothing was sent.
+    NoStream(Error),
+    /// It may have been executed.
+    Failed(Error),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    /// The head start of each stream that is being opened, and the pause between retries.
+    step: Duration,
+    /// After this much silence, a command also goes to the next server, or falls back to a datagram.
+    stall: Duration,
+    /// After this much, it fails.
+    total: Duration,
+}
+
+impl Timeouts {
+    pub(super) fn new(policy: &RetryPolicy, deadline: Option<Duration>) -> Self {
+        let total = policy.total();
+        let stall = STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
+        let step = policy.waits.first().map_or(STEP_MIN, |&wait| wait.min(stall / 2).max(STEP_MIN));
+        Self { step, stall, total }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Streams<S> {
+    format: Format,
+    key: Option<AccessKey>,
+    connections: BTreeMap<SocketAddr, Connection<S>>,
+    failures: BTreeMap<SocketAddr, Failure>,
+    transfers: BTreeMap<Ticket, Transfer>,
+    clock: Clock,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    at: Duration,
+    fault: Fault,
+    /// The server has streams, so another may work.
+    is_passing: bool,
+}
+
+/// The time of the current run, and of the next.
+#[derive(Debug)]
+struct Clock {
+    now: Duration,
+    wake_at: Duration,
+}
+
+impl Clock {
+    /// Whether the time has come. If not, the next run is no later.
+    fn has_reached(&mut self, time: Duration) -> bool {
+        if self.now < time {
+            self.wake_at = self.wake_at.min(time);
+        }
+        time <= self.now
+    }
+}
+
+/// What the servers of a transfer offer.
+enum Choice {
+    Working(SocketAddr),
+    /// A stream has stalled, or has just begun to open.
+    Wait,
+    /// The only streams are still opening, the first since this time.
+    Opening(Duration),
+    AllFailed,
+}
+
+/// Starts to connect a non-blocking socket.
+type Connect<'a, S> = dyn FnMut(SocketAddr) -> io::Result<S> + 'a;
+
+impl<S: Read + Write> Streams<S> {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            format: options.format,
+            key: options.keys.client.clone().or_else(|| options.keys.cluster.clone()),
+            connections: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            clock: Clock { now: Duration::ZERO, wake_at: Duration::MAX },
+        }
+    }
+
+    pub(super) fn submit(&mut self, now: Duration, mut job: Job) {
+        self.failures.retain(|_, failure| now < failure.at + FAILURE_MEMORY);
+        job.servers.sort_by_key(|server| self.failures.contains_key(server));
+        self.transfers.insert(job.ticket, Transfer::new(now, job));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.transfers.is_empty() && self.connections.is_empty()
+    }
+
+    /// When to [run](Self::run) again, unless a socket becomes ready first.
+    pub(super) fn wake_at(&self) -> Duration {
+        if self.is_empty() { Duration::MAX } else { self.clock.wake_at }
+    }
+
+    /// Does all I/O that is possible, and returns the jobs that have ended.
+    pub(super) fn run(
+        &mut self,
+        now: Duration,
+        timeouts: Timeouts,
+        connect: &mut Connect<'_, S>,
+    ) -> Vec<(Job, End)> {
+        self.clock = Clock { now, wake_at: Duration::MAX };
+        let mut ended = Vec::new();
+        for server in Vec::from_iter(self.connections.keys().copied()) {
+            if let Err(fault) = self.advance(server, timeouts, &mut ended) {
+                self.close(server, fault, timeouts);
+            }
+        }
+        for (ticket, mut transfer) in std::mem::take(&mut self.transfers) {
+            match self.dispatch(&mut transfer, timeouts, connect) {
+                Some(end) => ended.push((transfer.job, end)),
+                None => _ = self.transfers.insert(ticket, transfer),
+            }
+        }
+        self.close_abandoned(timeouts);
+        if self.connections.values().any(|connection| connection.has_unread) {
+            self.clock.wake_at = now;
+        }
+        ended
+    }
+
+    /// Runs the I/O and timers of one stream.
+    fn advance(
+        &mut self,
+        server: SocketAddr,
+        timeouts: Timeouts,
+        ended: &mut Vec<(Job, End)>,
+    ) -> Result<(), Fault> {
+        let now = self.clock.now;
+        let connection = self.connections.get_mut(&server).expect("the caller listed it");
+        let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
+        connection.advance(now, |ticket, reply| {
+            let end = self
+                .transfers
+                .get_mut(&ticket)
+                .and_then(|transfer| transfer.on_reply(now, server, reply, timeouts));
+            ended.extend(end.and_then(|end| Some((self.transfers.remove(&ticket)?.job, end))));
+        })?;
+        if connection.is_open() {
+            self.failures.remove(&server);
+        }
+        let silence_max = if connection.awaited.is_empty() { REUSE_MAX } else { timeouts.total };
+        match is_overdue || self.clock.has_reached(connection.progress_at.saturating_add(silence_max)) {
+            true => Err(Fault::Io(ErrorKind::TimedOut)),
+            false => Ok(()),
+        }
+    }
+
+    fn close(&mut self, server: SocketAddr, fault: Fault, timeouts: Timeouts) {
+        let (now, Some(connection)) = (self.clock.now, self.connections.remove(&server)) else { return };
+        if !connection.is_open() {
+            let at = now.min(connection.opened_at + OPEN_MAX);
+            // The node responded, but the caller stopped polling during the handshake.
+            let has_responded = connection.progress_at == now || fault != Fault::Io(ErrorKind::TimedOut);
+            let was_cut_short = at < now && has_responded;
+            let is_passing = was_cut_short || fault == Fault::Refused(Status::Overload);
+            self.failures.insert(server, Failure { at, fault, is_passing });
+        } else if !connection.awaited.is_empty() {
+            self.failures.insert(server, Failure { at: now, fault, is_passing: true });
+        }
+        for request in &connection.awaited {
+            if let Some(transfer) = self.transfers.get_mut(&request.ticket) {
+                transfer.on_lost(now, server, timeouts);
+            }
+        }
+    }
+
+    /// Closes the streams whose requests have all ended otherwise, so that a later call does not send the rest of them.
+    fn close_abandoned(&mut self, timeouts: Timeouts) {
+        let abandoned = self.connections.iter().filter(|(_, connection)| {
+            let awaited = &connection.awaited;
+            !awaited.is_empty() && awaited.iter().all(|request| !self.transfers.contains_key(&request.ticket))
+        });
+        for server in Vec::from_iter(abandoned.map(|(&server, _)| server)) {
+            self.close(server, Fault::Io(ErrorKind::TimedOut), timeouts);
+        }
+    }
+
+    /// Sends an attempt if one is due. Returns the end of a transfer that cannot go on.
+    fn dispatch(
+        &mut self,
+        transfer: &mut Transfer,
+        timeouts: Timeouts,
+        connect: &mut Connect<'_, S>,
+    ) -> Option<End> {
+        let now = self.clock.now;
+        if self.clock.has_reached(transfer.job.expires_at) {
+            return Some(self.time_out(transfer));
+        }
+        if transfer.holders.iter().any(|&server| !self.has_stalled(server, timeouts))
+            || !self.clock.has_reached(transfer.round_at)
+        {
+            return None;
+        }
+        // Before the first attempt, a working stream is worth any wait.
+        if 0 < transfer.attempts && !transfer.may_send(now, timeouts) {
+            return transfer.holders.is_empty().then(|| transfer.give_up());
+        }
+        match self.choose(transfer, timeouts, connect) {
+            Choice::Working(server) => return self.send(transfer, server, timeouts),
+            Choice::Opening(since)
+                if transfer.can_fall_back() && self.clock.has_reached(since + timeouts.stall) =>
+            {
+                return Some(End::NoStream(self.cause(transfer)));
+            }
+            Choice::Wait | Choice::Opening(_) => {}
+            Choice::AllFailed => {
+                let failures = || transfer.job.servers.iter().filter_map(|server| self.failures.get(server));
+                if transfer.can_fall_back()
+                    || (transfer.attempts == 0 && !failures().any(|failure| failure.is_passing))
+                {
+                    return Some(End::NoStream(self.cause(transfer)));
+                }
+                transfer.was_overloaded |=
+                    failures().any(|failure| failure.fault == Fault::Refused(Status::Overload));
+                transfer.round_at = now + timeouts.step;
+                self.clock.has_reached(transfer.round_at);
+            }
+        }
+        let gives_up_at = transfer.waiting_since.saturating_add(timeouts.total);
+        (transfer.attempts == 0 && self.clock.has_reached(gives_up_at)).then(|| self.time_out(transfer))
+    }
+
+    fn has_stalled(&mut self, server: SocketAddr, timeouts: Timeouts) -> bool {
+        let connection = &self.connections[&server];
+        !connection.awaited.is_empty() && self.clock.has_reached(connection.progress_at + timeouts.stall)
+    }
+
+    /// Looks for a working stream, and opens the next if all earlier ones are slow.
+    fn choose(&mut self, transfer: &Transfer, timeouts: Timeouts, connect: &mut Connect<'_, S>) -> Choice {
+        let (now, mut choice) = (self.clock.now, Choice::AllFailed);
+        let is_ruled_out = |failure: &Failure| {
+            transfer.round_at <= failure.at || (transfer.can_fall_back() && !failure.is_passing)
+        };
+        for &server in &transfer.job.servers {
+            let Some(connection) = self.connections.get(&server) else {
+                if self.failures.get(&server).is_some_and(is_ruled_out) {
+                    continue;
+                }
+                match connect(server) {
+                    Ok(socket) => {
+                        self.connections.insert(server, Connection::new(now, socket, self.key.clone()));
+                        self.clock.wake_at = now;
+                        return Choice::Wait;
+                    }
+                    Err(error) => {
+                        self.failures.insert(
+                            server,
+                            Failure { at: now, fault: Fault::Io(error.kind()), is_passing: false },
+                        );
+                        continue;
+                    }
+                }
+            };
+            if connection.is_open() {
+                if !self.has_stalled(server, timeouts) {
+                    return Choice::Working(server);
+                }
+                choice = Choice::Wait;
+                continue;
+            }
+            if matches!(choice, Choice::AllFailed) {
+                choice = Choice::Opening(connection.opened_at);
+            }
+            if !self.clock.has_reached(connection.opened_at + timeouts.step) {
+                break;
+            }
+        }
+        choice
+    }
+
+    fn send(&mut self, transfer: &mut Transfer, server: SocketAddr, timeouts: Timeouts) -> Option<End> {
+        let now = self.clock.now;
+        let connection = self.connections.get_mut(&server).expect("it was just chosen");
+        let bytes = transfer.job.command.prepared().arguments.value.bytes.len();
+        if connection.value_bytes_max < bytes {
+            let error = ItemError::ValueLimit { bytes, bytes_max: connection.value_bytes_max };
+            return Some(if transfer.attempts == 0 {
+                End::Answered(Err(error.at(server)))
+            } else {
+                transfer.give_up()
+            });
+        }
+        transfer.waiting_since = now;
+        if connection.has_room() {
+            let start_by = transfer.on_send(now, server);
+            let Job { ticket, id, ref command, .. } = transfer.job;
+            command
+                .prepared()
+                .with_item(self.format, |command| connection.send(now, ticket, id, start_by, command));
+            self.clock.wake_at = self.clock.wake_at.min(connection.progress_at + timeouts.stall);
+        }
+        None
+    }
+
+    /// Blames the streams only if all of them are still opening.
+    fn time_out(&self, transfer: &Transfer) -> End {
+        let mut streams =
+            transfer.job.servers.iter().filter_map(|server| self.connections.get(server)).peekable();
+        let is_blocked =
+            transfer.attempts == 0 && streams.peek().is_some() && !streams.any(Connection::is_open);
+        if is_blocked && !transfer.was_overloaded && !transfer.can_fall_back() {
+            End::Failed(self.cause(transfer))
+        } else {
+            transfer.give_up()
+        }
+    }
+
+    /// Why a transfer has no stream. A live server's reason says more than a dead one's.
+    fn cause(&self, transfer: &Transfer) -> Error {
+        let fault_of = |server| {
+            self.failures.get(server).map_or(Fault::Io(ErrorKind::TimedOut), |failure| failure.fault)
+        };
+        let servers = &transfer.job.servers;
+        let live = servers
+            .iter()
+            .find(|server| matches!(fault_of(server), Fault::Refused(_) | Fault::Io(ErrorKind::Unsupported)));
+        let server = live.unwrap_or(&servers[0]);
+        match fault_of(server) {
+            Fault::Refused(status) => Error::Refused { server: *server, status },
+            Fault::Io(cause) => ItemError::NoStream { server: *server, cause }.at(*server),
+        }
+    }
+}

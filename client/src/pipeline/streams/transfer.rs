@@ -1,0 +1,120 @@
+//! The attempts of one command on streams, and when it may be repeated.
+//!
+//! Invariant: all attempts of a write that may execute must start within [`START_WITHIN`] of the first, or there is only one.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{End, Job, Timeouts};
+use crate::results::Error;
+use crate::wire::Status;
+use crate::wire::item::Reply;
+use crate::wire::stream::{START_WITHIN, TOO_LATE};
+
+/// The time to start for a read, and for the last attempt of a write on a slow path: 1 MiB at 140 kbit/s.
+const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Transfer {
+    pub(super) job: Job,
+    /// When it last waited for a working stream, or else was submitted.
+    pub(super) waiting_since: Duration,
+    /// When the current pass over the servers starts. One that fails after this is skipped.
+    pub(super) round_at: Duration,
+    /// The servers that have an unanswered attempt.
+    pub(super) holders: Vec<SocketAddr>,
+    pub(super) attempts: u32,
+    pub(super) was_overloaded: bool,
+    first_sent_at: Option<Duration>,
+    may_have_executed: bool,
+    /// All earlier attempts arrived too late, so the next has more time and is the last.
+    is_slow: bool,
+}
+
+impl Transfer {
+    pub(super) fn new(now: Duration, job: Job) -> Self {
+        Self {
+            job,
+            waiting_since: now,
+            round_at: now,
+            holders: Vec::new(),
+            attempts: 0,
+            was_overloaded: false,
+            first_sent_at: None,
+            may_have_executed: false,
+            is_slow: false,
+        }
+    }
+
+    fn is_read(&self) -> bool {
+        self.job.command.prepared().kind.is_read()
+    }
+
+    /// Whether a datagram can do the job. Nodes do not deduplicate between the two transports.
+    pub(super) fn can_fall_back(&self) -> bool {
+        self.attempts == 0 && !self.is_read() && self.job.command.prepared().fits_datagram()
+    }
+
+    pub(super) fn may_send(&self, now: Duration, timeouts: Timeouts) -> bool {
+        match self.first_sent_at {
+            None => now - self.waiting_since < timeouts.total,
+            Some(first) if self.is_read() => now - first < timeouts.total,
+            Some(first) => !self.is_slow && now - first < timeouts.total.min(START_WITHIN),
+        }
+    }
+
+    /// Records an attempt, and returns the time by which it must start.
+    pub(super) fn on_send(&mut self, now: Duration, server: SocketAddr) -> Duration {
+        self.attempts += 1;
+        self.holders.push(server);
+        let within = if self.is_slow || self.is_read() { SLOW_START_WITHIN } else { START_WITHIN };
+        *self.first_sent_at.get_or_insert(now) + within
+    }
+
+    /// Returns the end, unless the reply calls for a retry.
+    pub(super) fn on_reply(
+        &mut self,
+        now: Duration,
+        server: SocketAddr,
+        reply: Result<Reply<'_>, Status>,
+        timeouts: Timeouts,
+    ) -> Option<End> {
+        match reply.err().unwrap_or(Status::Success) {
+            Status::Overload => {
+                self.was_overloaded = true;
+                self.on_lost(now, server, timeouts);
+            }
+            TOO_LATE => {
+                self.end_attempt(now, server, timeouts);
+                if self.holders.is_empty() && !self.may_have_executed && !self.is_slow {
+                    (self.is_slow, self.first_sent_at, self.waiting_since) = (true, None, now);
+                }
+            }
+            status => {
+                let kind = self.job.command.prepared().kind;
+                return Some(End::Answered(kind.item_output(server, status, reply.ok())));
+            }
+        }
+        None
+    }
+
+    /// An attempt ended without a result.
+    pub(super) fn on_lost(&mut self, now: Duration, server: SocketAddr, timeouts: Timeouts) {
+        self.may_have_executed = true;
+        self.end_attempt(now, server, timeouts);
+    }
+
+    fn end_attempt(&mut self, now: Duration, server: SocketAddr, timeouts: Timeouts) {
+        self.holders.retain(|&holder| holder != server);
+        self.job.servers.sort_by_key(|&other| other == server);
+        self.round_at = now + timeouts.step * (self.attempts - 1);
+    }
+
+    pub(super) fn give_up(&self) -> End {
+        let server = *self.holders.last().unwrap_or(&self.job.servers[0]);
+        End::Failed(match self.was_overloaded {
+            true => Error::Overloaded(server),
+            false => Error::TimedOut { server, attempts: self.attempts.max(1) },
+        })
+    }
+}

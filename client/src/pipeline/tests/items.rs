@@ -1,0 +1,171 @@
+//! Item commands in the engine, off loopback, with replies written by hand.
+
+use super::*;
+use crate::ItemError;
+use crate::pipeline::streams::End;
+use crate::wire::batch::{self, pieces};
+use crate::wire::item::{self, CONFLICT, LARGE_VALUE_BYTES_MAX};
+use crate::wire::{self, Accept, MessageId, Response, Value};
+
+const NOW: Duration = Duration::ZERO;
+
+fn engine() -> Engine {
+    let mut engine = Engine::new(&[node(1)], Options::default(), 1).unwrap();
+    engine.enable_streams();
+    engine
+}
+
+fn entry<'a>(key: &'a [u8], value: &'a [u8]) -> Entry<'a> {
+    Entry { key, value, ..Entry::default() }
+}
+
+/// Checks the number of datagrams that are due, and returns them.
+fn sent<const N: usize>(engine: &mut Engine) -> [Vec<u8>; N] {
+    let (mut all, mut datagrams) = (Vec::new(), Datagrams::default());
+    while engine.transmit(NOW, Flush::All, &mut datagrams).is_some() {
+        all.extend(datagrams.iter().map(Vec::from));
+    }
+    all.try_into().unwrap()
+}
+
+fn id_of(request: &[u8]) -> MessageId {
+    wire::decode_request(request, Accept::Auto).unwrap().id
+}
+
+fn response(id: MessageId, status: Status, bytes: &[u8]) -> Vec<u8> {
+    let (value, mut out) = (Some(Value { bytes, version: 0 }), Vec::new());
+    wire::encode_response(Format::Protobuf, &Response { value, ..Response::of_status(id, status) }, &mut out);
+    out
+}
+
+fn reply(request: &[u8], status: Status, bytes: &[u8]) -> Vec<u8> {
+    let mut payload = Vec::new();
+    item::Reply { token: 7, ttl_ms: 0, value: Value { bytes, version: 0 } }.encode(&mut payload);
+    response(id_of(request), status, &payload)
+}
+
+fn batch_entry(place: usize, reply: &[u8]) -> Vec<u8> {
+    [&[place as u8][..], &(reply.len() as u16).to_le_bytes(), reply].concat()
+}
+
+/// Answers the one batch that is due. `None` omits a reply.
+fn answer_batch(engine: &mut Engine, statuses: &[Option<Status>]) {
+    let [datagram] = sent(engine);
+    let entries =
+        batch::requests(Format::Protobuf, &datagram).unwrap().enumerate().flat_map(|(place, request)| {
+            batch_entry(
+                place,
+                &statuses[place].map(|status| reply(request, status, b"42")).unwrap_or_default(),
+            )
+        });
+    engine.on_datagram(NOW, node(1), &response(id_of(&datagram), Status::Success, &Vec::from_iter(entries)));
+}
+
+fn results(engine: &mut Engine) -> String {
+    let completions = std::iter::from_fn(|| engine.next_completion());
+    format!("{:?}", Vec::from_iter(completions.map(|completion| completion.result.map_err(ItemError::from))))
+}
+
+#[test]
+fn mixed_commands_share_a_batch() {
+    let mut engine = engine();
+    let commands = [
+        (Command::Set(entry(b"a", b"")), Status::Success),
+        (Command::Add(entry(b"b", b"")), CONFLICT),
+        (Command::Cas { entry: entry(b"c", b""), token: 1 }, CONFLICT),
+        (Command::Cas { entry: entry(b"d", b""), token: 1 }, Status::NoSuchKey),
+        (Command::Increment(Counter { key: b"e", ..Counter::default() }), Status::Success),
+        (Command::Decrement(Counter { key: b"f", ..Counter::default() }), CONFLICT),
+        (Command::Remove(&[1; 250]), Status::Success),
+    ];
+    commands.iter().for_each(|(command, _)| _ = engine.submit(*command).unwrap());
+    answer_batch(&mut engine, &commands.map(|(_, status)| Some(status)));
+    assert_eq!(
+        results(&mut engine),
+        "[Ok(Stored(7)), Ok(Exists), Ok(Changed), Ok(NoSuchKey), Ok(Number(42)), Err(NotANumber), Ok(Done)]"
+    );
+}
+
+#[test]
+fn items_go_alone_after_a_batch_refuses_or_omits_them() {
+    for status in [Some(Status::UnknownCommand), None] {
+        let mut engine = engine();
+        let submit =
+            |engine: &mut Engine| [b"a", b"b"].map(|key| engine.submit(Command::GetItem(key)).unwrap());
+        submit(&mut engine);
+        answer_batch(&mut engine, &[status; 2]);
+        for request in sent::<2>(&mut engine) {
+            engine.on_datagram(NOW, node(1), &reply(&request, Status::NoSuchKey, b""));
+        }
+        assert_eq!(results(&mut engine), "[Ok(NoSuchKey), Ok(NoSuchKey)]");
+        submit(&mut engine);
+        // Only the refusal is remembered.
+        if status.is_some() { _ = sent::<2>(&mut engine) } else { _ = sent::<1>(&mut engine) }
+    }
+}
+
+#[test]
+fn a_read_moves_up_and_ignores_replies_to_its_earlier_forms() {
+    let mut engine = engine();
+    engine.submit(Command::Get(b"key")).unwrap();
+    for command in [2, item::COMMAND] {
+        assert!(engine.next_stream_job().is_none());
+        let [request] = sent(&mut engine);
+        assert_eq!(wire::decode_request(&request, Accept::Auto).unwrap().operation.command(), command);
+        // The reply is late, so a retry is queued.
+        engine.on_timeout(FIRST_TIMEOUT);
+        for status in [Status::InvalidValue, Status::InvalidValue, Status::Success] {
+            engine.on_datagram(NOW, node(1), &reply(&request, status, b""));
+        }
+    }
+    let ([], job) = (sent(&mut engine), engine.next_stream_job().unwrap());
+    engine.on_stream_end(&job, End::NoStream(Error::NoServers));
+    let [unlimited] = sent(&mut engine);
+    assert_eq!(pieces::batch_id_of(id_of(&unlimited)), None);
+    engine.on_datagram(NOW, node(1), &reply(&unlimited, Status::InvalidValue, b""));
+    assert_eq!(results(&mut engine), "[Err(TooLarge)]");
+}
+
+#[test]
+fn the_engine_and_an_exchange_join_the_pieces_of_a_single_read() {
+    let mut engine = engine();
+    engine.submit(Command::Get(b"key")).unwrap();
+    let [datagram] = sent(&mut engine);
+    let request = wire::decode_request(&datagram, Accept::Auto).unwrap();
+    let mut exchange = crate::Exchange::new(&request, &RetryPolicy::default()).joining_pieces();
+    exchange.poll(NOW);
+    let whole = batch_entry(0, &response(request.id, Status::Success, &[5; 9_000]));
+    pieces::split(&whole, 1_000, pieces::Overflow::Cut, &mut Vec::new(), |part| {
+        let piece = response(pieces::batch_id_of(request.id).unwrap(), Status::Success, part);
+        engine.on_datagram(NOW, node(1), &piece);
+        exchange.on_datagram(NOW, &piece);
+    });
+    assert_eq!(engine.next_completion().unwrap().result.unwrap().into_value().unwrap().bytes, [5; 9_000]);
+    assert!(
+        matches!(exchange.outcome(), Some(crate::Outcome::Answered(reply)) if reply.value == Some(vec![5; 9_000]))
+    );
+}
+
+#[test]
+fn a_write_above_the_datagram_limit_takes_a_stream_or_falls_back_and_keeps_its_order() {
+    let mut engine = engine();
+    engine.submit(Command::Set(entry(b"key", &[1; 1_200]))).unwrap();
+    engine.submit(Command::Set(entry(b"key", &[1; 1_000]))).unwrap();
+    let ([], job) = (sent(&mut engine), engine.next_stream_job().unwrap());
+    engine.on_stream_end(&job, End::NoStream(Error::NoServers));
+    for is_fragmented in [true, false] {
+        let [request] = sent(&mut engine);
+        assert_eq!(NETWORK_DATAGRAM_BYTES < request.len(), is_fragmented);
+        engine.on_datagram(NOW, node(1), &reply(&request, Status::Success, b""));
+    }
+    assert_eq!(results(&mut engine), "[Ok(Stored(7)), Ok(Stored(7))]");
+}
+
+#[test]
+fn large_values_fill_the_window_by_their_size() {
+    let (mut engine, value) = (engine(), vec![0; LARGE_VALUE_BYTES_MAX]);
+    assert_eq!((0..100).take_while(|&key| engine.submit(put(&[key], &value)).is_ok()).count(), 32);
+    let job = engine.next_stream_job().unwrap();
+    engine.on_stream_end(&job, End::Answered(Ok(Output::Done)));
+    assert!(!engine.is_full());
+}

@@ -1,0 +1,359 @@
+//! Checks a [`Command`], chooses its wire command, and reads its reply. All clients do this here. No I/O.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::command::{Command, Counter, Entry, Output};
+use crate::placement::stored_key;
+use crate::results::{Error, Item, ItemError, ScanPage, Stored};
+use crate::wire::item::{self, CONFLICT, Expiry, LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOT_ACTIVATED, Verb};
+use crate::wire::{
+    self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Status, Value, access, scan,
+};
+
+/// The most that a datagram adds to an item's name and value: the seal, the raw header and the command's fields.
+const ITEM_OVERHEAD_BYTES: usize = access::HEADER_BYTES + 51 + 39;
+/// A cursor has a one-byte length.
+const CURSOR_BYTES_MAX: usize = u8::MAX as usize;
+
+/// A valid command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prepared<'a> {
+    pub(crate) kind: Kind,
+    /// A scan has its prefix as the name and its cursor as the value.
+    pub(crate) arguments: item::Command<'a>,
+}
+
+/// The wire command, with what is needed to read its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Put,
+    Get,
+    Remove,
+    Item { verb: Verb, has_token: bool, shape: Shape },
+    Scan,
+}
+
+/// Which [`Output`] a successful item command has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Value,
+    Done,
+    Item,
+    Token,
+    Number,
+}
+
+impl<'a> Prepared<'a> {
+    #[inline(always)]
+    pub(crate) fn new(command: Command<'a>, format: Format) -> Result<Self, Error> {
+        let is_plain = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
+        match command {
+            Command::Get(key) if is_plain(key) => {
+                Ok(Self { kind: Kind::Get, arguments: named(Verb::Get, key) })
+            }
+            Command::Remove(key) if is_plain(key) => {
+                Ok(Self { kind: Kind::Remove, arguments: named(Verb::Remove, key) })
+            }
+            Command::Put { key, value, version }
+                if is_plain(key) && value.len() <= format.value_bytes_max() =>
+            {
+                Ok(Self { kind: Kind::Put, arguments: valued(Verb::Set, key, value, version) })
+            }
+            _ => Self::of_extension(command).map_err(ItemError::local),
+        }
+    }
+
+    fn of_extension(command: Command<'a>) -> Result<Self, ItemError> {
+        let (arguments, shape) = match command {
+            Command::Get(key) => (named(Verb::Get, key), Shape::Value),
+            Command::Put { key, value, version } => (valued(Verb::Set, key, value, version), Shape::Done),
+            Command::Remove(key) => (named(Verb::Remove, key), Shape::Done),
+            Command::GetItem(key) => (named(Verb::Get, key), Shape::Item),
+            Command::Set(entry) => (store(Verb::Set, entry)?, Shape::Token),
+            Command::Add(entry) => (store(Verb::Add, entry)?, Shape::Token),
+            Command::Replace(entry) => (store(Verb::Replace, entry)?, Shape::Token),
+            Command::Cas { entry, token } => {
+                (item::Command { token: nonzero(token)?, ..store(Verb::Set, entry)? }, Shape::Token)
+            }
+            Command::Touch { key, ttl } => {
+                (item::Command { expiry: expiry_of(ttl)?, ..named(Verb::Touch, key) }, Shape::Done)
+            }
+            Command::Increment(counter) => (count(Verb::Increment, counter)?, Shape::Number),
+            Command::Decrement(counter) => (count(Verb::Decrement, counter)?, Shape::Number),
+            Command::Item(command) => (command, Shape::Item),
+            Command::Scan { prefix, cursor } => return Self::of_scan(prefix, cursor),
+        };
+        if !(1..=NAME_BYTES_MAX).contains(&arguments.name.len()) {
+            return Err(ItemError::KeyLength(arguments.name.len()));
+        }
+        if LARGE_VALUE_BYTES_MAX < arguments.value.bytes.len() {
+            return Err(ItemError::ValueLength(arguments.value.bytes.len()));
+        }
+        Ok(Self {
+            kind: Kind::Item { verb: arguments.verb, has_token: arguments.token != 0, shape },
+            arguments,
+        })
+    }
+
+    fn of_scan(prefix: &'a [u8], cursor: &'a [u8]) -> Result<Self, ItemError> {
+        if NAME_BYTES_MAX < prefix.len() {
+            return Err(ItemError::PrefixLength(prefix.len()));
+        }
+        if CURSOR_BYTES_MAX < cursor.len() {
+            return Err(ItemError::CursorLength(cursor.len()));
+        }
+        Ok(Self { kind: Kind::Scan, arguments: valued(Verb::Get, prefix, cursor, 0) })
+    }
+
+    /// The item Get that replaces a plain GET whose value is too long.
+    pub(crate) fn long_get(key: &'a [u8]) -> Self {
+        let kind = Kind::Item { verb: Verb::Get, has_token: false, shape: Shape::Value };
+        Self { kind, arguments: named(Verb::Get, key) }
+    }
+
+    /// The plain request with the same key, which decides the route. A scan has no key.
+    #[inline(always)]
+    pub(crate) fn operation(&self, format: Format) -> Operation<'a> {
+        if self.kind == Kind::Scan {
+            return Operation::Unknown(scan::COMMAND);
+        }
+        let key = stored_key(format, &item::key_of(self.arguments.name).expect("the name was checked"));
+        match self.arguments.verb {
+            Verb::Get => Operation::Get { key },
+            Verb::Remove => Operation::Remove { key },
+            _ => Operation::Put { key, value: self.arguments.value },
+        }
+    }
+
+    /// Appends the datagram. `request` has the [`Self::operation`].
+    #[inline(always)]
+    pub(crate) fn encode(&self, request: &Request<'_>, out: &mut Vec<u8>) {
+        match self.kind {
+            Kind::Put | Kind::Get | Kind::Remove => wire::encode_request(request, out),
+            Kind::Item { .. } => self.encode_item(request.format, request.id, out),
+            Kind::Scan => {
+                let query = scan::Query { prefix: self.arguments.name, cursor: self.arguments.value.bytes };
+                query.encode(request.format, request.id, out);
+            }
+        }
+    }
+
+    pub(crate) fn encode_item(self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        self.with_item(format, |command| command.encode(format, id, out));
+    }
+
+    /// Lends the item command to send. Nodes do not pad a name, so this does where a plain request would be padded.
+    pub(crate) fn with_item<T>(self, format: Format, send: impl FnOnce(&item::Command<'_>) -> T) -> T {
+        let short = Key::parse(self.arguments.name).map(|key| stored_key(format, &key));
+        send(&item::Command {
+            name: short.as_ref().map_or(self.arguments.name, Key::as_bytes),
+            ..self.arguments
+        })
+    }
+
+    /// Whether it is an item command that exceeds a datagram, or this limit on one.
+    #[inline]
+    pub(crate) fn needs_stream(&self, datagram_bytes: Option<usize>) -> bool {
+        let item::Command { name, value, .. } = self.arguments;
+        let exceeds = |limit| limit < ITEM_OVERHEAD_BYTES + name.len().max(KEY_BYTES_MAX) + value.bytes.len();
+        self.kind.is_item() && (!self.fits_datagram() || datagram_bytes.is_some_and(exceeds))
+    }
+
+    /// Whether nodes accept it as a datagram, if need be in IP fragments.
+    pub(crate) fn fits_datagram(&self) -> bool {
+        self.arguments.value.bytes.len() <= item::VALUE_BYTES_MAX
+    }
+}
+
+impl Command<'_> {
+    /// Checks the arguments, as every call does before it sends anything.
+    ///
+    /// # Errors
+    /// An invalid length, [`ItemError::ZeroTtl`] or [`ItemError::ZeroToken`].
+    pub fn check(self) -> Result<(), ItemError> {
+        Prepared::of_extension(self).map(drop)
+    }
+}
+
+impl Kind {
+    /// The command number.
+    #[inline]
+    pub(crate) fn number(self) -> u32 {
+        match self {
+            Self::Put => 1,
+            Self::Get => 2,
+            Self::Remove => 3,
+            Self::Item { .. } => item::COMMAND,
+            Self::Scan => scan::COMMAND,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::Item { verb: Verb::Get, .. } | Self::Scan)
+    }
+
+    #[inline]
+    pub(crate) fn is_item(self) -> bool {
+        matches!(self, Self::Item { .. })
+    }
+
+    /// Whether this status says that the stored value is too long for the reply.
+    #[inline]
+    pub(crate) fn is_outgrown(self, status: Status) -> bool {
+        status == Status::InvalidValue && self.is_read() && self != Self::Scan
+    }
+
+    /// Reads the reply in a datagram.
+    #[inline(always)]
+    pub(crate) fn output(
+        self,
+        server: SocketAddr,
+        status: Status,
+        value: Value<'_>,
+    ) -> Result<Output, Error> {
+        match (self, status) {
+            (Self::Get, Status::Success) => {
+                Ok(Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version }))
+            }
+            (Self::Put | Self::Remove, Status::Success) => Ok(Output::Done),
+            (Self::Get | Self::Remove, Status::NoSuchKey) => Ok(Output::NoSuchKey),
+            (Self::Get | Self::Put | Self::Remove, _) => Err(Error::Refused { server, status }),
+            (Self::Item { .. }, _) => self.item_output(server, status, item::Reply::decode(value.bytes)),
+            (Self::Scan, _) => scan_output(server, status, value.bytes).map_err(|error| error.at(server)),
+        }
+    }
+
+    /// Reads the reply to an item command.
+    pub(crate) fn item_output(
+        self,
+        server: SocketAddr,
+        status: Status,
+        reply: Option<item::Reply<'_>>,
+    ) -> Result<Output, Error> {
+        let Self::Item { verb, has_token, shape } = self else { unreachable!("it is an item command") };
+        let result = match (status, verb) {
+            (Status::Success, _) => shape.output(server, verb, reply),
+            (Status::NoSuchKey, _) => Ok(Output::NoSuchKey),
+            (Status::UnknownCommand, _) => Err(ItemError::Unsupported(server)),
+            (Status::InvalidValue, Verb::Get) => Err(ItemError::TooLarge),
+            (NOT_ACTIVATED, _) => Err(ItemError::NotActivated),
+            (CONFLICT, Verb::Add) => Ok(Output::Exists),
+            (CONFLICT, _) if has_token => Ok(Output::Changed),
+            (CONFLICT, _) if verb.counts() => Err(ItemError::NotANumber),
+            (CONFLICT, Verb::Append | Verb::Prepend) => Err(ItemError::TooLong),
+            (CONFLICT, _) => Err(ItemError::HasSiblings),
+            _ => Err(Error::Refused { server, status }.into()),
+        };
+        result.map_err(|error| error.at(server))
+    }
+}
+
+impl Shape {
+    fn output(
+        self,
+        server: SocketAddr,
+        verb: Verb,
+        reply: Option<item::Reply<'_>>,
+    ) -> Result<Output, ItemError> {
+        if verb.counts() && reply.is_none_or(|reply| reply.value.bytes.is_empty()) {
+            return Err(ItemError::NumberLost);
+        }
+        let item::Reply { token, ttl_ms, value } = match verb {
+            Verb::Remove | Verb::Touch => item::Reply::default(),
+            _ => reply.ok_or(Error::Incomplete(server))?,
+        };
+        Ok(match self {
+            Self::Value => Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version }),
+            Self::Done => Output::Done,
+            Self::Token => Output::Stored(token),
+            Self::Number => Output::Number(item::number_of(value.bytes).ok_or(ItemError::NumberLost)?),
+            Self::Item => {
+                let ttl = (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms));
+                Output::Item(Item {
+                    value: value.bytes.to_vec(),
+                    flags: value.version.cast_unsigned(),
+                    token,
+                    ttl,
+                })
+            }
+        })
+    }
+}
+
+/// A [`Prepared`] that owns its bytes.
+#[derive(Debug)]
+pub(crate) struct Owned {
+    /// Everything but the bytes.
+    rest: Prepared<'static>,
+    name: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl Owned {
+    pub(crate) fn new(prepared: Prepared<'_>) -> Self {
+        let mut arguments = named(prepared.arguments.verb, &[]);
+        let item::Command { name, value, expiry, token, delta, initial, .. } = prepared.arguments;
+        arguments.value.version = value.version;
+        let arguments = item::Command { expiry, token, delta, initial, ..arguments };
+        Self {
+            rest: Prepared { kind: prepared.kind, arguments },
+            name: name.into(),
+            value: value.bytes.into(),
+        }
+    }
+
+    pub(crate) fn prepared(&self) -> Prepared<'_> {
+        let mut prepared: Prepared<'_> = self.rest;
+        (prepared.arguments.name, prepared.arguments.value.bytes) = (&self.name, &self.value);
+        prepared
+    }
+}
+
+fn scan_output(server: SocketAddr, status: Status, payload: &[u8]) -> Result<Output, ItemError> {
+    match status {
+        Status::Success => {
+            let page = scan::Page::decode(payload).ok_or(Error::Incomplete(server))?;
+            let keys = page.names.into_iter().map(Vec::from).collect();
+            Ok(Output::Page(ScanPage { keys, cursor: page.cursor.into() }))
+        }
+        Status::UnknownCommand => Err(ItemError::ScanUnsupported(server)),
+        scan::DISABLED => Err(ItemError::ScanDisabled),
+        scan::INCOMPLETE => Err(ItemError::ScanIncomplete),
+        _ => Err(Error::Refused { server, status }.into()),
+    }
+}
+
+#[inline]
+pub(crate) fn named(verb: Verb, name: &[u8]) -> item::Command<'_> {
+    item::Command { verb, name, ..item::Command::default() }
+}
+
+#[inline]
+fn valued<'a>(verb: Verb, name: &'a [u8], bytes: &'a [u8], version: i32) -> item::Command<'a> {
+    item::Command { value: Value { bytes, version }, ..named(verb, name) }
+}
+
+fn store(verb: Verb, entry: Entry<'_>) -> Result<item::Command<'_>, ItemError> {
+    let Entry { key, value, flags, ttl } = entry;
+    Ok(item::Command { expiry: expiry_of(ttl)?, ..valued(verb, key, value, flags.cast_signed()) })
+}
+
+fn count(verb: Verb, counter: Counter<'_>) -> Result<item::Command<'_>, ItemError> {
+    let Counter { key, delta, initial, ttl } = counter;
+    Ok(item::Command { delta, initial, expiry: expiry_of(ttl)?, ..named(verb, key) })
+}
+
+fn expiry_of(ttl: Option<Duration>) -> Result<Expiry, ItemError> {
+    match ttl.map(|ttl| ttl.as_nanos().div_ceil(1_000_000)) {
+        None => Ok(Expiry::Never),
+        Some(0) => Err(ItemError::ZeroTtl),
+        Some(ms) => Ok(Expiry::AfterMs(u64::try_from(ms).unwrap_or(u64::MAX))),
+    }
+}
+
+/// On the wire, token 0 would make the command unconditional.
+pub(crate) fn nonzero(token: u64) -> Result<u64, ItemError> {
+    if token == 0 { Err(ItemError::ZeroToken) } else { Ok(token) }
+}
