@@ -453,7 +453,7 @@ impl Client {
         call.follows_list = self.options.failover;
         self.sockets.probe(self.options.format, &mut self.ids);
         self.run(std::slice::from_mut(&mut call));
-        self.learn_from(&call);
+        self.learn_from(&call, &query.operation);
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }

@@ -68,10 +68,11 @@ impl Client {
     }
 
     /// Updates the RTT and the suspects after a call.
-    pub(super) fn learn_from(&mut self, call: &Call) {
+    pub(super) fn learn_from(&mut self, call: &Call, operation: &Operation<'_>) {
         let asked = call.asked();
         let is_from_first = asked.len() == 1 || asked.first() == call.answered_by.as_ref();
-        if let Some(took) = call.took.filter(|_| is_from_first) {
+        // Requests without a key, such as scans, take longer.
+        if let Some(took) = call.took.filter(|_| is_from_first && operation.key().is_some()) {
             self.rtt.record(took);
         }
         // The last one may have forwarded the request to the node that replied.

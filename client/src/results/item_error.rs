@@ -59,7 +59,7 @@ pub enum ItemError {
     PrefixLength(usize),
     /// The cursor is longer than that of any page.
     CursorLength(usize),
-    /// This server does not know scans.
+    /// This server, or another member, does not know scans.
     ScanUnsupported(SocketAddr),
     /// The cluster does not have the setting `scan=on`.
     ScanDisabled,
@@ -148,7 +148,9 @@ impl fmt::Display for ItemError {
             Self::CursorLength(bytes) => {
                 write!(f, "the cursor has {bytes} bytes; pass that of the previous page")
             }
-            Self::ScanUnsupported(server) => write!(f, "scan needs a newer release than {server} runs"),
+            Self::ScanUnsupported(server) => {
+                write!(f, "scan needs a newer release than {server} or another node of its cluster runs")
+            }
             Self::ScanDisabled => {
                 f.write_str("the cluster does not allow scans; its nodes need the setting scan=on")
             }

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Engine;
+use super::{Engine, Kind};
 use crate::pipeline::Ticket;
 use crate::results::Error;
 use crate::timing::Pace;
@@ -35,10 +35,11 @@ impl Engine {
         self.update_policy();
     }
 
-    /// Measures the RTT with the reply to an operation.
+    /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
     pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize) {
         let attempts = &self.slots[index].attempts;
         if let Some(started_at) = attempts.started_at
+            && self.slots[index].kind != Kind::Scan
             && (attempts.sent == 1 || from == self.router.address(attempts.first_server))
         {
             self.rtt.record(now.saturating_sub(started_at));
