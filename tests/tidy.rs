@@ -246,7 +246,7 @@ fn imports_point_downward() {
 }
 
 /// The modules of the request path from the bottom up. Those in one layer may not import each other.
-const REQUEST_LAYERS: [&str; 6] = ["op", "access", "shared", "available strict", "protocol", "entry"];
+const REQUEST_LAYERS: [&str; 6] = ["op", "access", "shared", "available strict", "protocol scan", "entry"];
 
 #[test]
 fn imports_in_the_request_path_point_downward() {

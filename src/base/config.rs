@@ -17,7 +17,7 @@ mod value;
 pub use choices::{
     AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
     GossipPreset, Lanes, LogFormat, MemcachedOrder, Protocol, ReadRule, ReplicationSockets, ReplyMode,
-    ReplySockets, Switch, Values, WhenFull, WriteRule,
+    ReplySockets, ScanAccess, Switch, Values, WhenFull, WriteRule,
 };
 pub use items::ItemConflict;
 pub use load::ConfigError;
@@ -109,6 +109,9 @@ settings! {
     verify_source "verify-source": Switch, "switch", "off", ANY,
         "Limit a reply to three times the size of its request, unless the source is in allow-clients or has returned a \
          cookie. Prevents UDP amplification; course clients cannot return cookies.";
+    scan "scan": ScanAccess, "mode", "auto", ANY,
+        "Let the clients of this node list all key names. With auto they may if the cluster was founded with items by a \
+         release that has scans.";
     protocol "protocol": Protocol, "layout", "auto", ANY,
         "Client wire formats to accept: raw (2015 and 2016), protobuf (since 2017) or auto (both).";
     memcached "memcached": Option<SocketAddr>, "address", "", ANY,

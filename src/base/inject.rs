@@ -460,6 +460,18 @@ pub struct Bugs {
     pub floors_fall_before_the_sweep: bool,
     /// Eviction: reads refresh a key only on a nearly full node, and only while all its replicas are up.
     pub refreshes_need_equal_healthy_nodes: bool,
+    /// Scan: a copy that is syncing counts as complete.
+    pub scans_trust_syncing_copies: bool,
+    /// Scan: so does one whose earlier replicas have all failed.
+    pub scans_ignore_orphans: bool,
+    /// Scan: so does one for which hints are waiting.
+    pub scans_ignore_hints: bool,
+    /// Scan: one copy is listed although the others differ.
+    pub scans_list_one_copy: bool,
+    /// Scan: a cursor continues in a copy that has changed hands.
+    pub scans_ignore_stamps: bool,
+    /// Scan: a node that is cut off lists its own copies.
+    pub scans_need_no_other_member: bool,
     /// A wiped replica confirms the handoff of records that it has refused.
     pub wiped_replicas_confirm_handoffs: bool,
     /// A running member that returns is not checked for keys whose tombstones are gone.

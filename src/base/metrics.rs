@@ -148,6 +148,8 @@ metrics! {
         HedgesRefused "hedges_refused" "requests" "Hedged reads skipped because the hedging budget was exhausted."
         ColdReads "cold_reads" "values" "Values read from the disk for requests, with values=disk."
         ColdReadsFailed "cold_reads_failed" "values" "Values that the disk did not return intact. The node asks the other replicas for them."
+        ScanPages "scan_pages" "pages" "Pages of scans that this node returned to clients."
+        ScansFailed "scans_failed" "requests" "Scans that failed because some keys may be on no reachable node, or a member is too old."
         ReadsServed "reads_served" "requests" "Reads served here for other front ends."
         HintsInherited "hints_inherited" "hints" "Hints for a departed member whose data is handed off to the new replicas."
         Compares "compares" "partitions" "Partitions compared with another replica by anti-entropy."

@@ -65,6 +65,7 @@ use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{Join, ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::requests::access::{Access, AccessKeys};
+use crate::requests::scan::Scans;
 use crate::requests::strict::ramcloud::RamCloud;
 use crate::requests::{InProgress, NodeRequest, Parts, Protocol, Requests, Settings, Shared};
 use crate::storage::chunks::Chunks;
@@ -311,7 +312,7 @@ impl Node {
             boot.seed,
             boot.now,
         );
-        let requests = Requests { shared, protocol, pid: boot.pid };
+        let requests = Requests { shared, protocol, scans: Box::new(Scans::new(boot.seed)), pid: boot.pid };
         let node = Self {
             me,
             site: if config.site.is_none() { listed_site } else { config.site },
@@ -492,7 +493,9 @@ impl Node {
         let view = self.view.load();
         let (view, suspect_after) = (&**view, self.suspect_after(now));
         self.with_output_commit(outbox, |outbox| {
-            self.requests.protocol.tick(&mut Turn { now, view, suspect_after, outbox })
+            let turn = &mut Turn { now, view, suspect_after, outbox };
+            self.requests.protocol.tick(turn);
+            self.requests.scanner().tick(turn);
         });
         let mut turn = Turn { now, view, suspect_after, outbox };
         let ticked_at = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));

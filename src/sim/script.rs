@@ -11,6 +11,7 @@ mod damage;
 mod identity;
 mod items;
 mod requests;
+mod scan;
 mod strict;
 mod tell;
 
@@ -97,6 +98,7 @@ struct Script {
     sessions: Vec<usize>,
     /// The first key that `fill` found no room for.
     refused: String,
+    scans: scan::Scans,
 }
 
 type Output = Result<Vec<String>, String>;
@@ -116,6 +118,9 @@ impl Script {
     ///                                      mc-send does not wait, and mc-await waits for all of those
     /// incr k id=N via NODE                 one increment datagram; the same ID retries it; send-incr does not wait
     /// batch k=v k … via NODE               PUTs and GETs in one datagram; only 'batch' and 'mc' know these values
+    /// sets COUNT [prefix=P] [length=N] [size=N] [partitions=N] via NODE    items, in the first N partitions
+    /// scan [prefix=P] [pages=N] via NODES  how many of those it lists; after 'pages', the next 'scan' continues
+    /// send-scans COUNT via NODE            requests so many first pages without waiting
     /// activate NODE                        activates record format 2
     /// records                              the values and tombstones in each node's memory
     /// client NAME [raw] [needs-front-end]  a client for 'as'
@@ -191,6 +196,9 @@ impl Script {
             "mc-await" => self.await_memcached(usize::MAX),
             "incr" | "send-incr" => self.increment(rest, command == "incr"),
             "batch" => self.batch(rest),
+            "sets" => self.set_names(rest),
+            "scan" => self.scan(rest),
+            "send-scans" => self.send_scans(rest),
             "activate" => self.activate(rest),
             "records" => self.count_records(),
             "client" => self.name_client(rest),

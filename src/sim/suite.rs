@@ -12,6 +12,7 @@ mod item_tests;
 mod limit_tests;
 mod memcached_tests;
 mod retention_tests;
+mod scan_tests;
 mod script_tests;
 mod siblings_tests;
 mod snapshot_tests;

@@ -59,6 +59,15 @@ choices! {
         /// Replies wait for an fsync, which concurrent writes share.
         Sync "sync"
     }
+    /// Whether clients may list key names.
+    ScanAccess {
+        /// Only in a cluster that was founded with items by a release that has scans.
+        Auto "auto"
+        /// They may.
+        On "on"
+        /// They may not.
+        Off "off"
+    }
     /// Where values are kept.
     Values {
         /// All are in memory.

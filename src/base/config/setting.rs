@@ -85,7 +85,14 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Membership", &["node-id", "bootstrap-expect", "separate-cluster", "after-leave"]),
     (
         "Access control",
-        &["admin-commands", "allow-clients", "client-key-file", "accepted-client-key-file", "verify-source"],
+        &[
+            "admin-commands",
+            "allow-clients",
+            "client-key-file",
+            "accepted-client-key-file",
+            "verify-source",
+            "scan",
+        ],
     ),
     (
         "Storage and replication",

@@ -27,6 +27,7 @@ pub mod message;
 pub mod notice;
 mod partition_set;
 pub mod progress;
+pub mod scan;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
@@ -65,6 +66,8 @@ pub const PRUNING_SINCE: u8 = 6;
 pub const PROGRESS_SINCE: u8 = 6;
 /// Since this version one frame carries the forwarded requests, reads or replies of a batch.
 pub const BATCHES_SINCE: u8 = 6;
+/// Since this version members take part in a [`scan`].
+pub const SCANS_SINCE: u8 = 6;
 /// Since this version backups report their disk space.
 pub const BACKUP_ROOM_SINCE: u8 = 6;
 /// The first version that transfers partitions in log order.

@@ -4,6 +4,7 @@
 
 use super::PartitionSet;
 use super::progress::{Probes, ProgressReport};
+use super::scan;
 use serde::{Deserialize, Serialize};
 
 /// The body of a [`Message::Notice`](super::Message::Notice). Times are cluster time in nanoseconds.
@@ -67,6 +68,10 @@ pub enum Notice {
     CheckCopies(CopiesQuery),
     /// The answer to [`Notice::CheckCopies`].
     Copies(Copies),
+    /// A step of a scan, with the sender's token. It is resent until answered.
+    Scan(u64, scan::Request),
+    /// The answer to [`Notice::Scan`].
+    Scanned(u64, scan::Response),
 }
 
 /// What is left of a damaged directory's state.

@@ -10,6 +10,7 @@ use crate::log::{Location, slot_name};
 use crate::metrics::Metric;
 use crate::outbox::{ColdRead, Outbox};
 use crate::peer::Message;
+use crate::requests::scan::Scanner;
 use crate::requests::shared::cold::{Parked, ParkedFrame, WAITERS_MAX};
 use crate::time::{Duration, Instant};
 use violet_client::Key;
@@ -43,6 +44,10 @@ impl Node {
     /// operation that waits for it. Any thread may call this; it never blocks.
     pub fn on_cold_read(&self, now: Instant, read: &ColdRead, bytes: Option<&[u8]>, outbox: &mut Outbox) {
         outbox.count(Metric::ColdReads);
+        if Scanner::has_asked_for(read) {
+            return self
+                .serve(now, outbox, |requests, turn| requests.scanner().on_cold_read(turn, read, bytes));
+        }
         let partition = self.view.load().partition_of(read.key.as_bytes());
         self.replica.on_read(partition, &read.key, &read.value, bytes);
         let Some(token) = read.waiter else { return };

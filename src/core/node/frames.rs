@@ -203,6 +203,7 @@ impl Node {
         peer.lateness.on_echo(turn.now, stamp, self.requests.ack_timeout() + peer.round_trip());
     }
 
+    #[inline(never)]
     fn on_notice(&self, turn: &mut Turn<'_>, from: u16, body: &[u8]) {
         let sender = turn.view.member(from);
         match Notice::decode(body) {
@@ -224,6 +225,13 @@ impl Node {
                 }
             }
             Some(Notice::CheckCopies(query)) => self.on_check_copies(turn, from, query),
+            Some(Notice::Scan(token, request)) => {
+                self.requests.scanner().on_request(turn, from, token, request)
+            }
+            Some(Notice::Scanned(token, response)) => {
+                sender.peer.reachability.reset();
+                self.requests.scanner().on_response(turn, from, token, response);
+            }
             Some(Notice::Copies(copies)) => self.on_copies(sender.id, copies),
             Some(Notice::HintRefused(key, time, writer)) => {
                 if Key::parse(&key)

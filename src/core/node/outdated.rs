@@ -15,6 +15,7 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::peer::notice::{GcHistory, Notice};
 use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet};
+use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::completeness::group_by_origin;
 use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::SyncReason;
@@ -22,9 +23,6 @@ use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A replica that counts as in sync may still lack a delete for this long, until anti-entropy repairs it.
-pub(super) const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
 
 /// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
 pub(super) const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@
 
 use super::Node;
 use super::absences::{Absence, Absences, Cause, Coverage, OUTAGE_MIN, Stage};
-use super::outdated::{LATE_DISCARD_PAUSE, REPAIRED_WITHIN};
+use super::outdated::LATE_DISCARD_PAUSE;
 use super::sweep::COLLECTING_WITHIN;
 use crate::cluster::{Member, Turn};
 use crate::events::Level;
@@ -16,6 +16,7 @@ use crate::ids::MemberId;
 use crate::peer::PRUNING_SINCE;
 use crate::peer::notice::{Notice, ReturnHistory, ReturnQuery};
 use crate::replica::anti_entropy::Verdict;
+use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::FullySynced;
 use crate::time::{Duration, Instant};

@@ -7,11 +7,14 @@
 
 use crate::ids::MemberId;
 use crate::peer::PartitionSet;
+use crate::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+/// A replica that counts as in sync may still lack a write for this long, until anti-entropy repairs it.
+pub(crate) const REPAIRED_WITHIN: Duration = Duration::from_secs(330);
 /// Origins this close, in nanoseconds, are sent and persisted as the latest of them. A later origin is always safe.
 const ORIGIN_PRECISION: u64 = 5_000_000_000;
 /// With more groups of origins than this, the oldest are merged.
@@ -28,6 +31,8 @@ pub struct Completeness {
     refused_until: AtomicU64,
     /// See [`Completeness::is_salvaged`].
     is_salvaged: AtomicBool,
+    /// See [`Completeness::losses`].
+    losses: Mutex<BTreeMap<u16, u64>>,
     orphans: Mutex<Orphans>,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
@@ -103,6 +108,18 @@ impl Completeness {
 
     pub(super) fn note_refused(&self, time: u64) {
         self.refused_until.fetch_max(time, Ordering::Relaxed);
+    }
+
+    /// How often this process has dropped live keys of a partition, after a handoff or for lack of memory.
+    #[must_use]
+    pub fn losses(&self, partition: u16) -> u64 {
+        self.losses.lock().get(&partition).copied().unwrap_or(0)
+    }
+
+    /// Call it before they are dropped.
+    #[cold]
+    pub(super) fn note_loss(&self, partition: u16) {
+        *self.losses.lock().entry(partition).or_default() += 1;
     }
 
     /// Starts a new line of descent for all copies, because they know nothing of the cluster that this node is joining.

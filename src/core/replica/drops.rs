@@ -24,6 +24,7 @@ impl Replica {
     pub fn drop_partition(&self, partition: u16) -> bool {
         let allowance = self.drops.0.load(Relaxed);
         if 0 < allowance {
+            self.completeness.note_loss(partition);
             self.engine.detach_partition(partition);
             self.free_dropped(allowance);
         }

@@ -14,6 +14,7 @@ pub mod import;
 pub mod listing;
 pub mod log_scan;
 mod logging;
+pub mod names;
 pub mod numbers;
 pub mod prune;
 pub mod reclaim;

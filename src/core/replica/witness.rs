@@ -5,7 +5,7 @@
 //! message is in flight. [`crate::requests::available::front_end::fast_path`] resolves witnessed writes.
 
 use crate::ids::{Form, Generation, MemberId, RequestKey, Version};
-use crate::peer::Write;
+use crate::peer::{PartitionSet, Write};
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
 use ahash::RandomState;
@@ -103,6 +103,11 @@ impl Witnesses {
     #[inline]
     pub fn awaits(&self, key: &Key) -> bool {
         !self.is_empty() && self.by_key.lock().contains_key(key)
+    }
+
+    /// The partitions that have such a key.
+    pub fn partitions(&self, partition_of: impl Fn(&Key) -> u16) -> PartitionSet {
+        self.by_key.lock().keys().map(partition_of).collect()
     }
 
     /// Keeps a write, unless memory is short. One that is kept already stays as it is, and it is said whether it is the

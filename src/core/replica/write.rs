@@ -137,6 +137,9 @@ impl Replica {
         let is_merge =
             || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
         if outcome == WriteOutcome::NoSpace && !is_merge() {
+            if self.meta(partition, &write.key).is_some_and(|meta| !meta.removed) {
+                self.completeness.note_loss(partition);
+            }
             self.forget_record(partition, &write.key, write.version);
         }
         outcome

@@ -7,6 +7,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `entry` | Takes requests from clients and submits them as operations |
+//! | [`scan`] | Lists key names, in either protocol |
 //! | `protocol` | Selects one of the next two |
 //! | [`available`], [`strict`] | Route, admit, deduplicate and replicate |
 //! | [`shared`] | Evaluates, stores, reads, commits and replies |
@@ -22,6 +23,7 @@ pub mod available;
 mod entry;
 pub mod op;
 mod protocol;
+pub mod scan;
 pub mod shared;
 pub mod strict;
 

@@ -9,6 +9,7 @@ use violet::peer::greeting::{Accord, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use violet::peer::notice::Notice;
+use violet::peer::scan::{CopyReport, Coverage, ListRequest, Part, Request, Response, Survey};
 use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
 use violet::requests::strict::chains::Chains;
 use violet::requests::strict::message::{Body, Write as StrictWrite};
@@ -232,6 +233,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
             seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
         }
     }
+    for notice in scan_notices() {
+        let mut body = encoded(|out| push_answered(out, [].into_iter()));
+        Message::Notice(&notice.encode()).encode(&mut body);
+        seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
+    }
     let greeting = Greeting {
         asks: 1,
         answers: 2,
@@ -255,4 +261,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
     }
     seeds.extend(gossip::seeds().iter().map(|packet| tagged(GOSSIP, packet)));
     seeds
+}
+
+fn scan_notices() -> [Notice; 4] {
+    let copy = CopyReport { partition: 1, coverage: Coverage::Partial, stamp: 2, root: 3 };
+    let part = Part { partition: 1, names: vec![b"name".to_vec()], next: Some(2) };
+    [
+        Notice::Scan(1, Request::Survey(2..3)),
+        Notice::Scan(
+            1,
+            Request::List(ListRequest { prefix: b"na".to_vec(), copies: vec![(1, 2)], position: 3 }),
+        ),
+        Notice::Scanned(1, Response::Survey(Survey { copies: vec![copy], hinted: vec![4] })),
+        Notice::Scanned(1, Response::Listed(vec![part])),
+    ]
 }

@@ -1,13 +1,14 @@
 //! Requests and replies in both client formats, and the structured values in replies.
 
 use super::{VALUE, chunks, encoded, flip_bit, key, push_chunk, tagged};
+use violet::requests::scan::cursor::Cursor;
 use violet_client::placement::Pages;
 use violet_client::wire::access::{Proof, RefusalReply, Seal, Sealed};
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::wire::placement::{Page, TableMember, TableShape, encode_page};
 use violet_client::wire::protobuf::{self, Envelope};
 use violet_client::wire::text_parts::{self, Reassembly};
-use violet_client::wire::{self, Accept, DropReason, Rejected};
+use violet_client::wire::{self, Accept, DropReason, Rejected, scan};
 use violet_client::{
     AccessKey, Context, Format, MessageId, Operation, Refusal, Request, Response, Siblings, Status,
 };
@@ -28,6 +29,9 @@ const REFUSAL: u8 = 8;
 const TEXT_PARTS: u8 = 9;
 const ITEM: u8 = 10;
 const ITEM_PAYLOAD: u8 = 11;
+const SCAN: u8 = 12;
+const SCAN_PAYLOAD: u8 = 13;
+const SCAN_PAGE: u8 = 14;
 
 pub fn check(input: &[u8]) -> Option<()> {
     match input {
@@ -57,8 +61,22 @@ pub fn check(input: &[u8]) -> Option<()> {
         }
         [ITEM, datagram @ ..] => check_item(Format::Raw, datagram),
         [ITEM_PAYLOAD, payload @ ..] => check_item(Format::Protobuf, &envelope(payload)),
+        [SCAN, datagram @ ..] => check_scan(Format::Raw, datagram),
+        [SCAN_PAYLOAD, payload @ ..] => check_scan(Format::Protobuf, &envelope(payload)),
+        [SCAN_PAGE, field @ ..] => {
+            scan::Page::decode(field).map(|page| assert_eq!(encoded(|out| page.encode(out)), field))
+        }
         _ => None,
     }
+}
+
+fn check_scan(format: Format, datagram: &[u8]) -> Option<()> {
+    const PARTITIONS: u16 = 2_048;
+    let query = scan::Query::decode(format, datagram).ok()?;
+    assert_eq!(scan::Query::decode(format, &encoded(|out| query.encode(format, ID, out))), Ok(query));
+    let cursor = Cursor::decode(query.cursor, PARTITIONS)?;
+    assert!(query.cursor.is_empty() || cursor.encode(PARTITIONS) == query.cursor);
+    Some(())
 }
 
 fn check_item(format: Format, datagram: &[u8]) -> Option<()> {
@@ -159,6 +177,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let [raw, protobuf] = FORMATS.map(|format| encoded(|out| command.encode(format, ID, out)));
         seeds.extend([tagged(ITEM, &raw), tagged(ITEM_PAYLOAD, payload(&protobuf))]);
     }
+    // This cursor is inside a partition, and has one source.
+    let query = scan::Query { cursor: &[1; 25], prefix: b"user:" };
+    let [raw, protobuf] = FORMATS.map(|format| encoded(|out| query.encode(format, ID, out)));
+    let page = encoded(|out| scan::Page { cursor: query.cursor, names: vec![b"a", b"bc"] }.encode(out));
+    seeds.extend([tagged(SCAN, &raw), tagged(SCAN_PAYLOAD, payload(&protobuf)), tagged(SCAN_PAGE, &page)]);
     let success = Response::of_status(ID, Status::Success);
     for (operation, reply) in [
         (Operation::Get { key }, Response { value: Some(VALUE), ..success }),

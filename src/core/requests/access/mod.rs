@@ -229,7 +229,7 @@ impl Access {
                     | Operation::GetPlacement { .. }
                     | Operation::GetSiblings { .. }
                     | Operation::PutWithContext { .. }
-                    | Operation::Unknown(batch::COMMAND)
+                    | Operation::Unknown(batch::COMMAND | wire::scan::COMMAND)
             )
         );
         if is_extension

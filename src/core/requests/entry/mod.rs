@@ -10,6 +10,7 @@ pub use commands::NodeRequest;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::protocol::{InProgress, Protocol};
+use crate::requests::scan::{Scanner, Scans};
 use crate::requests::shared::Shared;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ pub struct Requests {
     pub shared: Arc<Shared>,
     /// Runs the operations.
     pub protocol: Protocol,
+    /// The scans in progress.
+    pub scans: Box<Scans>,
     /// The operating system's process id.
     pub pid: u32,
 }
@@ -42,13 +45,18 @@ impl Requests {
     #[must_use]
     pub fn in_progress(&self) -> InProgress {
         let InProgress { writes, reads } = self.protocol.in_progress();
-        InProgress { writes, reads: reads + self.shared.batches.len() }
+        InProgress { writes, reads: reads + self.shared.batches.len() + self.scans.unanswered() }
     }
 
     /// Requests that wait for other members. Counted from the tables, so that the ledger can be checked against it.
     #[must_use]
     pub fn unanswered(&self) -> usize {
-        self.protocol.unanswered() + self.shared.batches.len()
+        self.protocol.unanswered() + self.shared.batches.len() + self.scans.unanswered()
+    }
+
+    #[inline]
+    pub(crate) fn scanner(&self) -> Scanner<'_> {
+        Scanner { scans: &self.scans, shared: &self.shared, strict: self.protocol.strict() }
     }
 
     /// The time beyond the RTT after which a member's response is late.

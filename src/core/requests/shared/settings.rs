@@ -1,6 +1,8 @@
 //! The settings of the request path, in the units that it uses.
 
-use crate::config::{BatchExecution, Config, Consistency, FanOut, ReadRule, ReplyMode, WriteRule};
+use crate::config::{
+    BatchExecution, Config, Consistency, FanOut, ReadRule, ReplyMode, ScanAccess, WriteRule,
+};
 use crate::replica::state::timeouts;
 use crate::time::Duration;
 use violet_client::wire::Accept;
@@ -19,6 +21,7 @@ pub struct Settings {
     pub(crate) fan_out: FanOut,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) batch_execution: BatchExecution,
+    pub(crate) scan: ScanAccess,
     pub(crate) accept: Accept,
     pub(crate) hint_after: Duration,
     pub(crate) hedge_after: Duration,
@@ -52,6 +55,7 @@ impl Settings {
             fan_out: config.fan_out,
             reply_mode: config.reply_mode,
             batch_execution: config.batch_execution,
+            scan: config.scan,
             accept: match config.protocol {
                 crate::config::Protocol::Auto => Accept::Auto,
                 crate::config::Protocol::Raw => Accept::Raw,

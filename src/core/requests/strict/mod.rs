@@ -48,6 +48,7 @@ mod resume;
 mod retries;
 mod rivals;
 mod routing;
+mod scans;
 mod sessions;
 mod slots;
 mod space;

@@ -1,0 +1,90 @@
+//! The cursor of a scan. Clients can forge one, which gives them nothing that a scan from the start would not.
+//!
+//! ```text
+//! 1(1) partition(2) width(2) position(8), then for each source: member(8) stamp(4)
+//! ```
+
+use crate::ids::MemberId;
+use crate::peer::scan::Stamp;
+use std::ops::Range;
+
+/// The partitions of one page. Their survey takes about as many bytes as a page.
+pub const WIDTH_MAX: u16 = 512;
+/// The members that list for one page, and so the sources of one partition: twice the most replicas.
+pub const SOURCES_MAX: usize = 14;
+
+const LAYOUT: u8 = 1;
+
+/// Where a scan continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// All earlier partitions are done.
+    pub(super) partition: u16,
+    /// How many partitions are expected to fill a page.
+    pub(super) width: u16,
+    /// The copies of `partition` that remain to be listed; none before its survey.
+    pub(super) sources: Vec<Source>,
+    /// The engine's cursor in the first of them.
+    pub(super) position: u64,
+}
+
+/// A copy that a survey has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) member: MemberId,
+    pub(super) stamp: Stamp,
+}
+
+impl Cursor {
+    /// The start of a partition.
+    pub(super) fn at(partition: u16, width: u16) -> Self {
+        Self { partition, width: width.clamp(1, WIDTH_MAX), sources: Vec::new(), position: 0 }
+    }
+
+    /// The partitions to survey next.
+    pub(super) fn window(&self, partitions: u16) -> Range<u16> {
+        self.partition..partitions.min(self.partition + self.width)
+    }
+
+    /// Decodes the cursor of a request, for a cluster with this many partitions.
+    #[must_use]
+    pub fn decode(bytes: &[u8], partitions: u16) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::at(0, WIDTH_MAX));
+        }
+        let (partition, rest) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        let (width, rest) = rest.split_first_chunk()?;
+        let (position, mut rest) = rest.split_first_chunk()?;
+        let mut sources = Vec::new();
+        while !rest.is_empty() {
+            let (member, after) = rest.split_first_chunk()?;
+            let (stamp, after) = after.split_first_chunk()?;
+            sources.push(Source {
+                member: MemberId(u64::from_le_bytes(*member)),
+                stamp: Stamp::from_le_bytes(*stamp),
+            });
+            rest = after;
+        }
+        let (partition, width) = (u16::from_le_bytes(*partition), u16::from_le_bytes(*width));
+        let is_valid =
+            partition < partitions && (1..=WIDTH_MAX).contains(&width) && sources.len() <= SOURCES_MAX;
+        is_valid.then_some(Self { partition, width, sources, position: u64::from_le_bytes(*position) })
+    }
+
+    /// The cursor of a page, which is empty after the last partition.
+    #[must_use]
+    pub fn encode(&self, partitions: u16) -> Vec<u8> {
+        if self.partition == partitions {
+            return Vec::new();
+        }
+        let mut bytes = vec![LAYOUT];
+        bytes.extend(self.partition.to_le_bytes());
+        bytes.extend(self.width.to_le_bytes());
+        bytes.extend(self.position.to_le_bytes());
+        for Source { member, stamp } in &self.sources {
+            bytes.extend(member.0.to_le_bytes());
+            bytes.extend(stamp.to_le_bytes());
+        }
+        bytes
+    }
+}

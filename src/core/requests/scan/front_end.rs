@@ -1,0 +1,282 @@
+//! Runs one page of a scan by scatter-gather: a survey, the listings that its plan asks for, and the reply.
+//!
+//! A page inside a partition skips the survey, because its cursor has the plan. If that source is gone, the partition starts over.
+//!
+//! Invariant: the loss ledger counts each request once, when it leaves the table for good.
+
+use super::Scanner;
+use super::cursor::Cursor;
+use super::merge::{Listings, Merged, merge};
+use super::plan::{Obstacle, Plan, Surveys};
+use crate::cluster::Turn;
+use crate::config::ScanAccess;
+use crate::ids::{MemberId, RequestKey, Token};
+use crate::metrics::Metric;
+use crate::peer::notice::Notice;
+use crate::peer::scan::{ListRequest, Request, Response};
+use crate::peer::{Message, SCANS_SINCE};
+use crate::requests::op::Client;
+use crate::requests::shared::batch::Batch;
+use crate::requests::shared::pending::Next;
+use crate::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use violet_client::wire::batch::pieces::{self, Overflow};
+use violet_client::wire::scan::{DISABLED, INCOMPLETE, Page, Query};
+use violet_client::{Status, Value, wire};
+
+/// The pages in progress on one node. Further requests are shed.
+pub const PAGES_MAX: usize = 64;
+/// The time beyond the RTT after which a request is resent, or a survey that has met an obstacle is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// An obstacle is reported only after this long, which outlasts a failover or a false suspicion.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// A page that still waits for a member after this long is given up.
+const PAGE_MAX: Duration = Duration::from_secs(3);
+
+/// A client's request for a page.
+#[derive(Debug)]
+pub(super) struct PageOp {
+    client: Client,
+    request: RequestKey,
+    started: Instant,
+    prefix: Vec<u8>,
+    cursor: Cursor,
+    step: Step,
+    /// The requests of this step that have no response yet.
+    waiting: BTreeMap<MemberId, Request>,
+    /// In sync mode, the log offset that this node's own listing depends on.
+    required: u64,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// It is new, or has met an obstacle.
+    Idle,
+    Survey(Surveys),
+    List {
+        plan: Plan,
+        listings: Listings,
+        is_unreadable: bool,
+    },
+}
+
+impl PageOp {
+    fn take(&mut self, from: MemberId, response: Response) {
+        if self.waiting.remove(&from).is_none() {
+            return;
+        }
+        match (&mut self.step, response) {
+            (Step::Survey(surveys), Response::Survey(survey)) => _ = surveys.insert(from, survey),
+            (Step::List { listings, .. }, Response::Listed(parts)) => _ = listings.insert(from, parts),
+            (Step::List { is_unreadable, .. }, Response::Unreadable) => *is_unreadable = true,
+            // A response of the wrong kind counts as none.
+            (Step::Idle | Step::Survey(_) | Step::List { .. }, _) => {}
+        }
+    }
+}
+
+impl Scanner<'_> {
+    /// Handles a client's datagram.
+    pub(crate) fn on_query(&self, turn: &mut Turn<'_>, client: &Client, datagram: &[u8]) {
+        let (shared, pages, request) = (self.shared, &self.scans.pages, RequestKey::of(datagram));
+        if !shared.states.condition().has_joined() {
+            return shared.refuse_before_join(turn, client);
+        }
+        let (prefix, cursor) = match self.admit(turn, client, datagram) {
+            Ok(query) => query,
+            Err(status) => return shared.answer_status(turn, client, status),
+        };
+        if pages.find(|op| op.request == request && op.client.reply_to == client.reply_to).is_some() {
+            return turn.outbox.count(Metric::DroppedDuplicate);
+        }
+        if pages.is_full() {
+            return shared.shed(turn, client, Metric::ShedPending);
+        }
+        let (step, waiting) = (Step::Idle, BTreeMap::new());
+        let op = PageOp {
+            client: *client,
+            request,
+            started: turn.now,
+            prefix,
+            cursor,
+            step,
+            waiting,
+            required: 0,
+        };
+        self.end_step(turn, Box::new(op));
+    }
+
+    /// The prefix and the cursor of a valid request.
+    fn admit(&self, turn: &Turn<'_>, client: &Client, datagram: &[u8]) -> Result<(Vec<u8>, Cursor), Status> {
+        let is_allowed = match self.shared.settings.scan {
+            ScanAccess::On => true,
+            ScanAccess::Auto | ScanAccess::Off => false,
+        };
+        if !is_allowed {
+            return Err(DISABLED);
+        }
+        let query = Query::decode(client.format, datagram)?;
+        Ok((
+            query.prefix.to_vec(),
+            Cursor::decode(query.cursor, turn.view.partitions()).ok_or(Status::Malformed)?,
+        ))
+    }
+
+    pub(crate) fn on_response(&self, turn: &mut Turn<'_>, from: u16, token: Token, response: Response) {
+        let (member, required) = (turn.view.member(from).id, self.shared.required(turn));
+        let updated = self.scans.pages.update(token, |op| {
+            op.take(member, response);
+            op.required = op.required.max(required);
+            (if op.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
+        });
+        match updated {
+            Some(((), Some(op))) => self.end_step(turn, op),
+            Some(((), None)) => {}
+            None => turn.outbox.count(Metric::PeerUnexpected),
+        }
+    }
+
+    pub(super) fn on_page_timeout(&self, turn: &mut Turn<'_>, token: Token) {
+        let Some(((), Some(op))) = self.scans.pages.update(token, |_| (Next::Remove, ())) else { return };
+        if PAGE_MAX <= turn.now.since(op.started) {
+            // A master that is cut off from its backups passes the survey, but finishes no listing.
+            let is_cut_off =
+                self.strict.is_some_and(|strict| !strict.known_chain(op.cursor.partition).can_recover);
+            return self.on_obstacle(
+                turn,
+                op,
+                if is_cut_off { Obstacle::Incomplete } else { Obstacle::Transient },
+            );
+        }
+        self.ask(turn, token, op);
+    }
+
+    /// Continues a page that waits for no member.
+    fn end_step(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>) {
+        let is_inside_partition = !op.cursor.sources.is_empty();
+        match std::mem::replace(&mut op.step, Step::Idle) {
+            Step::Idle if is_inside_partition => {
+                let (plan, first) = (vec![op.cursor.sources.clone()], op.cursor.sources[0]);
+                let copies = vec![(op.cursor.partition, first.stamp)];
+                let request = ListRequest { prefix: op.prefix.clone(), copies, position: op.cursor.position };
+                self.begin_listings(turn, op, plan, [(first.member, request)].into());
+            }
+            Step::Idle => self.begin_survey(turn, op),
+            Step::Survey(surveys) => {
+                match self.plan(turn, op.cursor.window(turn.view.partitions()), &surveys) {
+                    Ok(plan) => {
+                        let requests = list_requests(&op, &plan);
+                        self.begin_listings(turn, op, plan, requests);
+                    }
+                    Err(obstacle) => self.on_obstacle(turn, op, obstacle),
+                }
+            }
+            Step::List { plan, listings, is_unreadable } => match merge(&op.cursor, &plan, &listings) {
+                Some(page) => self.answer(turn, &op, page),
+                None if is_unreadable => self.on_obstacle(turn, op, Obstacle::Incomplete),
+                None if is_inside_partition => self.begin_survey(turn, op),
+                None => self.on_obstacle(turn, op, Obstacle::Transient),
+            },
+        }
+    }
+
+    fn begin_survey(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>) {
+        op.cursor = Cursor::at(op.cursor.partition, op.cursor.width);
+        let window = op.cursor.window(turn.view.partitions());
+        let members = self.members_to_survey(turn, window.clone());
+        op.waiting = members.into_iter().map(|member| (member, Request::Survey(window.clone()))).collect();
+        op.step = Step::Survey(Surveys::new());
+        self.ask(turn, self.new_token(), op);
+    }
+
+    fn begin_listings(
+        &self,
+        turn: &mut Turn<'_>,
+        mut op: Box<PageOp>,
+        plan: Plan,
+        requests: BTreeMap<MemberId, ListRequest>,
+    ) {
+        op.waiting = requests.into_iter().map(|(member, request)| (member, Request::List(request))).collect();
+        op.step = Step::List { plan, listings: Listings::new(), is_unreadable: false };
+        self.ask(turn, self.new_token(), op);
+    }
+
+    /// Sends the open requests of a step, and gives up on those for unavailable members.
+    fn ask(&self, turn: &mut Turn<'_>, token: Token, mut op: Box<PageOp>) {
+        let (view, mut requests) = (turn.view, Vec::new());
+        let is_available = |index: &u16| match self.strict {
+            Some(_) => turn.is_usable(*index),
+            None => view.is_available(*index, turn.now, turn.suspect_after),
+        };
+        op.waiting.retain(|member, request| {
+            let index = view.index_of(*member).filter(is_available);
+            requests.extend(index.map(|index| (index, request.clone())));
+            index.is_some()
+        });
+        if requests.is_empty() {
+            return self.end_step(turn, op);
+        }
+        if requests.iter().any(|(to, _)| (1..SCANS_SINCE).contains(&view.member(*to).peer.newest_frames())) {
+            return self.on_obstacle(turn, op, Obstacle::OldMember);
+        }
+        let deadline = turn.now + RETRY_AFTER + turn.farthest(op.waiting.keys().copied());
+        self.scans.pages.insert(token, deadline, op);
+        for (to, request) in requests {
+            let peer = &view.member(to).peer;
+            if to == view.me() {
+                self.on_request(turn, to, token, request);
+            } else if self.shared.link.speaks(peer, SCANS_SINCE) {
+                peer.note_asked(turn.now);
+                self.send(turn, to, &Notice::Scan(token, request));
+            } else {
+                // Its release is not known yet.
+                self.shared.send(turn, to, &Message::Ping);
+            }
+        }
+    }
+
+    fn on_obstacle(&self, turn: &mut Turn<'_>, op: Box<PageOp>, obstacle: Obstacle) {
+        let status = match obstacle {
+            Obstacle::OldMember => Status::UnknownCommand,
+            Obstacle::Transient | Obstacle::Incomplete if turn.now.since(op.started) < REPORT_AFTER => {
+                return self.scans.pages.insert(self.new_token(), turn.now + RETRY_AFTER, op);
+            }
+            Obstacle::Transient => return self.shared.shed(turn, &op.client, Metric::DroppedUnavailable),
+            Obstacle::Incomplete => INCOMPLETE,
+        };
+        turn.outbox.count(Metric::ScansFailed);
+        self.shared.answer_status(turn, &op.client, status);
+    }
+
+    fn answer(&self, turn: &mut Turn<'_>, op: &PageOp, Merged { names, next }: Merged<'_>) {
+        let (client, mut bytes) = (&op.client, Vec::new());
+        Page { cursor: &next.encode(turn.view.partitions()), names }.encode(&mut bytes);
+        let value = Some(Value { bytes: &bytes, version: 0 });
+        let response = wire::Response { value, ..wire::Response::of_status(client.id, Status::Success) };
+        turn.outbox.require(op.required);
+        turn.outbox.count(Metric::ScanPages);
+        if pieces::batch_id_of(client.id).is_none() {
+            return self.shared.answer(turn, client, &response);
+        }
+        // The reply to a limited read is that of a batch of one.
+        let mut batch = Batch::new(op.request.short(), *client, Overflow::Cut, 1);
+        batch.take(0, |out| wire::encode_response(client.format, &response, out));
+        self.shared.await_replies(turn, batch);
+    }
+
+    fn new_token(&self) -> Token {
+        self.scans.pages.token().wrapping_add(self.scans.first_token)
+    }
+}
+
+/// What each member must list for a new plan.
+fn list_requests(op: &PageOp, plan: &Plan) -> BTreeMap<MemberId, ListRequest> {
+    let mut requests = BTreeMap::new();
+    for (partition, sources) in (op.cursor.partition..).zip(plan) {
+        for source in sources {
+            let empty = || ListRequest { prefix: op.prefix.clone(), ..ListRequest::default() };
+            requests.entry(source.member).or_insert_with(empty).copies.push((partition, source.stamp));
+        }
+    }
+    requests
+}

@@ -1,0 +1,174 @@
+//! Chooses the copies to list, from the members' surveys.
+//!
+//! Invariant: the sources of a partition have every key that a GET could have found during the survey.
+
+use super::Scanner;
+use super::cursor::{SOURCES_MAX, Source};
+use crate::cluster::Turn;
+use crate::config::WriteRule;
+use crate::ids::MemberId;
+use crate::peer::scan::{CopyReport, Coverage, Survey};
+use crate::replica::state::Network;
+use crate::requests::strict::Strict;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The sources of consecutive partitions. Each has at least one.
+pub(super) type Plan = Vec<Vec<Source>>;
+pub(super) type Surveys = BTreeMap<MemberId, Survey>;
+
+/// Why a partition cannot be listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// A sync, handoff or failover must end first.
+    Transient,
+    /// Some of its keys may be on no reachable member.
+    Incomplete,
+    /// A member's release has no scans.
+    OldMember,
+}
+
+impl Scanner<'_> {
+    /// The members whose surveys a plan needs. In the default mode any member may have hints or know of an orphan.
+    pub(super) fn members_to_survey(&self, turn: &Turn<'_>, window: Range<u16>) -> BTreeSet<MemberId> {
+        match self.strict {
+            Some(strict) => {
+                window.flat_map(|partition| strict.known_chain(partition).members).map(MemberId).collect()
+            }
+            None => turn.view.members().iter().map(|member| member.id).collect(),
+        }
+    }
+
+    /// Plans the window up to its first obstacle, which is an error only at the start.
+    pub(super) fn plan(
+        &self,
+        turn: &Turn<'_>,
+        window: Range<u16>,
+        surveys: &Surveys,
+    ) -> Result<Plan, Obstacle> {
+        if self.strict.is_none() {
+            self.check_connected(turn, surveys)?;
+        }
+        let (mut plan, mut listing) = (Plan::new(), BTreeSet::new());
+        for partition in window {
+            let sources = match self.strict {
+                Some(strict) => self.choose_tail(strict, partition, surveys),
+                None => self.choose_copies(turn, partition, surveys, &listing),
+            };
+            listing.extend(sources.iter().flatten().map(|source| source.member));
+            match sources {
+                Ok(sources) if listing.len() <= SOURCES_MAX => plan.push(sources),
+                _ if !plan.is_empty() => break,
+                Ok(_) => return Err(Obstacle::Transient),
+                Err(obstacle) => return Err(obstacle),
+            }
+        }
+        Ok(plan)
+    }
+
+    /// A side without a majority must assume that the others are running, and have keys that it lacks.
+    fn check_connected(&self, turn: &Turn<'_>, surveys: &Surveys) -> Result<(), Obstacle> {
+        let condition = self.shared.states.condition();
+        if !condition.has_joined() || condition.is_fenced() {
+            return Err(Obstacle::Transient);
+        }
+        let placed = turn.view.current().ids();
+        let is_ejected = |id: MemberId| {
+            turn.view
+                .index_of(id)
+                .is_some_and(|it| turn.is_usable(it) && turn.view.member(it).peer.member_status().ejected)
+        };
+        let reached = placed.iter().filter(|id| surveys.contains_key(id) || is_ejected(**id)).count();
+        let has_majority = placed.len() < 2 * reached && condition.network != Network::Minority;
+        if has_majority || inject!(self.shared.replica, scans_need_no_other_member) {
+            Ok(())
+        } else {
+            Err(Obstacle::Incomplete)
+        }
+    }
+
+    fn choose_tail(
+        &self,
+        strict: &Strict,
+        partition: u16,
+        surveys: &Surveys,
+    ) -> Result<Vec<Source>, Obstacle> {
+        let chain = strict.known_chain(partition);
+        let vouches = |member: &&u64| {
+            let copy = surveys.get(&MemberId(**member)).and_then(|survey| copy_in(survey, partition));
+            copy.is_some_and(|copy| copy.stamp == chain.stamp)
+        };
+        let holds = chain.members.iter().all(|member| vouches(&member))
+            || inject!(self.shared.replica, scans_need_no_other_member);
+        match chain.members.iter().rfind(vouches) {
+            Some(tail) if holds => Ok(vec![Source { member: MemberId(*tail), stamp: chain.stamp }]),
+            _ if chain.can_recover => Err(Obstacle::Transient),
+            _ => Err(Obstacle::Incomplete),
+        }
+    }
+
+    /// The best copy, and every current one that differs. Among equals it prefers this node, then those that are `listing`.
+    fn choose_copies(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        surveys: &Surveys,
+        listing: &BTreeSet<MemberId>,
+    ) -> Result<Vec<Source>, Obstacle> {
+        let mut copies: Vec<(MemberId, CopyReport)> = surveys
+            .iter()
+            .filter_map(|(member, survey)| Some((*member, copy_in(survey, partition)?)))
+            .collect();
+        if copies.iter().any(|(_, copy)| copy.coverage == Coverage::Orphaned) {
+            return Err(Obstacle::Incomplete);
+        }
+        // A stale copy is not listed, so the targets of its hints must receive them first.
+        let stale = copies.iter().filter(|(_, copy)| copy.coverage == Coverage::Stale && copy.root != 0);
+        let hinted: Vec<u64> = stale.flat_map(|(member, _)| surveys[member].hinted.iter().copied()).collect();
+        let awaits_hints = |member: &MemberId| {
+            hinted.contains(&member.0) && !inject!(self.shared.replica, scans_ignore_hints)
+        };
+        let coverage_of = |replica: &u16| {
+            let (member, copy) =
+                copies.iter().find(|(member, _)| *member == turn.view.member(*replica).id)?;
+            Some(if awaits_hints(member) { Coverage::Stale } else { copy.coverage })
+        };
+        let layouts = [turn.view.replicas_of(partition), turn.view.oldest_replicas(partition)]
+            .map(|replicas| replicas.iter().map(coverage_of).collect::<Vec<_>>());
+        if !layouts.iter().any(|replicas| have_every_key(replicas, self.shared.settings.write_rule)) {
+            let is_syncing = layouts.iter().any(|replicas| replicas.contains(&Some(Coverage::Stale)));
+            return Err(if is_syncing { Obstacle::Transient } else { Obstacle::Incomplete });
+        }
+        let me = turn.view.member(turn.view.me()).id;
+        copies.retain(|(_, copy)| copy.coverage.is_current());
+        copies.sort_by_key(|(member, copy)| {
+            (awaits_hints(member), copy.coverage, *member != me, !listing.contains(member))
+        });
+        let mut roots = BTreeSet::new();
+        copies.retain(|(_, copy)| (roots.is_empty() || copy.root != 0) && roots.insert(copy.root));
+        if inject!(self.shared.replica, scans_list_one_copy) {
+            copies.truncate(1);
+        }
+        Ok(copies.into_iter().map(|(member, copy)| Source { member, stamp: copy.stamp }).collect())
+    }
+}
+
+/// Whether every acknowledged write is on one of these replicas of a layout. Those that have not answered are `None`.
+fn have_every_key(replicas: &[Option<Coverage>], rule: WriteRule) -> bool {
+    let count = |worst: Coverage| replicas.iter().flatten().filter(|coverage| **coverage <= worst).count();
+    let needed = match rule {
+        WriteRule::AllLive => 1,
+        WriteRule::Quorum => replicas.len() / 2 + 1,
+        WriteRule::One => replicas.len(),
+    };
+    !replicas.is_empty()
+        && (needed <= count(Coverage::Complete) || count(Coverage::Partial) == replicas.len())
+}
+
+fn copy_in(survey: &Survey, partition: u16) -> Option<CopyReport> {
+    survey
+        .copies
+        .binary_search_by_key(&partition, |copy| copy.partition)
+        .ok()
+        .map(|index| survey.copies[index])
+}
