@@ -3,6 +3,8 @@
 mod blocking;
 #[cfg(feature = "cli")]
 mod command_line;
+#[cfg(all(feature = "cli", target_os = "linux"))]
+mod conformance;
 mod items;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 mod languages;

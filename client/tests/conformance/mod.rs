@@ -1,0 +1,199 @@
+//! One table of cases for all native clients, against four real nodes that require a client key.
+//!
+//! An adapter turns a request line into one call of its client, and the result into a reply line. It holds no expectations. Keys,
+//! values and prefixes are hex, or `-` if empty; a TTL is milliseconds or `none`.
+//!
+//! ```text
+//! get K                                    value V | missing
+//! get_item K                               item V TOKEN TTL | missing
+//! set|add|replace K V TTL                  stored TOKEN | exists | missing
+//! cas K V TTL TOKEN                        stored TOKEN | changed | missing
+//! touch K TTL, remove K                    done | missing
+//! increment|decrement K DELTA INITIAL TTL  number N | missing
+//! scan PREFIX                              keys K...
+//! set_many TTL K V...                      done
+//! get_many|remove_many K...                the single replies, joined by " ; "
+//! batch REQUEST ; REQUEST...               the same
+//! any failure                              error MESSAGE
+//! ```
+
+mod command_line;
+mod rust;
+mod table;
+
+use crate::ports;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use table::Variant;
+
+/// With three replicas, each key has a node that must forward.
+const NODES: u16 = 4;
+const LANGUAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/languages");
+/// Makes clients behave as they do off loopback.
+const SMALL_DATAGRAM_BYTES: usize = 1_232;
+
+trait Adapter {
+    fn call(&mut self, request: &str) -> String;
+
+    /// Whether it has calls that take several keys, and check them all first.
+    fn has_multi_key_calls(&self) -> bool {
+        true
+    }
+}
+
+/// How an adapter configures its client.
+#[derive(Clone)]
+struct Setup {
+    servers: String,
+    key_file: PathBuf,
+    datagram_bytes: Option<usize>,
+}
+
+/// A child process that is killed on drop.
+struct Program {
+    child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Program {
+    fn spawn(command: &mut Command) -> Self {
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program runs");
+        Self { output: BufReader::new(child.stdout.take().unwrap()), child }
+    }
+
+    fn adapter(command: &mut Command, flavour: &str, setup: &Setup) -> Self {
+        command.args([flavour, &setup.servers]).arg(format!("key_file={}", setup.key_file.display()));
+        Self::spawn(command.args(setup.datagram_bytes.map(|bytes| format!("datagram_bytes={bytes}"))))
+    }
+
+    fn line(&mut self) -> String {
+        (&mut self.output).lines().next().expect("the program is still running").unwrap()
+    }
+}
+
+impl Adapter for Program {
+    fn call(&mut self, request: &str) -> String {
+        writeln!(self.child.stdin.as_ref().unwrap(), "{request}").unwrap();
+        self.line()
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        // Both fail only if it has already exited. The nodes of a killed cluster exit by themselves.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn folder(name: &str) -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("conformance").join(name);
+    // It is there after an earlier run.
+    let _ = fs::remove_dir_all(&folder);
+    fs::create_dir_all(&folder).unwrap();
+    folder
+}
+
+/// Runs the table on a new cluster with these flags.
+fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
+    let (folder, port) = (folder(name), ports::free(NODES));
+    let key_file = folder.join("client.key");
+    fs::write(&key_file, "a key for the conformance cases").unwrap();
+    let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet"));
+    command
+        .args(["cluster", "--nodes", &NODES.to_string(), "--port", &port.to_string(), "--dir"])
+        .arg(&folder);
+    let mut cluster =
+        Program::spawn(command.arg(format!("--set=client-key-file={}", key_file.display())).args(flags));
+    while !cluster.line().ends_with("Ctrl-C stops it") {}
+    let servers = folder.join("servers.txt").display().to_string();
+    let mut failures = Vec::new();
+    for (datagram_bytes, first_run) in [(None, 0), (Some(SMALL_DATAGRAM_BYTES), 10)] {
+        let mut adapter =
+            open(&Setup { servers: servers.clone(), key_file: key_file.clone(), datagram_bytes });
+        for (run, (key_bytes, is_batched)) in (first_run..).zip([(12, false), (36, false), (12, true)]) {
+            let failed = table::run(&mut adapter, run, Variant { key_bytes, is_batched });
+            failures.extend(failed.iter().map(|line| format!("datagrams of {datagram_bytes:?}, {line}")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    if bytes.is_empty() {
+        "-".to_owned()
+    } else {
+        digits.map(|it| char::from(b"0123456789abcdef"[usize::from(it)])).collect()
+    }
+}
+
+fn unhex(word: &str) -> Vec<u8> {
+    (0..word.len() / 2).map(|at| u8::from_str_radix(&word[2 * at..][..2], 16).unwrap()).collect()
+}
+
+fn error_line(error: impl ToString) -> String {
+    format!("error {}", error.to_string().replace(';', ","))
+}
+
+#[test]
+fn rust_blocking() {
+    check("blocking", &[], rust::blocking);
+}
+
+#[test]
+fn rust_blocking_in_strict_mode() {
+    check("strict", &["--data", "--set=consistency=strict"], rust::blocking);
+}
+
+#[test]
+fn rust_pipeline() {
+    check("pipeline", &[], rust::pipeline);
+}
+
+#[test]
+#[cfg(feature = "async")]
+fn rust_async() {
+    check("async", &[], rust::asynchronous);
+}
+
+#[test]
+fn command_line() {
+    check("command-line", &[], |setup| command_line::CommandLine(setup.clone()));
+}
+
+#[test]
+fn python() {
+    for flavour in ["blocking", "async"] {
+        check(&format!("python-{flavour}"), &[], |setup| {
+            Program::adapter(
+                Command::new("python3").args(["-B", "adapter.py"]).current_dir(LANGUAGES),
+                flavour,
+                setup,
+            )
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs java"]
+fn java_needs_java() {
+    let (classes, mut compiler) = (folder("classes"), Command::new("javac"));
+    compiler.args([
+        "-J-XX:TieredStopAtLevel=1",
+        "-Xlint:all",
+        "-Werror",
+        "../../java/Violet.java",
+        "Adapter.java",
+        "-d",
+    ]);
+    assert!(compiler.arg(&classes).current_dir(LANGUAGES).status().unwrap().success());
+    for flavour in ["blocking", "async"] {
+        check(&format!("java-{flavour}"), &[], |setup| {
+            Program::adapter(Command::new("java").arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
+        });
+    }
+}
