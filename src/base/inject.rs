@@ -94,6 +94,8 @@ pub struct Bugs {
     pub hint_keeps_older: bool,
     /// The hint of a rolled-back write is still delivered.
     pub hint_survives_undo: bool,
+    /// The log does not record that a rolled-back request has failed.
+    pub rollbacks_are_not_logged: bool,
     /// A coordinator confirms a write to another one that has resumed it, and then rolls it back.
     pub resumed_writes_are_rolled_back: bool,
     /// A coordinator rolls back a write after a pause, during which another one may have committed it.

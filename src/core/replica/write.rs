@@ -6,8 +6,9 @@ use super::{Replica, numbers};
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
+use crate::time::Instant;
 use std::sync::atomic::Ordering;
-use violet_client::Key;
+use violet_client::{Format, Key, Status};
 
 impl Replica {
     /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
@@ -177,8 +178,23 @@ impl Replica {
 
     /// Rolls back a write and its hints, and restores the tombstone that it replaced: without that, repair could bring
     /// back a deleted value. An older record, which the write never replaced, stays.
-    pub fn undo(&self, partition: u16, key: &Key, version: Version, tombstone: Option<Version>) {
+    pub fn undo(
+        &self,
+        partition: u16,
+        key: &Key,
+        version: Version,
+        request: RequestKey,
+        tombstone: Option<Version>,
+    ) {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
+            // Otherwise a replay would take the logged write for a success, and acknowledge its retry.
+            if !inject!(self, rollbacks_are_not_logged) {
+                self.force_done(
+                    Instant::from_nanos(version.time),
+                    request,
+                    Status::OutOfSpace.code(Format::Protobuf),
+                );
+            }
             self.forget_record(partition, key, version);
             if let Some(version) = tombstone.filter(|version| !self.has_wiped(*version)) {
                 self.engine.write(partition, key, &Record { version, ..Record::default() }, true);

@@ -98,7 +98,7 @@ impl Coordinator {
     }
 
     pub(super) fn send_undos(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
-        self.shared.replica.undo(op.partition, &op.key, op.version, op.replaced_tombstone);
+        self.shared.replica.undo(op.partition, &op.key, op.version, op.request, op.replaced_tombstone);
         for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
             let Some(to) = turn.view.index_of(target.member) else { continue };
             let tombstone = op

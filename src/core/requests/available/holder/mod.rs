@@ -145,7 +145,7 @@ impl Holder {
         tombstone: Option<Version>,
     ) {
         let partition = Shared::partition_of(turn, &write.key);
-        self.shared.replica.undo(partition, &write.key, write.version, tombstone);
+        self.shared.replica.undo(partition, &write.key, write.version, write.request, tombstone);
         self.reply_cache.forget(write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         self.shared.send(turn, from, &Message::Undone { token });
