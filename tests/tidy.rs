@@ -175,7 +175,8 @@ const IMPURE: &[&str] = &[
 ];
 
 /// These run independent simulations or stress tests in parallel.
-const THREADED: [&str; 3] = ["sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
+const THREADED: [&str; 4] =
+    ["log/buffer/tests.rs", "sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
 
 /// The crates without I/O.
 const PURE: [&str; 4] = ["src/base", "src/store", "src/core", "src/sim"];
