@@ -16,8 +16,8 @@ mod value;
 
 pub use choices::{
     AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
-    GossipPreset, Lanes, LogFormat, MemcachedOrder, Protocol, ReadRule, ReplicationSockets, ReplyMode,
-    ReplySockets, ScanAccess, Switch, Values, WhenFull, WriteRule,
+    GossipPreset, Lanes, LogFormat, MemcachedOrder, Protocol, ReadRule, RecordFormat, ReplicationSockets,
+    ReplyMode, ReplySockets, ScanAccess, Switch, Values, WhenFull, WriteRule,
 };
 pub use items::ItemConflict;
 pub use load::ConfigError;
@@ -125,9 +125,10 @@ settings! {
         "Which commands of one connection may overlap: plain sets and gets of different keys, and runs of one verb \
          (barriers); only consecutive reads (full); or all with different keys (per-key). Strict mode implies full and \
          refuses the others.";
-    format "format": u8, "number", "1", range(1, 2),
-        "With 2, the node activates record format 2 (long keys, expiry, conditions, counters) for the cluster as soon as all \
-         members support it. That ends rollback to release 5895255. Strict mode always has format 2.";
+    format "format": RecordFormat, "format", "auto", ANY,
+        "Record format; items (long keys, expiry, conditions, counters) need 2. With auto, a new cluster has items and an \
+         upgraded one keeps its format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
+         support them, which ends rollback to release 5895255. Strict mode always has format 2.";
     replicas "replicas": usize, "members", "3", range(1, 7),
         "Replication factor. Must match either the cluster's initial or its current replica count.";
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),

@@ -448,6 +448,12 @@ pub struct Bugs {
     pub conflicting_values_are_rolled_back: bool,
     /// Items: record format 2 is activated although a member runs an older release.
     pub old_members_are_activated: bool,
+    /// Founding: an empty node takes its cluster for a new one although most of its seeds are silent.
+    pub silent_seeds_count_as_new: bool,
+    /// Founding: a new cluster activates record format 2 before it stores an item.
+    pub founders_activate_at_once: bool,
+    /// Founding: a new cluster that has stored items merges with an older one.
+    pub items_spread_to_older_clusters: bool,
     /// Eviction: a write at or below the floor stays in memory.
     pub evicted_writes_are_stored: bool,
     /// Eviction: the floor is not logged.

@@ -10,6 +10,7 @@ mod awaiting;
 pub mod claim;
 mod duplicates;
 mod event_log;
+mod founding;
 mod gossip;
 pub mod heartbeat;
 mod identity;
@@ -46,6 +47,7 @@ use awaiting::Awaited;
 use claim::Refusal;
 use duplicates::Challenges;
 use event_log::EventLog;
+use founding::Founder;
 use layouts::{site_numbers, view_of};
 use loading::Loads;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,6 +96,7 @@ pub struct Control {
     unplaced: BTreeSet<MemberId>,
     /// The known members that have sent heartbeats while replaying their logs.
     loads: Loads,
+    founder: Founder,
     awaited: Awaited,
     await_for: Duration,
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
@@ -186,6 +189,7 @@ impl Control {
             layouts,
             unplaced: BTreeSet::new(),
             loads: BTreeMap::new(),
+            founder: Founder::new(config),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),
             isolated_until: (Instant::ZERO, 0),
@@ -384,16 +388,22 @@ impl Control {
             Join::Bootstrapping
         } else if self.others_await(now) {
             Join::AwaitingMembers
-        } else if verdict.counting && !condition.is_fenced() && !condition.is_unverified() {
+        } else if verdict.counting
+            && !condition.is_fenced()
+            && !condition.is_unverified()
+            && !self.awaits_founders()
+        {
             Join::Joined
         } else if self.awaited.members.is_empty() {
             Join::Discovering
         } else {
             Join::AwaitingMembers
         };
+        if join == Join::Joined || condition.has_joined() {
+            self.found_cluster();
+        }
         self.node.states().advance_join(join);
         if join == Join::Joined {
-            self.membership.ensure_cluster_id();
             self.layouts.found();
             if !condition.has_joined() {
                 self.note_cluster(now);

@@ -188,9 +188,6 @@ impl Features {
         if self.has(Verb::Flush) {
             config.memcached_flush = Switch::On;
         }
-        if self.has_items() {
-            config.format = 2;
-        }
     }
 
     /// Their names in reports.

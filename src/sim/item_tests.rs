@@ -27,6 +27,24 @@ fn counters_and_expiry_hold_under_faults() {
 }
 
 #[test]
+fn each_node_of_a_new_cluster_has_items_as_soon_as_it_is_ready() {
+    let modes =
+        ["", "data=yes", "data=yes values=disk", "when-full=evict", "consistency=strict", "backups=2"];
+    let clusters =
+        modes.map(|mode| (3, mode)).into_iter().chain([(1, ""), (2, "loss=30%"), (12, "loss=10%")]);
+    for (nodes, settings) in clusters {
+        let all = format!("n1-n{nodes}");
+        let lists: String = (1..=nodes).map(|node| format!("list n{node} {all}\n")).collect();
+        let checks: String =
+            (1..=nodes).map(|node| format!("ready n{node} within 20s\nformats n{node}\n")).collect();
+        let script = format!("nodes 1 spares={nodes} {settings}\ncrash n0\n{lists}start {all}\n{checks}");
+        let played = play(&script).unwrap();
+        let count = |line| played.matches(line).count();
+        assert_eq!(count("  new, items offered") + count("  new, activated"), nodes, "{played}");
+    }
+}
+
+#[test]
 fn a_full_cache_keeps_what_is_read_and_converges() {
     let round = |round: usize| {
         let sets: String =
@@ -101,6 +119,9 @@ shows! {
     expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";
     members_expire_alone: "strict_expiry", "  EN\n";
     old_members_are_activated: "activation", "activate n0\ncrash n2";
+    silent_seeds_count_as_new: "founding_silent_seeds", "id=1 via n2\n  1";
+    founders_activate_at_once: "founding_only_seed", "new, activated";
+    items_spread_to_older_clusters: "founding_merge", "formats n0-n2\n  not new, activated";
     floors_are_not_logged: "activation", "id=4 via n0\n  record format";
     flushes_use_the_own_clock: "flush", "first\n  ahead";
     evicted_writes_are_stored: "flush_replay", "differ";

@@ -1,6 +1,6 @@
 //! The order, deadlines and progress of a connection, against simulated nodes.
 
-use crate::config::Config;
+use crate::config::{Config, RecordFormat};
 use crate::log::Geometry;
 use crate::memcached::{Buffers, Connection, Context, Options, Room};
 use crate::metrics::Metric;
@@ -28,7 +28,7 @@ fn cluster_with_bugs(settings: &str, links: Settings, bugs: Bugs) -> World {
     let flag = |name: &str| {
         settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };
-    let config = Config { format: 2, ..Config::load(None, |_| None, flag).unwrap() };
+    let config = Config { format: RecordFormat::Two, ..Config::load(None, |_| None, flag).unwrap() };
     let plan = Plan { config, skew_nanos: 0, bugs, is_upgraded: false };
     let mut world = World::new(1, vec![plan; 3], 3, links).with_geometry(Geometry::SMALL);
     (0..3).for_each(|node| world.start(node));

@@ -7,7 +7,7 @@
 use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
-use crate::config::{Config, Durability, Values, WhenFull, WriteRule};
+use crate::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
 use crate::time::{Duration, Instant};
 
 /// What 'nodes' waits before the first command.
@@ -36,7 +36,7 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
         (config.durability == Durability::Sync, " durability=sync"),
         (config.values == Values::Disk, " values=disk"),
         (config.when_full == WhenFull::Evict, " when-full=evict"),
-        (config.format == 2, " format=2"),
+        (config.format == RecordFormat::Two, " format=2"),
     ];
     script.extend(settings.into_iter().filter_map(|(is_set, setting)| is_set.then_some(setting)));
     for (node, host) in world.hosts.iter().enumerate() {

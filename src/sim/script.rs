@@ -110,6 +110,7 @@ impl Script {
     ///                                      'sites=3': dealt out to so many sites in turn;
     ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first;
     ///                                      'segment-bytes=256': with 'backups', short segments
+    ///                                      'release=old': an earlier release founds it
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
@@ -122,6 +123,7 @@ impl Script {
     /// scan [prefix=P] [pages=N] via NODES  how many of those it lists; after 'pages', the next 'scan' continues
     /// send-scans COUNT via NODE            requests so many first pages without waiting
     /// activate NODE                        activates record format 2
+    /// formats NODES                        whether their cluster is new, has items and is activated
     /// records                              the values and tombstones in each node's memory
     /// client NAME [raw] [needs-front-end]  a client for 'as'
     /// repeat last|NAME via NODE            the same bytes again, from another port
@@ -200,6 +202,7 @@ impl Script {
             "scan" => self.scan(rest),
             "send-scans" => self.send_scans(rest),
             "activate" => self.activate(rest),
+            "formats" => self.formats(rest),
             "records" => self.count_records(),
             "client" => self.name_client(rest),
             "repeat" => self.repeat(rest),
@@ -272,7 +275,7 @@ impl Script {
         }
         let mut skews = vec![0i64; nodes + spares];
         let mut settings = BTreeMap::from([("partitions-log2", "6")]);
-        let mut links = quiet();
+        let (mut links, mut is_old) = (quiet(), false);
         let (mut sites, mut limits) = (None, Limits::DEFAULT);
         let mut own: Vec<(usize, &str, &str)> = Vec::new();
         for word in words {
@@ -283,6 +286,10 @@ impl Script {
             }
             match name {
                 "spares" => continue,
+                "release" if value == "old" => {
+                    is_old = true;
+                    continue;
+                }
                 "sites" => {
                     sites = Some(value.parse::<usize>().map_err(|_| "expected sites=COUNT")?.max(1));
                     continue;
@@ -337,6 +344,7 @@ impl Script {
         let mut world = World::new(1, plans, nodes, links).with_geometry(self.geometry);
         world.hosts.iter_mut().for_each(|host| host.limits = limits);
         for node in 0..nodes {
+            world.hosts[node].runs_old_release = is_old;
             world.start(node);
         }
         world.run_for(SETTLE);

@@ -28,7 +28,7 @@ use super::reproduction;
 use super::size::Size;
 use super::timeline::Timeline;
 use super::world::{BEGIN, World};
-use crate::config::{Config, Consistency, CutFrames, Values, WriteRule};
+use crate::config::{Config, Consistency, CutFrames, RecordFormat, Values, WriteRule};
 use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
@@ -222,8 +222,9 @@ impl Stage {
         }
         // Activation would end the rollbacks of that profile.
         let has_item_load = options.has_items && (is_strict || profile != FaultProfile::Upgrades);
-        if has_item_load {
-            config.format = 2;
+        // The other seeds have items because their cluster is new.
+        if (has_item_load || features.has_items()) && options.seed % 7 < 3 {
+            config.format = RecordFormat::Two;
         }
         let mut is_memory_short = features.evicts || profile.fills_memory();
         if is_memory_short {

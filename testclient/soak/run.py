@@ -56,7 +56,6 @@ class Run:
         cluster, result = self.cluster, self.result
         cluster.start(*cluster.nodes)
         cluster.settle()
-        cluster.client("activate")
         start = time.monotonic()
         load = [self._spawn(writer.run, self.stop_load) for writer in self.writers]
         time.sleep(PAUSE_SECONDS)

@@ -64,6 +64,8 @@ class Run:
             self._flush_mixed_cluster()
         writers = self._new_writers()
         self._roll(self.new, writers)
+        if any(cluster.stats(node)["founded_with_items"] for node in cluster.nodes):
+            raise Failed("an upgraded node takes its cluster for a new one")
         if self.mode == ITEMS:
             self.flushes.flush(cluster.nodes[0])
             writers = self._new_writers()

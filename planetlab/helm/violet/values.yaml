@@ -72,7 +72,7 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
-# A TCP port for memcached clients, on the pods and on the Service. It activates record format 2.
+# A TCP port for memcached clients, on the pods and on the Service. In an upgraded cluster it activates record format 2.
 # It has no authentication, so it conflicts with security.clientKeySecret; security.allowClients applies.
 memcached:
   enabled: false

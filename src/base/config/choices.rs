@@ -29,6 +29,15 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
+    /// Whether a cluster gets record format 2, which items need.
+    RecordFormat {
+        /// A new cluster has it, and an upgraded one waits for the operator.
+        Auto "auto"
+        /// A new cluster waits for the operator too.
+        One "1"
+        /// Any cluster activates it as soon as all members support it.
+        Two "2"
+    }
     /// What a write does that finds no memory.
     WhenFull {
         /// It fails.

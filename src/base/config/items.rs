@@ -1,6 +1,6 @@
 //! The settings that depend on record format 2, and their conflicts.
 
-use super::{AdminCommands, Config, Consistency, MemcachedOrder, Switch, Values, WhenFull};
+use super::{AdminCommands, Config, Consistency, MemcachedOrder, RecordFormat, Switch, Values, WhenFull};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// An unsupported combination of settings.
@@ -38,10 +38,10 @@ impl Config {
         conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, conflict)| Err(conflict))
     }
 
-    /// Whether the node activates record format 2 by itself.
+    /// Whether the node activates record format 2 by itself, even in an upgraded cluster.
     #[must_use]
     pub fn wants_format_2(&self) -> bool {
-        self.format == 2 || self.memcached.is_some() || self.when_full == WhenFull::Evict
+        self.format == RecordFormat::Two || self.memcached.is_some() || self.when_full == WhenFull::Evict
     }
 
     /// Whether memcached clients may erase all keys.

@@ -73,7 +73,7 @@ impl Config {
         }
         // Activation cannot be undone, so an explicit format=1 must not be overridden silently.
         if let Some(given) = values.iter().rfind(|given| given.setting.name == "format")
-            && config.format == 1
+            && config.format == super::RecordFormat::One
             && config.wants_format_2()
         {
             let reason = "memcached and when-full=evict activate record format 2, which ends rollback; \

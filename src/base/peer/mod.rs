@@ -60,6 +60,8 @@ pub const HEARTBEATS_SINCE: u8 = 4;
 pub const ITEMS_SINCE: u8 = 5;
 /// Since this version an eviction floor names the clusters to which it applies.
 pub const SCOPED_FLOORS_SINCE: u8 = 6;
+/// Since this version a cluster's ID says whether it was founded with items.
+pub const FOUNDING_SINCE: u8 = 6;
 /// Since this version a returning member prunes the keys whose tombstones it has missed.
 pub const PRUNING_SINCE: u8 = 6;
 /// Since this version members compare their [`progress`].

@@ -221,6 +221,14 @@ impl Applicants {
         Outcome { greetings, news, is_refused: true, proven: None }
     }
 
+    /// Refuses a member of a cluster that was founded without items, because this node would activate it.
+    pub fn refuse_older_cluster(&mut self, now: Instant, from: SocketAddr) -> Outcome {
+        let why = "format: its cluster was founded without items, and this node's items could end its rollback; \
+                   start this node empty, or with format=2 to merge anyway";
+        let news = self.refuse(now, from, why.into()).into_iter().collect();
+        Outcome { news, is_refused: true, ..Outcome::default() }
+    }
+
     /// Whether a process selected by `is_one` currently refuses this node.
     #[must_use]
     pub fn is_refused_by(&self, now: Instant, is_one: impl Fn(&SocketAddr) -> bool) -> bool {

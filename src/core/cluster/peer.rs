@@ -43,6 +43,8 @@ pub struct Peer {
     lost: AtomicBool,
     /// See [`Peer::set_gone`].
     gone: AtomicBool,
+    /// See [`Peer::set_guess`].
+    guess: AtomicBool,
     reads_in_flight: AtomicI64,
     writes_in_flight: AtomicI64,
     /// 0 until its current process has reported it.
@@ -125,6 +127,17 @@ impl Peer {
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
+    }
+
+    /// Records whether only the seed list says that it is a member.
+    pub fn set_guess(&self, is_guess: bool) {
+        self.guess.store(is_guess, Ordering::Relaxed);
+    }
+
+    /// See [`Peer::set_guess`].
+    #[must_use]
+    pub fn is_guess(&self) -> bool {
+        self.guess.load(Ordering::Relaxed)
     }
 
     /// Accepts frames of this generation, which has passed address validation.

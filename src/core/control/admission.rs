@@ -132,6 +132,11 @@ impl Control {
         }
         let is_same_cluster = self.membership.is_same_cluster(now, sender.address, start, theirs)
             || inject!(self.node.replica(), addresses_make_members);
+        if is_same_cluster && self.refuses_older_cluster(sender, theirs) {
+            let outcome = self.applicants.refuse_older_cluster(now, datagram.from);
+            self.apply_admission(now, datagram.from, outcome, outbox);
+            return false;
+        }
         if is_same_cluster {
             self.admitted.insert(sender.id, start);
         } else {

@@ -82,7 +82,9 @@ impl Control {
             false => Join::AwaitingMembers,
         });
         if has_data {
-            self.membership.merge_cluster_id(persisted.cluster);
+            self.founder.has_unnamed_data =
+                persisted.cluster == 0 && !self.node.replica().partitions_held().is_empty();
+            self.merge_cluster_id(persisted.cluster);
             self.recall_members(now, &persisted);
             if self.identity.is_split_off {
                 self.node.split_scope(&self.identity.separate_cluster);

@@ -54,7 +54,7 @@ impl Control {
             }
         }
         self.applicants.clear_refusal(datagram.from);
-        self.membership.merge_cluster_id(theirs.cluster);
+        self.merge_cluster_id(theirs.cluster);
         self.node.hear_replicas(theirs.replicas);
         let (mut sends, generation) = (Vec::new(), self.membership.own_name().generation);
         if !self.membership.handle(now, packet, &mut sends) {
@@ -70,6 +70,9 @@ impl Control {
     pub(super) fn send(&mut self, now: Instant, sends: Vec<(SocketAddr, Vec<u8>)>, outbox: &mut Outbox) {
         let member_status = self.node.link().member_status();
         for (to, packet) in sends {
+            if self.founder.refused_seeds.contains(&to) && self.node.refuses_older_clusters() {
+                continue;
+            }
             self.sequence += 1;
             let envelope = Envelope {
                 sender: self.me.id,

@@ -204,6 +204,7 @@ pub(super) fn view_of(
         if !known.standing.is_removed() || in_use().any(|layout| layout.ids().contains(id)) {
             let peer = Arc::clone(peers.entry(*id).or_default());
             peer.set_gone(known.standing.is_gone());
+            peer.set_guess(known.standing.is_guess());
             members.push(Member { id: *id, address: known.name.address, state: known.state, peer });
         }
     }

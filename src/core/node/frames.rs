@@ -40,7 +40,11 @@ impl Node {
         };
         let member = turn.view.member(from);
         let peer = &member.peer;
-        let is_home = || self.is_at(member.address, datagram) && self.admits_release(envelope.newest);
+        // Only gossip tells to which cluster a seed belongs.
+        let may_be_older = || peer.is_guess() && self.refuses_older_clusters();
+        let is_home = || {
+            self.is_at(member.address, datagram) && self.admits_release(envelope.newest) && !may_be_older()
+        };
         let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
         let accepted =
             peer.accept(FrameLane::Peer, &envelope, is_home, received_at, turn.now, self.stale_after);

@@ -132,7 +132,7 @@ impl Node {
         // The next load or wipeout must get a later version, even within the same tick.
         self.requests.shared.clock.observe(record.version.time);
         self.note_foreign_records();
-        apply(&self.replica, read, record)
+        apply(&self.replica, read, record, self.has_items())
     }
 }
 

@@ -3,10 +3,13 @@
 use super::Node;
 use super::operations::Refusal;
 use crate::cluster::Turn;
+use crate::cluster::membership::cluster_id::Founded;
 use crate::metrics::Metric;
+use crate::replica::eviction::ACTIVATED;
 use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::AGE_EVERY;
 use crate::time::Instant;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// What the node's tick remembers.
 #[derive(Debug, Default)]
@@ -15,10 +18,37 @@ pub(super) struct Upkeep {
 }
 
 impl Node {
-    /// Whether record format 2 is activated.
+    /// Whether item commands are allowed.
     #[must_use]
     pub fn has_items(&self) -> bool {
         self.requests.shared.has_items()
+    }
+
+    /// Whether record format 2 is activated, which ends rollback.
+    #[must_use]
+    pub fn is_activated(&self) -> bool {
+        self.requests.shared.is_activated()
+    }
+
+    /// Whether the cluster is a new one, rather than upgraded or founded with `format=1`.
+    #[must_use]
+    pub fn is_founded_with_items(&self) -> bool {
+        self.requests.shared.is_founded_with_items()
+    }
+
+    /// Whether this node keeps its items from clusters that were founded without.
+    pub(crate) fn refuses_older_clusters(&self) -> bool {
+        self.requests.shared.refuses_older_clusters()
+    }
+
+    /// Takes what the cluster ID says, and whether the settings and the members' releases allow items.
+    pub(crate) fn set_founding(&self, founded: Founded, may_offer_items: bool) {
+        let (shared, is_with_items) = (&self.requests.shared, founded == Founded::WithItems);
+        shared.founding.is_with_items.store(is_with_items, SeqCst);
+        shared.founding.offers_items.store(is_with_items && may_offer_items, SeqCst);
+        if is_with_items && inject!(self.replica, founders_activate_at_once) {
+            shared.raise_floor(ACTIVATED);
+        }
     }
 
     /// Activates record format 2 in the cluster.
@@ -26,7 +56,7 @@ impl Node {
     /// # Errors
     /// The node has not joined, or a member may not support the format.
     pub fn activate(&self) -> Result<(), Refusal> {
-        if !self.has_items() && !self.states.condition().has_joined() {
+        if !self.is_activated() && !self.states.condition().has_joined() {
             return Err(Refusal::NotJoined);
         }
         self.requests.shared.activate(&self.view.load()).map_err(Refusal::OldMember)
@@ -34,7 +64,7 @@ impl Node {
 
     /// One bounded step of expiry and eviction.
     pub(super) fn review_items(&self, turn: &mut Turn<'_>) {
-        if !self.requests.shared.is_activated(turn.view) {
+        if !self.requests.shared.accepts_items(turn.view) {
             return;
         }
         let upkeep = &mut *self.upkeep.lock();

@@ -120,7 +120,8 @@ impl Node {
         let floors = self.replica.eviction.floors();
         // Notices may be lost, so one member is reminded in each tick.
         scope.reminded = (scope.reminded + 1) % count;
-        let needs_reminder = self.has_items() || scope.agreed_at(turn.view.member(scope.reminded)).is_none();
+        let needs_reminder =
+            self.is_activated() || scope.agreed_at(turn.view.member(scope.reminded)).is_none();
         let due = if scope.announced != floors {
             0..count
         } else {
@@ -135,7 +136,8 @@ impl Node {
     pub(super) fn send_floors(&self, turn: &mut Turn<'_>, to: u16) {
         let (member, eviction, scope) = (turn.view.member(to), &self.replica.eviction, self.scope.lock());
         let floors = eviction.floors();
-        let notice = if !self.has_floors() || inject!(self.replica, syncs_ignore_the_floor) {
+        let may_be_older = member.peer.heard_at() == Instant::ZERO && self.refuses_older_clusters();
+        let notice = if !self.has_floors() || may_be_older || inject!(self.replica, syncs_ignore_the_floor) {
             return;
         } else if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) && !floors.is_empty() {
             Notice::Floors(FloorReport {
@@ -144,7 +146,7 @@ impl Node {
                 members: scope.size(turn),
                 wants_reply: scope.agreed_at(member).is_none(),
             })
-        } else if self.link.speaks(&member.peer, ITEMS_SINCE) && self.has_items() {
+        } else if self.link.speaks(&member.peer, ITEMS_SINCE) && self.is_activated() {
             Notice::Floor(if self.has_same_scope(&scope, member) { eviction.floor() } else { ACTIVATED })
         } else {
             return;

@@ -134,7 +134,8 @@ impl Node {
         stats["impairment"] = impairment.into();
         stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
-        stats["rollback_possible"] = (!self.needs_own_ids() && !self.has_items()).into();
+        stats["rollback_possible"] = (!self.needs_own_ids() && !self.is_activated()).into();
+        stats["founded_with_items"] = self.is_founded_with_items().into();
         stats["record_format"] = (1 + u8::from(self.has_items())).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
         stats["latency_log2_ns"] = latency_buckets(metrics).into();

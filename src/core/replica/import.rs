@@ -13,13 +13,13 @@ use violet_client::members::sibling_set::SiblingSet;
 use violet_client::wire::VALUE_BYTES_MAX;
 
 /// Stores a record unless the replica holds a newer one.
-pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
+pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>, accepts_items: bool) -> Outcome {
     match record.value {
         Some(value)
             if record.is_set
                 && let Some(item) = Item::decode(value.bytes) =>
         {
-            let is_valid = replica.eviction.floor() != 0 && item.belongs_to(&record.key);
+            let is_valid = accepts_items && item.belongs_to(&record.key);
             if is_valid { store(replica, read, record) } else { Outcome::Invalid }
         }
         Some(value) if record.is_set => {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: applying a write is idempotent, and a version at or below the last wipeout is rejected.
 
+use super::eviction::ACTIVATED;
 use super::{Replica, numbers};
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
@@ -117,6 +118,10 @@ impl Replica {
     /// The bookkeeping of record format 2.
     #[inline(never)]
     fn after_write(&self, partition: u16, write: &Write<'_>, written: Written) {
+        // The first item activates a new cluster. Strict mode, which hides no expired items, has no floor.
+        if self.eviction.floor() == 0 && self.expiry.hides && written != Written::NoSpace {
+            self.raise_floor(ACTIVATED);
+        }
         // Checked after the write, because the sweep may have passed since any earlier check.
         if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
             self.engine.undo(partition, &write.key, write.version);
@@ -209,7 +214,7 @@ impl Replica {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::replica::eviction::{ACTIVATED, Eviction};
+    use crate::replica::eviction::Eviction;
     use crate::replica::expiry::ExpiryTime;
     use crate::replica::{Expiry, Hints, Numbers, Witnesses};
     use crate::storage::{Budget, chunks::Chunks, ram::Ram};

@@ -90,6 +90,23 @@ impl Script {
         Ok(if waits { vec![said] } else { Vec::new() })
     }
 
+    /// One line for each run of nodes that say the same.
+    pub(super) fn formats(&mut self, rest: &str) -> Output {
+        let mut lines = Vec::new();
+        for index in self.nodes(rest)? {
+            let node = &self.world()?.hosts[index].process.as_ref().ok_or("a node is not running")?.node;
+            let age = if node.is_founded_with_items() { "new" } else { "not new" };
+            let items = match (node.is_activated(), node.has_items()) {
+                (true, _) => "activated",
+                (false, true) => "items offered",
+                (false, false) => "no items",
+            };
+            lines.push(format!("{age}, {items}"));
+        }
+        lines.dedup();
+        Ok(lines)
+    }
+
     pub(super) fn activate(&mut self, rest: &str) -> Output {
         let node = self.node(rest)?;
         let process = self.world()?.hosts[node].process.as_ref().ok_or("it is down")?;

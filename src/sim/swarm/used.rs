@@ -4,7 +4,7 @@
 
 use super::settings::shrink_memory;
 use super::{REST_WITHIN, Stage};
-use crate::config::{Config, Switch, Values, WhenFull};
+use crate::config::{Config, RecordFormat, Switch, Values, WhenFull};
 use crate::sim::convergence;
 use crate::sim::fault_log::Window;
 use crate::sim::host::Host;
@@ -56,7 +56,8 @@ impl Stage {
     }
 
     fn start_apart(&mut self, group: &[usize], past: Past) {
-        let mut config = Config { format: 2, memcached_flush: Switch::On, ..self.config.clone() };
+        let mut config =
+            Config { format: RecordFormat::Two, memcached_flush: Switch::On, ..self.config.clone() };
         if past == Past::Eviction {
             (config.when_full, config.values) = (WhenFull::Evict, Values::Memory);
             shrink_memory(&mut config);

@@ -48,7 +48,7 @@ impl Nodes {
 
 #[test]
 fn a_cache_that_was_loaded_after_a_wipeout_evicts_a_few_of_the_oldest_keys() {
-    let (mut nodes, value) = (Nodes::with_items(CACHE), "v".repeat(9_000));
+    let (mut nodes, value) = (Nodes::with_settings(1, 1, CACHE), "v".repeat(9_000));
     let dump = dated(&lines(0..500, &value), LONG_AGO_NANOS)
         + &dated(&lines(500..1_000, &value), LONG_AGO_NANOS + 100 * DAY_NANOS);
     nodes.check("wipeout", "", 0, "");
@@ -87,7 +87,7 @@ fn a_write_from_just_after_the_floor_outlives_a_load() {
 
 #[test]
 fn a_cache_keeps_the_newest_keys_of_a_larger_snapshot() {
-    let (nodes, (_parent, path), value) = (Nodes::with_items(CACHE), scratch(), "v".repeat(9_000));
+    let (nodes, (_parent, path), value) = (Nodes::with_settings(1, 1, CACHE), scratch(), "v".repeat(9_000));
     let line =
         |number: usize| dated(&lines([number], &value), LONG_AGO_NANOS + number as u64 * DAY_NANOS / 10);
     write_snapshot(&path, &(0..3_000).rev().map(line).collect::<String>());
@@ -104,9 +104,10 @@ fn expired_items_take_no_room_and_still_supersede_older_values() {
     let (_parent, path) = scratch();
     let records = expired(&lines(0..600, &"v".repeat(50_000))) + &lines([600], "live");
     write_snapshot(&path, &dated(&records, LONG_AGO_NANOS));
-    for mut nodes in
-        [Nodes::with_items("--memory-mib 32"), Nodes::with_data(1, 1, "--memory-mib 32 --consistency strict")]
-    {
+    for mut nodes in [
+        Nodes::with_settings(1, 1, "--memory-mib 32"),
+        Nodes::with_data(1, 1, "--memory-mib 32 --consistency strict"),
+    ] {
         nodes.check(&format!("restore {path}"), "", 0, " 1 applied; 600 expired");
         assert_eq!([nodes.memory(0, "keys"), nodes.memory(0, "tombstones")], [1, 0]);
         nodes.check("load", &(dated(&lines([1], "older"), 5) + &lines([2], "newer")), 0, "2 applied");

@@ -50,13 +50,6 @@ impl Nodes {
         Self::launch(count, replicas, settings, Some(TempDir::new().unwrap()))
     }
 
-    /// One node with record format 2.
-    fn with_items(settings: &'static str) -> Self {
-        let nodes = Self::with_settings(1, 1, settings);
-        nodes.check("activate", "", 0, "");
-        nodes
-    }
-
     fn launch(count: usize, replicas: u8, settings: &'static str, data: Option<TempDir>) -> Self {
         let addresses: Vec<_> = (0..count).map(|_| free_address()).collect();
         let client = Client::new(vec![addresses[0]]).unwrap().patient();

@@ -67,7 +67,7 @@ fn a_restore_is_sent_at_most_three_times() {
 
 #[test]
 fn a_wipeout_during_a_load_does_not_pass_for_eviction() {
-    let mut nodes = Nodes::with_items("--when-full evict");
+    let mut nodes = Nodes::with_settings(1, 1, "--when-full evict");
     let load = nodes.begin_load();
     nodes.check("wipeout", "", 0, "");
     finish(load, "", 3, "has erased records during the load");

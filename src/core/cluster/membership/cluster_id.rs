@@ -6,7 +6,7 @@
 //! there. A node that dials a dead member and reaches a process that does not know it has found another cluster.
 //!
 //! A member that has received no ID generates one. Invariant: a member's ID only decreases, so all converge on the
-//! lowest.
+//! lowest. The high bits of an ID say how the cluster was [founded](Founded).
 
 use super::compare::{Comparison, KIND_FOCA};
 use super::{FocaRuntime, Membership, Name, SEED_GRACE, Standing};
@@ -15,6 +15,45 @@ use crate::time::Instant;
 use foca::{Codec, Member, PostcardCodec};
 use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// How a cluster was founded, in the order of the IDs: in a merge, the earlier variant wins.
+///
+/// Every release stores and relays the ID, so this needs no message or log entry of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Founded {
+    /// By an earlier release, or with `format=1`.
+    WithoutItems,
+    /// By a quorum of empty nodes.
+    WithItems,
+    /// Not yet, or by so few empty nodes that the silent seeds may be an older cluster.
+    Undecided,
+}
+
+impl Founded {
+    /// The high halves of the IDs. An earlier release draws all 64 bits, and hits one of these with a probability of 2^-31.
+    const WITH_ITEMS: u64 = 0xffff_fffe;
+    const UNDECIDED: u64 = 0xffff_ffff;
+
+    /// What a cluster ID says.
+    #[must_use]
+    pub fn of(cluster: u64) -> Self {
+        match cluster >> u32::BITS {
+            _ if cluster == 0 => Self::Undecided,
+            Self::UNDECIDED => Self::Undecided,
+            Self::WITH_ITEMS => Self::WithItems,
+            _ => Self::WithoutItems,
+        }
+    }
+
+    /// An ID that says this.
+    fn id(self, random: u64) -> u64 {
+        match self {
+            Self::WithoutItems => random.clamp(1, (Self::WITH_ITEMS << u32::BITS) - 1),
+            Self::WithItems => Self::WITH_ITEMS << u32::BITS | random >> u32::BITS,
+            Self::Undecided => Self::UNDECIDED << u32::BITS | random >> u32::BITS,
+        }
+    }
+}
 
 /// What the sender of a gossip frame knows about the receiver and the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,11 +190,13 @@ impl Membership {
         self.cluster
     }
 
-    /// Generates a cluster ID on joining, unless one was received.
-    pub fn ensure_cluster_id(&mut self) {
-        if self.cluster == 0 {
-            self.cluster = xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()).max(1);
-        }
+    /// Generates a cluster ID, or decides an undecided one. All members derive the same new ID from that.
+    pub fn found(&mut self, founded: Founded) {
+        let random = match self.cluster {
+            0 => xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()),
+            undecided => undecided << u32::BITS,
+        };
+        self.merge_cluster_id(founded.id(random));
     }
 }
 
@@ -199,6 +240,17 @@ mod tests {
         let later = at(100) + SEED_GRACE + Duration::from_millis(1);
         assert!(process(&[1, 3]).is_same_cluster(later, address(2), 100, theirs), "no seed is reachable");
         assert!(!process(&[1]).is_same_cluster(later, address(2), 100, theirs), "a standalone node");
+    }
+
+    #[test]
+    fn an_id_tells_its_founding_and_the_older_cluster_has_the_lower_one() {
+        let mut ids = Vec::new();
+        for founded in [Founded::WithoutItems, Founded::WithItems, Founded::Undecided] {
+            let extremes = [0, u64::MAX].map(|random| founded.id(random));
+            assert_eq!(extremes.map(Founded::of), [founded; 2]);
+            ids.extend(extremes);
+        }
+        assert!(ids.is_sorted(), "{ids:x?}");
     }
 
     #[test]

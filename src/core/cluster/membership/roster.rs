@@ -43,6 +43,12 @@ impl Standing {
         matches!(self, Self::Withdrawn | Self::Forgotten)
     }
 
+    /// Whether only the seed list has ever named it.
+    #[must_use]
+    pub fn is_guess(self) -> bool {
+        matches!(self, Self::Seed | Self::Withdrawn)
+    }
+
     /// Whether it holds no data and is not expected back.
     #[must_use]
     pub fn is_gone(self) -> bool {
@@ -86,6 +92,13 @@ impl Membership {
     #[must_use]
     pub fn has_reached_seeds(&self) -> bool {
         self.seeds.values().all(|generation| *generation != 0)
+    }
+
+    /// Whether a member was seen at most seed addresses. This node counts as one of them.
+    #[must_use]
+    pub fn has_reached_most_seeds(&self) -> bool {
+        let reached = 1 + self.seeds.values().filter(|generation| **generation != 0).count();
+        1 + self.seeds.len() < 2 * reached
     }
 
     /// How often [`Membership::known`] has changed, not counting generations.

@@ -8,6 +8,7 @@ use crate::replica::numbers::token_of;
 use crate::requests::op::{Client, ReplyTo};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
 use violet_client::members::item::Item;
 use violet_client::wire::item::{self, Reply, Verb};
 use violet_client::{Key, Status, Value};
@@ -39,15 +40,23 @@ impl Shared {
     #[must_use]
     #[inline]
     pub fn has_items(&self) -> bool {
+        self.is_activated() || self.founding.offers_items.load(SeqCst)
+    }
+
+    /// Whether record format 2 is activated, which is final. In a new cluster the first stored item does that.
+    #[must_use]
+    #[inline]
+    pub fn is_activated(&self) -> bool {
         self.replica.eviction.floor() != 0 || self.settings.starts_with_items
     }
 
-    /// Whether record format 2 is activated, if necessary now because the settings ask for it.
-    pub fn is_activated(&self, view: &ClusterView) -> bool {
-        self.has_items()
+    /// [`Shared::has_items`], after an activation if the settings ask for one.
+    pub fn accepts_items(&self, view: &ClusterView) -> bool {
+        self.is_activated()
             || (self.settings.activates
                 && self.states.condition().has_joined()
                 && self.activate(view).is_ok())
+            || self.has_items()
     }
 
     /// Activates record format 2 on this node, from where it spreads.
@@ -55,7 +64,7 @@ impl Shared {
     /// # Errors
     /// A member that may run a release without it.
     pub fn activate(&self, view: &ClusterView) -> Result<(), SocketAddr> {
-        if !self.has_items() {
+        if !self.is_activated() {
             let me = view.member(view.me()).id;
             let mut others = view.members().iter().filter(|it| {
                 it.id != me && !it.has_left() && (view.is_placed(it.id) || it.peer.newest_frames() != 0)

@@ -17,6 +17,7 @@ pub mod commit;
 mod durability;
 pub mod entries;
 pub mod evaluate;
+mod founding;
 pub mod items;
 pub mod pacer;
 pub mod pending;
@@ -44,6 +45,7 @@ use crate::requests::op::{Op, ReplyTo};
 use crate::time::Instant;
 use batch::{BATCHES_MAX, Batch};
 use clients::Clients;
+use founding::Founding;
 use pending::Pending;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -70,6 +72,7 @@ pub struct Shared {
     pub(super) clients: Clients,
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
+    pub(crate) founding: Founding,
     /// Live request tracing.
     pub watch: Watch,
 }
@@ -110,6 +113,7 @@ impl Shared {
             rules: parts.rules,
             access: parts.access,
             clients: Clients::new(parts.seed),
+            founding: Founding::default(),
             watch: Watch::default(),
         }
     }

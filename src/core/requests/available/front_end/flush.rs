@@ -45,7 +45,7 @@ impl FrontEnd {
             turn.outbox.count(Metric::DroppedDuplicate);
         } else if self.flushes.is_full() || !self.shared.states.condition().has_joined() {
             turn.outbox.count(Metric::ShedPending);
-        } else if !self.shared.is_activated(turn.view) {
+        } else if !self.shared.accepts_items(turn.view) {
             self.shared.answer_status(turn, &client, NOT_ACTIVATED);
         } else {
             let floor = self.shared.clock.next(turn.now).time;

@@ -135,7 +135,7 @@ impl FrontEnd {
     fn route(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration, hops: u8) {
         let shared = &*self.shared;
         match (&op.action, op.action.change()) {
-            (Action::Item(_), _) if !shared.is_activated(turn.view) => {
+            (Action::Item(_), _) if !shared.accepts_items(turn.view) => {
                 shared.answer_status(turn, &op.client, NOT_ACTIVATED)
             }
             (_, Some(change)) if is_acceptable(&change, shared.clock.latest(turn.now)) => {

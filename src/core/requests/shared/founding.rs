@@ -1,0 +1,31 @@
+//! What the request path knows of the cluster's founding. The controller decides it; see "Founding" in docs/internals/items.md.
+
+use super::Shared;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+/// The consequences of the founding for this process.
+#[derive(Debug, Default)]
+pub(crate) struct Founding {
+    /// See [`Shared::is_founded_with_items`].
+    pub(crate) is_with_items: AtomicBool,
+    /// Item commands are allowed before record format 2 is activated.
+    pub(crate) offers_items: AtomicBool,
+}
+
+impl Shared {
+    /// Whether this release or a later one founded the cluster, without `format=1`. An activation does not change that, but a merge
+    /// with an older cluster does.
+    #[must_use]
+    pub fn is_founded_with_items(&self) -> bool {
+        self.founding.is_with_items.load(SeqCst)
+    }
+
+    /// Whether a merge would activate an older cluster although no setting asks for that.
+    pub(crate) fn refuses_older_clusters(&self) -> bool {
+        self.is_founded_with_items()
+            && self.is_activated()
+            && !self.settings.starts_with_items
+            && !self.settings.activates
+            && !inject!(self.replica, items_spread_to_older_clusters)
+    }
+}
