@@ -110,7 +110,8 @@ impl Scanner<'_> {
     fn admit(&self, turn: &Turn<'_>, client: &Client, datagram: &[u8]) -> Result<(Vec<u8>, Cursor), Status> {
         let is_allowed = match self.shared.settings.scan {
             ScanAccess::On => true,
-            ScanAccess::Auto | ScanAccess::Off => false,
+            ScanAccess::Off => false,
+            ScanAccess::Auto => self.shared.is_founded_with_items(),
         };
         if !is_allowed {
             return Err(DISABLED);
