@@ -2,7 +2,7 @@
 
 use super::{Adapter, Setup, error_line, hex, unhex};
 use std::time::Duration;
-use violet_client::pipeline::{Options, Pipeline};
+use violet_client::pipeline::{Options, Pipeline, SubmitError};
 use violet_client::{
     AccessKey, Cas, Client, Command, Counter, Entry, Error, ItemError, Output, ServerList, Stored,
 };
@@ -193,7 +193,11 @@ pub fn pipeline(setup: &Setup) -> Pipeline {
 }
 
 fn run_all<'a>(pipeline: &mut Pipeline, commands: impl IntoIterator<Item = Command<'a>>) -> Vec<Outcome> {
-    let tickets: Vec<_> = commands.into_iter().map(|command| pipeline.submit(command).unwrap()).collect();
+    let tickets: Vec<_> = match commands.into_iter().map(|command| pipeline.submit(command)).collect() {
+        Ok(tickets) => tickets,
+        Err(SubmitError::Invalid(error)) => return vec![Err(error.into())],
+        Err(error) => panic!("{error}"),
+    };
     let mut completions: Vec<_> = std::iter::from_fn(|| pipeline.wait()).collect();
     completions.sort_by_key(|completion| tickets.iter().position(|ticket| *ticket == completion.ticket));
     completions.into_iter().map(|completion| Ok(completion.result?)).collect()
