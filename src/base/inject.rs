@@ -46,6 +46,12 @@ pub struct Bugs {
     pub sent_requests_are_merged: bool,
     /// A write from a client stream that needs no other node gets no completion record.
     pub streamed_writes_are_not_recorded: bool,
+    /// A meta read reports a lease as won although another client has claimed it first.
+    pub lost_claims_win_leases: bool,
+    /// A get-and-touch touches whichever item has replaced the one that it returns.
+    pub touches_ignore_the_token: bool,
+    /// Only the node that took a delayed `flush_all` knows of it.
+    pub flush_schedules_stay_local: bool,
     /// A grouped request overtakes an earlier one for the same key.
     pub batches_reorder_a_key: bool,
     /// Time in receive queues counts toward the RTT.

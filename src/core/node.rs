@@ -11,6 +11,7 @@ mod bulk;
 pub mod capacity;
 mod catch_up;
 mod cold_reads;
+mod delayed_flush;
 pub mod disk;
 mod evictions;
 mod fencing;
@@ -217,6 +218,8 @@ pub struct Node {
     lanes: watchdog::LaneCounters,
     /// Only the tick locks it.
     upkeep: Mutex<items::Upkeep>,
+    /// The counters at the last `stats reset` of a memcached client. The metrics themselves never go back.
+    pub(crate) reset_counts: Mutex<Vec<u64>>,
 }
 
 /// The layouts that a member uses, the current one first.
@@ -357,6 +360,7 @@ impl Node {
             watchdog: Mutex::new(watchdog::Watchdog::new(config)),
             lanes: watchdog::LaneCounters::default(),
             upkeep: Mutex::default(),
+            reset_counts: Mutex::default(),
         };
         node.update_seeds(&boot.members, true);
         node

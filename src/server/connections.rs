@@ -229,10 +229,7 @@ impl Connections {
         let mut socket = entry.socket.lock();
         let (_, connection) = socket.as_mut()?;
         for datagram in datagrams {
-            connection
-                .on_reply(now, datagram, self.room())
-                .into_iter()
-                .for_each(|metric| outbox.count(metric));
+            connection.on_reply(now, datagram, self.room()).count(outbox);
         }
         self.account(&entry, connection.held_bytes());
         drop(socket);

@@ -36,6 +36,7 @@ use crate::log::{Geometry, Slots};
 use crate::metrics::{Metric, Metrics};
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
+use crate::peer::FrameVersions;
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::time::{Duration, Instant};
 use backups::BackupThreads;
@@ -142,6 +143,8 @@ pub struct Host {
     pub id: MemberId,
     /// Its next process is of release `5895255`.
     pub runs_old_release: bool,
+    /// Otherwise its next process speaks these.
+    pub frame_versions: FrameVersions,
     /// What its process is doing.
     pub state: State,
     /// How many processes it has had.
@@ -217,6 +220,7 @@ impl Host {
             address,
             id: MemberId::of(address),
             runs_old_release: false,
+            frame_versions: FrameVersions::OWN,
             state: State::Down,
             boots: 0,
             process: None,

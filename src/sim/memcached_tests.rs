@@ -1,5 +1,9 @@
 //! The order, deadlines and progress of a connection, against simulated nodes.
 
+mod delayed_flush;
+mod leases;
+mod statistics;
+
 use crate::config::{Config, RecordFormat};
 use crate::log::Geometry;
 use crate::memcached::{Buffers, Connection, Context, Options, Room};
@@ -25,6 +29,8 @@ fn cluster_with_links(settings: &str, links: Settings) -> World {
 }
 
 fn cluster_with_bugs(settings: &str, links: Settings, bugs: Bugs) -> World {
+    // Few partitions settle faster.
+    let settings = format!("{settings} partitions-log2=6");
     let flag = |name: &str| {
         settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };
@@ -76,6 +82,24 @@ fn run(world: &mut World, input: &[u8]) -> (String, u128) {
     (String::from_utf8_lossy(&world.sessions[session].received).into(), world.now.since(started).as_millis())
 }
 
+/// Compares the replies of a node. Lines are separated by `; `.
+#[track_caller]
+fn check(world: &mut World, node: usize, lines: &str, expected: &str) {
+    assert_eq!(together(world, &[(node, lines)]), [expected], "{lines}");
+}
+
+/// The replies to connections that send their lines to their nodes at the same time.
+fn together(world: &mut World, inputs: &[(usize, &str)]) -> Vec<String> {
+    let sessions: Vec<_> =
+        inputs.iter().map(|(node, lines)| world.send_memcached(*node, &text(lines))).collect();
+    while !sessions.iter().all(|session| world.sessions[*session].is_closed) {
+        world.run_for(Duration::from_millis(10));
+    }
+    let lines =
+        |it: usize| String::from_utf8_lossy(&world.sessions[it].received).trim_end().replace("\r\n", "; ");
+    sessions.into_iter().map(lines).collect()
+}
+
 #[test]
 fn only_the_commands_that_the_order_allows_overlap() {
     // The requests that start at once with full, barriers and per-key.
@@ -124,7 +148,8 @@ fn merged_commands_get_the_replies_of_separate_ones() {
          ma c v; ma c N0 J7 v; ma c N9 J1 D3 v t; ma d N-1 J7 v; ma d N-1 J7 v; get a b c d",
     );
     for (settings, merged) in [("", 7), ("memcached-order=per-key", 7), (STRICT, 3), (BACKUPS, 3)] {
-        let mut world = cluster(settings);
+        // With per-key order, what is merged depends on where the keys are.
+        let mut world = cluster(&format!("{settings} partitions-log2=11"));
         let separate = run(&mut cluster(&format!("{settings} batch-execution=split")), &input).0;
         assert_eq!(run(&mut world, &input).0, separate, "{settings}");
         assert_eq!(

@@ -29,7 +29,7 @@ pub struct Item<'a> {
     pub expires_at: u64,
     /// Changes with every new value.
     pub token: u64,
-    /// The value is the result of the increment or decrement that the token derives from.
+    /// The command that has written it returns the value, as an increment or decrement does.
     pub is_counted: bool,
     /// Its value.
     pub value: &'a [u8],

@@ -54,11 +54,17 @@ pub enum Verb {
     Increment,
     /// Subtracts it, down to 0.
     Decrement,
+    /// A write with options of memcached's meta protocol. Only members send it.
+    #[doc(hidden)]
+    Extended,
+    /// The same for a counter.
+    #[doc(hidden)]
+    ExtendedCount,
 }
 
 impl Verb {
     /// In the order of their codes.
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 12] = [
         Self::Get,
         Self::Set,
         Self::Add,
@@ -69,12 +75,14 @@ impl Verb {
         Self::Touch,
         Self::Increment,
         Self::Decrement,
+        Self::Extended,
+        Self::ExtendedCount,
     ];
 
     /// Whether it returns a number.
     #[must_use]
     pub fn counts(self) -> bool {
-        matches!(self, Self::Increment | Self::Decrement)
+        matches!(self, Self::Increment | Self::Decrement | Self::ExtendedCount)
     }
 }
 

@@ -70,6 +70,8 @@ pub const PROGRESS_SINCE: u8 = 6;
 pub const BATCHES_SINCE: u8 = 6;
 /// Since this version members take part in a [`scan`].
 pub const SCANS_SINCE: u8 = 6;
+/// Since this version members execute extended item commands, and share delayed flushes.
+pub const LEASES_SINCE: u8 = 6;
 /// Since this version backups report their disk space.
 pub const BACKUP_ROOM_SINCE: u8 = 6;
 /// The first version that transfers partitions in log order.

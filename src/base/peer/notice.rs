@@ -72,6 +72,17 @@ pub enum Notice {
     Scan(u64, scan::Request),
     /// The answer to [`Notice::Scan`].
     Scanned(u64, scan::Response),
+    /// The round of the delayed flush with this token. It is answered by [`Notice::Flushed`].
+    FlushSchedule(u64, FlushSchedule),
+}
+
+/// The last delayed `flush_all` of a cluster. Members merge it by the maximum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FlushSchedule {
+    /// When it was requested or cancelled; 0 if there has been none.
+    pub changed_at: u64,
+    /// When it takes effect, which is also its floor; 0 if it is cancelled.
+    pub due_at: u64,
 }
 
 /// What is left of a damaged directory's state.
@@ -107,6 +118,8 @@ pub struct FloorReport {
     pub members: u32,
     /// It has not seen that the receiver has the same scope.
     pub wants_reply: bool,
+    /// The delayed flush of its scope.
+    pub schedule: FlushSchedule,
 }
 
 /// The outage about which a member asks.

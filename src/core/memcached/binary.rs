@@ -1,8 +1,11 @@
 //! The binary protocol. Memcached has deprecated it, but Dalli, memjs and PHP's session handler use it by default.
 
 use super::output::OUTPUT_BYTES_MAX;
+use super::statistics::Topic;
 use super::text::oversized_removal;
+use super::transaction::Plan;
 use super::{Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, server_error};
+use crate::replica::tokens::ItemToken;
 use violet_client::wire::item::{CONFLICT, Command, NAME_BYTES_MAX, Verb, number_of};
 use violet_client::{Status, Value};
 
@@ -103,12 +106,11 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
     let mut command = Command { name, token, expiry: expiry_of(seconds.into()), ..Command::default() };
     Ok(match kind {
         Kind::Get { with_key, touches } => {
-            let get = Step {
-                echo: if with_key { name } else { &[] },
-                is_quiet_read: is_quiet,
-                ..step(Action::Item(Command { name, ..Command::default() }))
+            let action = match touches {
+                true => Action::Fetch(name, Plan::touching(command.expiry)),
+                false => Action::Item(Command { name, ..Command::default() }),
             };
-            get.after(touches.then_some(Command { verb: Verb::Touch, token: 0, ..command }), state)
+            Step { echo: if with_key { name } else { &[] }, is_quiet_read: is_quiet, ..step(action) }
         }
         Kind::Item(verb) => {
             // With a token, memcached treats `add` as compare-and-set.
@@ -123,12 +125,13 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
                 (command.delta, command.initial) =
                     (number(&extras[..8]), (seconds != NO_CREATION).then(|| number(&extras[8..16])));
             }
-            step(Action::Item(command))
+            let creates_despite_token = token != 0 && command.initial.is_some();
+            step(if creates_despite_token { Action::Extended(command) } else { Action::Item(command) })
         }
-        Kind::Flush if seconds == 0 => step(Action::Flush),
-        Kind::Flush => step(Action::Answer(Status::Malformed)),
-        Kind::Statistics if name.is_empty() => step(Action::Statistics),
-        Kind::Statistics => step(Action::Answer(Status::NoSuchKey)),
+        Kind::Flush => step(Action::Flush(command.expiry)),
+        Kind::Statistics => {
+            step(Topic::parse(name).map_or(Action::Answer(Status::NoSuchKey), Action::Statistics))
+        }
         Kind::Quit => Step { next: State::Closed, ..step(Action::Answer(Status::Success)) },
         Kind::Nothing | Kind::Version | Kind::Unknown => step(Action::Answer(Status::Success)),
     })
@@ -168,10 +171,11 @@ pub(super) fn format(
     push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
 ) {
     let ((kind, is_quiet), flags) = (kind_of(style.opcode), reply.value.version.to_be_bytes());
-    let mut succeed = |parts: [&[u8]; 3]| style.push((0, reply.token), parts, out);
+    let token = ItemToken::decode(reply.token).for_text();
+    let mut succeed = |parts: [&[u8]; 3]| style.push((0, token), parts, out);
     let (code, message) = match (kind, *status) {
         (Kind::Get { .. }, Status::Success) => {
-            style.push_until_value((0, reply.token), [&flags, key, reply.value.bytes], out);
+            style.push_until_value((0, token), [&flags, key, reply.value.bytes], out);
             return push_value(out, reply.value.bytes);
         }
         (Kind::Get { .. }, Status::NoSuchKey) | (_, Status::Success) if is_quiet => return,
@@ -184,7 +188,7 @@ pub(super) fn format(
         (Kind::Item(Verb::Touch), Status::Success) => return succeed([&flags, &[], &[]]),
         (Kind::Version, Status::Success) => return succeed([&[], &[], VERSION.as_bytes()]),
         (Kind::Statistics, Status::Success) => {
-            // The last of the text lines, `END`, gives the empty packet that ends the list.
+            // The last of the text lines, `END` or `RESET`, gives the empty packet that ends the list.
             for mut words in reply
                 .value
                 .bytes
@@ -196,7 +200,9 @@ pub(super) fn format(
             return;
         }
         (_, Status::Success) => return succeed([&[]; 3]),
-        (Kind::Item(Verb::Append | Verb::Prepend), Status::NoSuchKey | CONFLICT) if !style.has_token => {
+        (Kind::Item(Verb::Append | Verb::Prepend), Status::NoSuchKey | CONFLICT)
+            if !style.has_token || *status != CONFLICT =>
+        {
             (5, "Not stored.")
         }
         (Kind::Item(Verb::Increment | Verb::Decrement), CONFLICT) if !style.has_token => {

@@ -2,12 +2,17 @@
 //!
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
 
+mod compound;
+
 use super::native::Stream;
 use super::order::Access;
 use super::output::Buffers;
 use super::pipeline::Pipeline;
 use super::progress::Progress;
-use super::{Action, Options, Outcome, Room, State, Step, flush_refusal, parse, statistics};
+use super::transaction::{Plan, Transaction};
+use super::{
+    Action, Options, Outcome, Room, State, Step, Tally, flush_refusal, parse, statistics, ttl_ms_of,
+};
 use crate::cluster::Turn;
 use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
@@ -27,6 +32,8 @@ use violet_client::{Status, Value};
 const INPUT_BYTES_MAX: usize = 16 * 1024;
 /// How often a connection that waits for memory tries again.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
+/// A delayed flush is due this much early, so that the tick of every member has applied it in time.
+const FLUSH_LEAD: Duration = Duration::from_millis(250);
 
 /// What a connection needs from outside.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +146,10 @@ impl Connection {
         let (input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
         self.is_blocked = false;
         context.node.serve(now, outbox, |requests, turn| {
+            if self.pipeline.may_resume() {
+                self.progress.renew(now);
+                self.pipeline.resume(context, requests, turn);
+            }
             while self.state != State::Closed && self.needed <= input.len() - consumed {
                 let rest = &input[consumed..];
                 let parsed = match &mut self.stream {
@@ -205,7 +216,7 @@ impl Connection {
         if !pipeline.has_room(context.room) && !ends_get {
             return false;
         }
-        if let (Action::Item(_), Some(status)) = (&step.action, pipeline.timed_out()) {
+        if let (Action::Item(_) | Action::Fetch(..), Some(status)) = (&step.action, pipeline.timed_out()) {
             pipeline.push_done(style, echo, &status.into());
             return true;
         }
@@ -215,7 +226,7 @@ impl Connection {
         let outcome = match &step.action {
             Action::Item(command) => {
                 let key = key_of(command.name).expect("the parsers check the length");
-                let access = Access::of(key, command, self.state.follows_touch(), turn.now);
+                let access = Access::of(key, command, turn.now);
                 if pipeline.conflicts(&access, order) {
                     let is_merged = is_memcached
                         && requests.allows_merging(turn)
@@ -237,10 +248,13 @@ impl Connection {
                 if !pipeline.may_hold(None, outcome.reply.value.bytes.len(), context.room) {
                     return false;
                 }
-                read_metric(command.verb, outcome.status)
-                    .filter(|_| is_memcached)
-                    .into_iter()
-                    .for_each(|it| turn.outbox.count(it));
+                if style.claims(outcome.reply.token) {
+                    let transaction = Transaction::new(command.name, Plan::of_meta_read());
+                    return self.start_transaction(step, access, transaction, context, requests, turn);
+                }
+                if is_memcached {
+                    Tally::of(command.verb, command.token != 0, outcome.status, 1).count(turn.outbox);
+                }
                 let value = outcome.reply.value.bytes;
                 if pipeline.prefers_attaching(value.len()) && command.verb == Verb::Get {
                     if let Some(at) = pipeline.push_without_value(style, echo, &outcome) {
@@ -250,17 +264,23 @@ impl Connection {
                 }
                 outcome
             }
-            Action::Flush if !context.options.allows_flush => flush_refusal().into(),
-            Action::Flush if pipeline.is_waiting() => return false,
-            Action::Flush => {
-                pipeline.push_flush(step);
+            Action::Extended(command) => return self.start_extended(step, command, context, requests, turn),
+            Action::Fetch(name, plan) => return self.start_fetch(step, name, plan, context, requests, turn),
+            Action::Flush(_) if !context.options.allows_flush => flush_refusal().into(),
+            Action::Flush(_) if pipeline.is_waiting() => return false,
+            Action::Flush(at) => {
+                turn.outbox.count(Metric::MemcachedFlushes);
+                pipeline.push_flush(
+                    step,
+                    Duration::from_millis(ttl_ms_of(*at, turn.now)).saturating_sub(FLUSH_LEAD),
+                );
                 return true;
             }
-            Action::Statistics if order != MemcachedOrder::PerKey && pipeline.is_waiting() => {
+            Action::Statistics(_) if order != MemcachedOrder::PerKey && pipeline.is_waiting() => {
                 return false;
             }
-            Action::Statistics => {
-                text = statistics::lines(context, turn.now);
+            Action::Statistics(topic) => {
+                text = statistics::run(*topic, context, turn.now);
                 let value = Value { bytes: text.as_bytes(), version: 0 };
                 Outcome { status: Status::Success, reply: Reply { value, ..Reply::default() } }
             }
@@ -277,10 +297,10 @@ impl Connection {
     }
 
     /// Takes a reply that the node has addressed to this connection. Returns what to count for it.
-    pub fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<Metric> {
-        let (verb, status) = self.pipeline.on_reply(now, datagram, room)?;
+    pub fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Tally {
+        let Some(tally) = self.pipeline.on_reply(now, datagram, room) else { return Tally::default() };
         self.unblock(now);
-        read_metric(verb, status).filter(|_| !self.is_stream())
+        if self.is_stream() { Tally::default() } else { tally }
     }
 
     /// The bytes to send to the client. There are several parts only while a buffer is borrowed.
@@ -320,7 +340,7 @@ impl Connection {
     /// Whether [`Connection::advance`] has input to work on.
     #[must_use]
     pub fn may_advance(&self) -> bool {
-        !self.is_blocked && self.has_step()
+        (!self.is_blocked && self.has_step()) || self.pipeline.may_resume()
     }
 
     fn has_step(&self) -> bool {
@@ -372,13 +392,5 @@ impl Connection {
     #[must_use]
     pub fn is_stalled(&self, now: Instant) -> bool {
         !self.pipeline.waits_for_cluster() && self.progress.is_stalled(now)
-    }
-}
-
-fn read_metric(verb: Verb, status: Status) -> Option<Metric> {
-    match (verb, status) {
-        (Verb::Get, Status::Success) => Some(Metric::MemcachedHits),
-        (Verb::Get, Status::NoSuchKey) => Some(Metric::MemcachedMisses),
-        _ => None,
     }
 }

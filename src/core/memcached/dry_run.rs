@@ -1,6 +1,6 @@
 //! Runs the parsers and formatters without a node, for fuzzing.
 
-use super::{Action, Options, Outcome, State, Style, parse};
+use super::{Action, Options, Outcome, State, Style, meta, parse};
 use crate::config::Config;
 use crate::time::Instant;
 use violet_client::Status;
@@ -32,7 +32,10 @@ pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
             (state, consumed, needed) = (step.next, consumed + step.consumed, 1);
             let (statuses, reply) = match step.action {
                 Action::Answer(status) => (&[status][..], Reply::default()),
-                Action::Item(command) => {
+                Action::Item(command) | Action::Extended(command) => {
+                    if matches!(step.action, Action::Extended(_)) {
+                        commands.push(format!("{:?}", meta::extension_of(&command, step.echo)));
+                    }
                     assert!(
                         key_of(command.name).is_ok() && command.value.bytes.len() <= options.value_bytes_max
                     );
@@ -44,7 +47,12 @@ pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
                     ));
                     (&[Status::Success, CONFLICT][..], Reply { token: 1, ttl_ms: 1, value: command.value })
                 }
-                Action::Flush | Action::Statistics => {
+                Action::Fetch(name, plan) => {
+                    assert!(key_of(name).is_ok());
+                    commands.push(format!("{plan:?} {}", name.escape_ascii()));
+                    (&[Status::Success, Status::NoSuchKey][..], Reply::default())
+                }
+                Action::Flush(_) | Action::Statistics(_) => {
                     (&[Status::Success, Status::Overload][..], Reply::default())
                 }
             };

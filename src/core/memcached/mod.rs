@@ -18,17 +18,22 @@ mod progress;
 pub mod room;
 mod slot;
 mod statistics;
+mod tally;
 mod text;
+mod transaction;
 mod window;
 
 pub use connection::{Connection, Context};
 pub use dry_run::dry_run;
 pub use output::Buffers;
 pub use room::Room;
+pub use tally::Tally;
 
-use crate::config::{Config, MemcachedOrder};
+use crate::config::{Config, MemcachedOrder, WhenFull};
+use crate::replica::tokens::ItemToken;
 use crate::requests::shared::items::Outcome;
 use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
 use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Verb};
 use violet_client::{MessageId, Refusal, Status};
 
@@ -38,6 +43,9 @@ const VERSION: &str = "1.6.0-violet";
 const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 3_600;
 /// A command's longest wait for the cluster, which covers a failover in every mode.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// Two statuses that never leave the port: a member lacks the command, and a transaction has given up.
+const OLD_MEMBER: Status = Status::Other(0x7e);
+const CONTENDED: Status = Status::Other(0x7f);
 
 /// The settings of all connections.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +56,9 @@ pub struct Options {
     timeout: Duration,
     started: Instant,
     pid: u32,
+    address: Option<SocketAddr>,
+    connections_max: usize,
+    evicts: bool,
 }
 
 impl Options {
@@ -63,6 +74,9 @@ impl Options {
             timeout,
             started,
             pid,
+            address: config.memcached,
+            connections_max: config.memcached_connections,
+            evicts: config.when_full == WhenFull::Evict,
         }
     }
 }
@@ -101,8 +115,13 @@ enum Style {
 #[derive(Clone, Copy, Debug)]
 enum Action<'a> {
     Item(Command<'a>),
-    Flush,
-    Statistics,
+    /// A write that needs the [extension](meta::extension_of) in its step's echo.
+    Extended(Command<'a>),
+    /// A read of this name that may also write.
+    Fetch(&'a [u8], transaction::Plan),
+    /// With the time at which it takes effect; `Never` stands for no delay.
+    Flush(Expiry),
+    Statistics(statistics::Topic),
     /// A reply that needs no data.
     Answer(Status),
 }
@@ -123,13 +142,6 @@ struct Step<'a> {
 /// A step, or the length that the input needs for one.
 type Parsed<'a> = Result<Step<'a>, usize>;
 
-impl State {
-    /// Whether a read in this state is the second half of a get-and-touch.
-    fn follows_touch(self) -> bool {
-        matches!(self, Self::Second | Self::Keys(text::Keys { touch: Some(_), .. }))
-    }
-}
-
 impl<'a> Step<'a> {
     fn new(action: Action<'a>, style: Style, consumed: usize) -> Self {
         Self { action, style, echo: &[], consumed, next: State::Command, is_quiet_read: false }
@@ -149,17 +161,20 @@ impl<'a> Step<'a> {
     /// This step, or before it one that runs `first` on the same input.
     fn after(self, first: Option<Command<'a>>, state: State) -> Self {
         match first.filter(|_| state == State::Command) {
-            Some(command) => Self {
-                next: State::Second,
-                is_quiet_read: self.is_quiet_read,
-                ..Self::new(Action::Item(command), Style::Part, 0)
-            },
+            Some(command) => Self { next: State::Second, ..Self::new(Action::Item(command), Style::Part, 0) },
             None => self,
         }
     }
 }
 
 impl Style {
+    /// Whether a hit with this token must try to win the item's lease before it is reported.
+    #[inline]
+    fn claims(self, token: u64) -> bool {
+        matches!(self, Self::Meta(style) if style.verb == Verb::Get)
+            && ItemToken::decode(token).offers_lease()
+    }
+
     /// Appends the reply.
     #[inline]
     fn format(self, echo: &[u8], outcome: &Outcome<'_>, out: &mut Vec<u8>) {
@@ -222,6 +237,15 @@ fn expiry_of(seconds: i64) -> Expiry {
     }
 }
 
+/// The TTL that a reply has for this expiry: 0 for none, and otherwise at least 1.
+fn ttl_ms_of(expiry: Expiry, now: Instant) -> u64 {
+    match expiry {
+        Expiry::Never | Expiry::Keep => 0,
+        Expiry::AfterMs(ms) => ms,
+        Expiry::AtMs(ms) => ms.saturating_sub(now.as_millis()).max(1),
+    }
+}
+
 /// Describes a status that is no regular result of a command.
 fn server_error(status: Status) -> &'static str {
     match status {
@@ -229,6 +253,8 @@ fn server_error(status: Status) -> &'static str {
         Status::InvalidValue => "object too large for cache",
         Status::Overload => "timeout; the command may or may not have been executed",
         NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
+        OLD_MEMBER => "not executed, because a member runs an older release that lacks one of these flags",
+        CONTENDED => "not executed, because the item keeps changing",
         _ => "the command may have been executed, but its result is unknown",
     }
 }

@@ -5,6 +5,7 @@
 use super::{Action, Options, Outcome, Parsed, State, Step, Style};
 use crate::cluster::Turn;
 use crate::requests::access::Access;
+use crate::requests::op::is_extended;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use violet_client::wire::MESSAGE_ID_BYTES;
@@ -76,6 +77,7 @@ impl Stream {
             Duration::from_millis(u32::from_le_bytes(*start_by).into()) < now.since(self.greeted_at);
         let action = match Command::decode_value(command) {
             _ if length == 0 => Action::Answer(Status::Success),
+            Ok((_, command)) if is_extended(command.verb) => Action::Answer(Status::UnknownCommand),
             Ok(_) if is_late => Action::Answer(stream::TOO_LATE),
             Ok((_, command)) if command.value.bytes.len() <= options.value_bytes_max => Action::Item(command),
             Ok(_) => Action::Answer(Status::InvalidValue),

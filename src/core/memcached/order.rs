@@ -31,19 +31,23 @@ enum Class {
 }
 
 impl Access {
-    /// Classifies a request. `follows_touch` marks the read of a `gat`, which belongs to the run of its touch.
+    /// Classifies a request.
     #[inline]
-    pub(super) fn of(key: Key, command: &Command<'_>, follows_touch: bool, now: Instant) -> Self {
+    pub(super) fn of(key: Key, command: &Command<'_>, now: Instant) -> Self {
         let (verb, has_token) = (command.verb, command.token != 0);
         // A set that has already expired deletes its key.
         let has_expired = matches!(command.expiry, Expiry::AtMs(ms) if ms <= now.as_millis());
         let class = match verb {
-            Verb::Get if follows_touch => Class::Barrier { verb: Verb::Touch, has_token },
             Verb::Get => Class::Plain,
             Verb::Set if !has_token && !has_expired => Class::Plain,
             _ => Class::Barrier { verb, has_token },
         };
         Self { key, verb, class, digest: xxh3_64(key.as_bytes()) as u32 }
+    }
+
+    #[inline]
+    pub(super) fn has_token(&self) -> bool {
+        matches!(self.class, Class::Barrier { has_token: true, .. })
     }
 
     /// Whether this may share the request of `earlier`. It then overlaps only what that one may overlap.

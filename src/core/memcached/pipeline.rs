@@ -9,12 +9,14 @@
 //! Invariant: replies leave in the order of their commands, and only the first may hold a large value. A read that is
 //! expected to be large is sent only when its reply has room, so that replicas do not send values that are then dropped.
 
+mod transactions;
+
 use super::merge::{Merged, merge};
 use super::order::Access;
 use super::output::{OUTPUT_BYTES_MAX, Output};
 use super::slot::{Budget, Request, Slot, State, Waiting};
 use super::window::Window;
-use super::{Outcome, Room, Step, Style, text};
+use super::{Outcome, Room, Step, Style, Tally, meta, text};
 use crate::cluster::{ClusterView, Turn};
 use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
@@ -56,6 +58,9 @@ pub(super) struct Pipeline {
     failure: Option<Status>,
     /// The length of the last reply, if that was large. The next read is expected to be as long.
     large_bytes: usize,
+    /// Whether a transaction may be paused, and whether a request has ended since those were last resumed.
+    has_paused: bool,
+    may_resume: bool,
     pub(super) output: Output,
 }
 
@@ -80,10 +85,8 @@ impl Pipeline {
 
     /// Whether a request must wait for an earlier one.
     pub(super) fn conflicts(&self, next: &Access, order: MemcachedOrder) -> bool {
-        self.waiting().any(|earlier| match &earlier.request {
-            Request::Item { access, .. } => !next.may_overlap(access, order),
-            Request::Flush => true,
-        })
+        self.waiting()
+            .any(|earlier| earlier.request.access().is_none_or(|access| !next.may_overlap(access, order)))
     }
 
     /// Whether any request is in progress.
@@ -93,7 +96,7 @@ impl Pipeline {
 
     /// Whether a read is in progress.
     pub(super) fn is_reading(&self) -> bool {
-        self.waiting().any(|waiting| waiting.request.verb() == Verb::Get)
+        self.waiting().any(|waiting| waiting.request.is_get() || waiting.transaction.is_some())
     }
 
     /// Gives the next requests a new timeout.
@@ -177,8 +180,14 @@ impl Pipeline {
         command: &Command<'_>,
     ) -> bool {
         for (offset, slot) in (1..).zip(self.slots.iter_mut().rev()) {
-            if let Some(Waiting { request: Request::Item { access: earlier, op }, id, tries, merged, .. }) =
-                slot.waiting_mut()
+            if let Some(Waiting {
+                request: Request::Item { access: earlier, op },
+                id,
+                tries,
+                merged,
+                transaction: None,
+                ..
+            }) = slot.waiting_mut()
                 && access.repeats(earlier)
                 && (*tries == 0 || inject!(node.replica(), sent_requests_are_merged))
                 && let Action::Item(first) = op.as_op().action
@@ -198,9 +207,9 @@ impl Pipeline {
     }
 
     /// Adds a `flush_all`.
-    pub(super) fn push_flush(&mut self, step: &Step<'_>) {
+    pub(super) fn push_flush(&mut self, step: &Step<'_>, delay: Duration) {
         let id = self.next_id();
-        self.push_request(step, id, Request::Flush);
+        self.push_request(step, id, Request::Flush(delay));
     }
 
     fn next_id(&mut self) -> MessageId {
@@ -220,10 +229,11 @@ impl Pipeline {
 
     fn push_request(&mut self, step: &Step<'_>, id: MessageId, request: Request) {
         let waiting = Waiting {
-            large_bytes: if request.verb() == Verb::Get { self.large_bytes } else { 0 },
+            large_bytes: if request.is_get() { self.large_bytes } else { 0 },
             id,
             sequence: self.sequence,
             request,
+            transaction: None,
             merged: Vec::new(),
             budget: self.budget,
             tries: 0,
@@ -269,7 +279,9 @@ impl Pipeline {
             let deadline =
                 *waiting.started.get_or_insert(turn.now) + timeout.saturating_sub(waiting.budget.delay);
             let request_bytes = waiting.request.op().map_or(0, OwnedOp::datagram_bytes);
-            let transfer = transfer_time(2 * (request_bytes + waiting.large_bytes));
+            // The write of a transaction replicates the item that it has read.
+            let item_bytes = waiting.transaction.as_ref().map_or(0, |it| it.held_bytes());
+            let transfer = transfer_time(2 * (request_bytes + item_bytes + waiting.large_bytes));
             // While large replies fill the buffers, this request is more likely queued behind them than lost.
             let doublings = if room == Room::Ample { (waiting.tries / 4).min(2) } else { 3 };
             waiting.retry_at = deadline.min(turn.now + RETRY_AFTER * (1 << doublings) + transfer);
@@ -277,7 +289,8 @@ impl Pipeline {
             match &waiting.request {
                 Request::Item { op, .. } => ops.push(op.as_op()),
                 // No other request waits beside it.
-                Request::Flush => requests.flush(turn, self.connection, waiting.id),
+                Request::Flush(delay) => requests.flush(turn, self.connection, waiting.id, *delay),
+                Request::Paused { .. } => unreachable!("a paused transaction is never due"),
             }
             if ops.len() == REQUESTS_MAX {
                 requests.submit(turn, &ops);
@@ -320,31 +333,42 @@ impl Pipeline {
         }
     }
 
-    /// Takes the reply to a request. Returns its verb and status if it has ended.
-    pub(super) fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<(Verb, Status)> {
+    /// Takes the reply to a request. Returns what to count if its command has ended.
+    pub(super) fn on_reply(&mut self, now: Instant, datagram: &[u8], room: Room) -> Option<Tally> {
         let response = wire::decode_response(Format::Raw, item::COMMAND, datagram).ok()?;
         let is_it = |slot: &Slot| slot.waiting().is_some_and(|waiting| waiting.id == response.id);
         let index = self.slots.iter().position(is_it)?;
         let reply = response.value.unwrap_or_default().bytes;
         let may_hold = self.may_hold(Some(index), reply.len(), room);
-        let is_native = self.slots[index].style == Style::Native;
+        let style = self.slots[index].style;
+        let is_native = matches!(style, Style::Native);
         let waiting = self.slots[index].waiting_mut()?;
         self.window.on_exchange(waiting.request.op().map_or(0, OwnedOp::datagram_bytes) + reply.len());
-        let verb = waiting.request.verb();
+        let (access, is_read) = (waiting.request.access(), waiting.is_read());
+        let verb = access.map(|access| access.verb);
+        let commands = 1 + waiting.merged.len() as u64;
+        let tally = access.map(|it| Tally::of(it.verb, it.has_token(), response.status, commands));
+        let continues =
+            waiting.transaction.is_some() || Reply::decode(reply).is_some_and(|it| style.claims(it.token));
         let prompt = PROMPT_MAX + PROMPT_PER_BYTE * reply.len() as u32;
         let delay = waiting.started.map_or(Duration::ZERO, |at| now.since(at).saturating_sub(prompt));
         let used = Budget { delay: waiting.budget.delay + delay, ..waiting.budget };
-        let is_lost = reply.is_empty() && verb.counts() && !is_native;
+        let is_lost = reply.is_empty() && verb.is_some_and(Verb::counts) && !is_native;
         let may_hold = may_hold || (waiting.started.is_some() && reply.len() <= waiting.large_bytes);
         self.large_bytes = if OUTPUT_BYTES_MAX < reply.len() { reply.len() } else { 0 };
         match response.status {
             // The memcached port activates the format itself, and waits for that.
             NOT_ACTIVATED if is_native => self.finish(index, NOT_ACTIVATED, &[]),
             Status::Overload | NOT_ACTIVATED => waiting.refusal = response.status,
-            // Only a read has a large reply, so it can be repeated.
-            _ if !may_hold => {
+            _ if !may_hold && is_read => {
                 (waiting.started, waiting.tries, waiting.large_bytes) = (None, 0, reply.len());
                 waiting.retry_at = Instant::ZERO;
+            }
+            // A write must not wait for room, because its completion record could expire meanwhile.
+            status if continues => self.pause(index, status, if may_hold { reply } else { &[] }),
+            Status::Success if matches!(verb, Some(Verb::Append | Verb::Prepend)) && !is_native => {
+                let reply = meta::without_value(&Reply::decode(reply).unwrap_or_default());
+                self.finish(index, Status::Success, &encoded(&reply));
             }
             Status::Success if is_lost => self.finish(index, Status::InternalFailure, &[]),
             status => self.finish(index, status, reply),
@@ -354,12 +378,13 @@ impl Pipeline {
             self.charge(used);
         }
         self.emit_done();
-        has_ended.then_some((verb, response.status))
+        has_ended.then_some(tally.unwrap_or_default())
     }
 
     /// Ends the request of a slot, and the commands that were merged into it.
     fn finish(&mut self, index: usize, status: Status, reply: &[u8]) {
         let merged = self.slots[index].waiting_mut().map(|waiting| std::mem::take(&mut waiting.merged));
+        self.may_resume = self.has_paused;
         let mut reply = Box::from(reply);
         for command in merged.unwrap_or_default().iter().rev() {
             let before = command.reply_before(&reply);
@@ -401,11 +426,14 @@ impl Pipeline {
     /// Whether only the cluster can let it proceed.
     pub(super) fn waits_for_cluster(&self) -> bool {
         let is_sent = |slot: &Slot| slot.waiting().is_some_and(|waiting| waiting.started.is_some());
-        self.output.is_empty() && self.slots.front().is_some_and(is_sent)
+        self.output.is_empty() && (self.may_resume || self.slots.front().is_some_and(is_sent))
     }
 
     /// When [`Pipeline::send_due`] has work.
     pub(super) fn deadline(&self) -> Instant {
+        if self.may_resume {
+            return Instant::ZERO;
+        }
         self.waiting().map(|waiting| waiting.retry_at).min().unwrap_or(Instant::FAR)
     }
 

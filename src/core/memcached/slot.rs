@@ -3,6 +3,7 @@
 use super::Style;
 use super::merge::Merged;
 use super::order::Access;
+use super::transaction::{Answer, Transaction};
 use crate::requests::op::OwnedOp;
 use crate::time::{Duration, Instant};
 use violet_client::wire::item::Verb;
@@ -28,6 +29,8 @@ pub(super) struct Waiting {
     pub(super) id: MessageId,
     pub(super) sequence: u64,
     pub(super) request: Request,
+    /// Set if the command may need several requests. `sequence` stays that of the first.
+    pub(super) transaction: Option<Box<Transaction>>,
     /// The later commands that the request includes.
     pub(super) merged: Vec<Merged>,
     /// That of its command before `started`.
@@ -57,8 +60,17 @@ pub(super) enum State {
 /// What a command asks of the cluster.
 #[derive(Debug)]
 pub(super) enum Request {
-    Item { access: Access, op: Box<OwnedOp> },
-    Flush,
+    Item {
+        access: Access,
+        op: Box<OwnedOp>,
+    },
+    /// Nothing at the moment: its transaction has not started, or has this answer to process.
+    Paused {
+        access: Access,
+        answer: Option<Box<Answer>>,
+    },
+    /// With its delay.
+    Flush(Duration),
 }
 
 impl Slot {
@@ -83,6 +95,10 @@ impl Slot {
             State::Done { reply, .. } => reply.len(),
             State::Waiting(waiting) => {
                 waiting.request.op().map_or(0, OwnedOp::held_bytes)
+                    + waiting
+                        .transaction
+                        .as_ref()
+                        .map_or(0, |it| it.held_bytes() + waiting.request.answer_bytes())
                     + waiting.started.map_or(0, |_| waiting.large_bytes)
             }
         };
@@ -90,18 +106,42 @@ impl Slot {
     }
 }
 
-impl Request {
-    pub(super) fn verb(&self) -> Verb {
-        match self {
-            Self::Item { access, .. } => access.verb,
-            Self::Flush => Verb::Remove,
+impl Waiting {
+    /// Whether its request changes nothing, so that it can be repeated at any time.
+    #[inline]
+    pub(super) fn is_read(&self) -> bool {
+        match &self.transaction {
+            Some(transaction) => transaction.is_reading(),
+            None => self.request.is_get(),
         }
+    }
+}
+
+impl Request {
+    #[inline]
+    pub(super) fn access(&self) -> Option<&Access> {
+        match self {
+            Self::Item { access, .. } | Self::Paused { access, .. } => Some(access),
+            Self::Flush(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_get(&self) -> bool {
+        matches!(self, Self::Item { access, .. } if access.verb == Verb::Get)
     }
 
     pub(super) fn op(&self) -> Option<&OwnedOp> {
         match self {
             Self::Item { op, .. } => Some(op),
-            Self::Flush => None,
+            Self::Paused { .. } | Self::Flush(_) => None,
+        }
+    }
+
+    fn answer_bytes(&self) -> usize {
+        match self {
+            Self::Paused { answer, .. } => answer.as_ref().map_or(0, |answer| answer.reply.len()),
+            Self::Item { .. } | Self::Flush(_) => 0,
         }
     }
 }

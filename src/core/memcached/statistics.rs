@@ -1,32 +1,152 @@
-//! The reply to `stats`: those of memcached's general statistics that have a meaning for one node.
+//! The replies to `stats`: those of memcached's statistics that have a meaning for one node. The others are left out.
 
 use super::{Context, VERSION};
-use crate::metrics::Metric;
+use crate::metrics::Metric::{self, *};
 use crate::time::Instant;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
-/// The text lines, without the last line break.
-pub(super) fn lines(context: &Context<'_>, now: Instant) -> String {
-    let (replica, totals) = (context.node.replica(), context.node.metrics());
-    let (usage, mut text) = (replica.usage(), format!("STAT version {VERSION}\r\n"));
-    for (name, number) in [
-        ("pid", context.options.pid.into()),
-        ("uptime", now.since(context.options.started).as_secs()),
-        ("time", now.as_millis() / 1_000),
-        ("curr_connections", context.connections as u64),
-        ("total_connections", totals.total(Metric::MemcachedAccepted)),
-        ("rejected_connections", totals.total(Metric::MemcachedRefused)),
-        ("cmd_get", totals.total(Metric::MemcachedHits) + totals.total(Metric::MemcachedMisses)),
-        ("cmd_set", totals.total(Metric::RequestsPut)),
-        ("get_hits", totals.total(Metric::MemcachedHits)),
-        ("get_misses", totals.total(Metric::MemcachedMisses)),
-        ("curr_items", usage.keys as u64),
-        ("bytes", usage.live_bytes as u64),
-        ("limit_maxbytes", replica.capacity_bytes() as u64),
-        ("evictions", totals.total(Metric::RecordsEvicted)),
-        ("reclaimed", totals.total(Metric::ItemsExpired)),
-    ] {
-        write!(text, "STAT {name} {number}\r\n").expect("a string takes any text");
+/// The counters that `stats reset` clears, each the sum of some metrics.
+const COUNTERS: &[(&str, &[Metric])] = &[
+    ("total_connections", &[MemcachedAccepted]),
+    ("rejected_connections", &[MemcachedRefused]),
+    ("cmd_get", &[MemcachedHits, MemcachedMisses]),
+    ("cmd_set", &[MemcachedSets, MemcachedCasHits, MemcachedCasMisses, MemcachedCasConflicts]),
+    ("cmd_flush", &[MemcachedFlushes]),
+    ("cmd_touch", &[MemcachedTouchHits, MemcachedTouchMisses]),
+    ("get_hits", &[MemcachedHits]),
+    ("get_misses", &[MemcachedMisses]),
+    ("delete_hits", &[MemcachedDeleteHits]),
+    ("delete_misses", &[MemcachedDeleteMisses]),
+    ("incr_hits", &[MemcachedIncrementHits]),
+    ("incr_misses", &[MemcachedIncrementMisses]),
+    ("decr_hits", &[MemcachedDecrementHits]),
+    ("decr_misses", &[MemcachedDecrementMisses]),
+    ("cas_hits", &[MemcachedCasHits]),
+    ("cas_misses", &[MemcachedCasMisses]),
+    ("cas_badval", &[MemcachedCasConflicts]),
+    ("touch_hits", &[MemcachedTouchHits]),
+    ("touch_misses", &[MemcachedTouchMisses]),
+    ("evictions", &[RecordsEvicted]),
+    ("reclaimed", &[ItemsExpired]),
+];
+
+/// A subcommand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Topic {
+    General,
+    Settings,
+    Items,
+    Slabs,
+    Sizes,
+    Connections,
+    Reset,
+}
+
+impl Topic {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
+        Some(match word {
+            b"" => Self::General,
+            b"settings" => Self::Settings,
+            b"items" => Self::Items,
+            b"slabs" => Self::Slabs,
+            b"sizes" => Self::Sizes,
+            b"conns" => Self::Connections,
+            b"reset" => Self::Reset,
+            _ => return None,
+        })
     }
-    text + "END"
+}
+
+/// Runs a subcommand. Returns its text lines, without the last line break.
+pub(super) fn run(topic: Topic, context: &Context<'_>, now: Instant) -> String {
+    let mut report = Report { context, text: String::new() };
+    match topic {
+        Topic::General => report.general(now),
+        Topic::Settings => report.settings(),
+        Topic::Items => report.items(),
+        Topic::Slabs => report.push("active_slabs", 0),
+        Topic::Sizes => report.push("sizes_status", "disabled"),
+        Topic::Connections => report.listener(),
+        Topic::Reset => {
+            let totals = Metric::ALL.iter().map(|metric| context.node.metrics().total(*metric)).collect();
+            *context.node.reset_counts.lock() = totals;
+            return "RESET".to_owned();
+        }
+    }
+    report.text + "END"
+}
+
+struct Report<'a> {
+    context: &'a Context<'a>,
+    text: String,
+}
+
+impl Report<'_> {
+    fn push(&mut self, name: &str, value: impl Display) {
+        write!(self.text, "STAT {name} {value}\r\n").expect("a string takes any text");
+    }
+
+    fn push_counter(&mut self, name: &str, metrics: &[Metric]) {
+        let node = self.context.node;
+        let since_reset = |metric: &Metric| {
+            let before = node.reset_counts.lock().get(*metric as usize).copied();
+            node.metrics().total(*metric).saturating_sub(before.unwrap_or(0))
+        };
+        self.push(name, metrics.iter().map(since_reset).sum::<u64>());
+    }
+
+    fn general(&mut self, now: Instant) {
+        let Context { node, options, connections, .. } = *self.context;
+        let usage = node.replica().usage();
+        self.push("version", VERSION);
+        self.push("pid", options.pid);
+        self.push("uptime", now.since(options.started).as_secs());
+        self.push("time", now.as_millis() / 1_000);
+        self.push("pointer_size", usize::BITS);
+        self.push("max_connections", options.connections_max);
+        self.push("curr_connections", connections);
+        COUNTERS.iter().for_each(|(name, metrics)| self.push_counter(name, metrics));
+        self.push("curr_items", usage.keys);
+        self.push("bytes", usage.live_bytes);
+        self.push("limit_maxbytes", node.replica().capacity_bytes());
+    }
+
+    fn settings(&mut self) {
+        let Context { node, options, .. } = *self.context;
+        self.push("maxbytes", node.replica().capacity_bytes());
+        self.push("maxconns", options.connections_max);
+        if let Some(address) = options.address {
+            self.push("tcpport", address.port());
+            self.push("inter", address.ip());
+        }
+        self.push("udpport", 0);
+        self.push("evictions", if options.evicts { "on" } else { "off" });
+        self.push("item_size_max", options.value_bytes_max);
+        self.push("flush_enabled", if options.allows_flush { "yes" } else { "no" });
+        self.push("binding_protocol", "auto-negotiate");
+        self.push("cas_enabled", "yes");
+        for name in ["auth_enabled_sasl", "ssl_enabled", "detail_enabled", "dump_enabled", "lru_crawler"] {
+            self.push(name, "no");
+        }
+    }
+
+    /// The engine has no size classes, so all records are reported as class 1.
+    fn items(&mut self) {
+        let usage = self.context.node.replica().usage();
+        if usage.keys != 0 {
+            self.push("items:1:number", usage.keys);
+            self.push("items:1:mem_requested", usage.live_bytes);
+            self.push_counter("items:1:evicted", &[RecordsEvicted]);
+            self.push_counter("items:1:reclaimed", &[ItemsExpired]);
+            self.push_counter("items:1:outofmemory", &[RefusedSpace]);
+        }
+    }
+
+    /// The port has no authentication, so it does not list its other clients.
+    fn listener(&mut self) {
+        if let Some(address) = self.context.options.address {
+            self.push("0:addr", format_args!("tcp:{address}"));
+            self.push("0:state", "conn_listening");
+        }
+    }
 }

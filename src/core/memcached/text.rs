@@ -1,9 +1,12 @@
 //! The classic text protocol. Lines that begin with a meta command go on to [`super::meta`].
 
 use super::output::OUTPUT_BYTES_MAX;
+use super::statistics::Topic;
+use super::transaction::Plan;
 use super::{
     Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, meta, server_error,
 };
+use crate::replica::tokens::ItemToken;
 use smallvec::SmallVec;
 use violet_client::wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Verb, number_of};
 use violet_client::{Status, Value};
@@ -17,8 +20,8 @@ pub(super) const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decremen
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Keys {
     with_tokens: bool,
-    /// The expiry of a `gat`, and whether the next key has been touched.
-    pub(super) touch: Option<(Expiry, bool)>,
+    /// The expiry of a `gat`.
+    touch: Option<Expiry>,
 }
 
 /// The reply to a text command.
@@ -105,7 +108,7 @@ pub(super) fn parse<'a>(
         }
         (&[verb @ (b"gat" | b"gats"), seconds, key, ..], _) => Ok(match signed(seconds) {
             Some(seconds) => {
-                let keys = Keys { with_tokens: verb == b"gats", touch: Some((expiry_of(seconds), false)) };
+                let keys = Keys { with_tokens: verb == b"gats", touch: Some(expiry_of(seconds)) };
                 Step::skip(offset_of(key), State::Keys(keys))
             }
             None => Step { next: State::SkipLine, ..say("CLIENT_ERROR invalid exptime argument", 0) },
@@ -143,22 +146,18 @@ fn next_key(keys: Keys, input: &[u8], from: usize) -> Parsed<'_> {
     };
     let name = if rest[length] == b'\n' { rest[..length].strip_suffix(b"\r") } else { None }
         .unwrap_or(&rest[..length]);
-    let next = |has_touched| {
-        State::Keys(Keys { touch: keys.touch.map(|(expiry, _)| (expiry, has_touched)), ..keys })
-    };
-    match keys.touch {
-        _ if name.is_empty() => Ok(say("END", start + length + 1)),
-        _ if NAME_BYTES_MAX < name.len() => too_long(),
-        Some((expiry, false)) => {
-            let touch = Command { verb: Verb::Touch, name, expiry, ..Command::default() };
-            Ok(Step { next: next(true), ..Step::new(Action::Item(touch), super::Style::Part, start) })
-        }
-        Some((_, true)) | None => Ok(Step {
-            action: Action::Item(Command { name, ..Command::default() }),
+    match name.len() {
+        0 => Ok(say("END", start + length + 1)),
+        bytes if NAME_BYTES_MAX < bytes => too_long(),
+        _ => Ok(Step {
+            action: match keys.touch {
+                Some(expiry) => Action::Fetch(name, Plan::touching(expiry)),
+                None => Action::Item(Command { name, ..Command::default() }),
+            },
             style: super::Style::Text(Style::Value { with_token: keys.with_tokens }),
             echo: name,
             consumed: start + length,
-            next: next(false),
+            next: State::Keys(keys),
             is_quiet_read: false,
         }),
     }
@@ -177,19 +176,24 @@ fn parse_command<'a>(
         _ => say(BAD_FORMAT, consumed),
     };
     Ok(match *words {
+        // Extra words are ignored, as in memcached. The data block must not run as a command.
         [
-            verb @ (b"set" | b"add" | b"replace" | b"append" | b"prepend"),
+            verb @ (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas"),
             name,
             client_flags,
             seconds,
             bytes,
-        ]
-        | [verb @ b"cas", name, client_flags, seconds, bytes, _] => {
+            ..,
+        ] => {
             let Some(bytes) = length(bytes) else { return Ok(say(BAD_FORMAT, consumed)) };
             // Memcached gives no item the token 0, which here means "any".
-            let token = words
-                .get(5)
-                .map_or(Some(0), |word| number_of(word).map(|it| if it == 0 { u64::MAX } else { it }));
+            let token = match verb {
+                b"cas" => words
+                    .get(5)
+                    .and_then(|word| number_of(word))
+                    .map(|it| if it == 0 { u64::MAX } else { it }),
+                _ => Some(0),
+            };
             let (Some(version), Some(seconds), Some(token), ..=NAME_BYTES_MAX) =
                 (flags(client_flags), signed(seconds), token, name.len())
             else {
@@ -232,9 +236,21 @@ fn parse_command<'a>(
             ),
             None => say("CLIENT_ERROR invalid exptime argument", consumed),
         },
-        [b"flush_all"] | [b"flush_all", b"0"] => step(Action::Flush, Style::Flushed),
-        [b"flush_all", _] => say("CLIENT_ERROR flush_all with a delay is not supported", consumed),
-        [b"stats"] => step(Action::Statistics, Style::Statistics),
+        [b"flush_all"] => step(Action::Flush(Expiry::Never), Style::Flushed),
+        [b"flush_all", seconds] => match signed(seconds) {
+            Some(seconds) => step(Action::Flush(expiry_of(seconds)), Style::Flushed),
+            None => say("CLIENT_ERROR invalid exptime argument", consumed),
+        },
+        [b"stats", b"cachedump", ..] => say("CLIENT_ERROR stats cachedump not allowed", consumed),
+        [b"stats", b"detail", ..] => say("CLIENT_ERROR stats detail not allowed", consumed),
+        [b"stats"] | [b"stats", _] => match Topic::parse(words.get(1).copied().unwrap_or_default()) {
+            Some(topic) => step(Action::Statistics(topic), Style::Statistics),
+            None => say("ERROR", consumed),
+        },
+        // memcached-tool reads until `END` or the end of the connection.
+        [b"lru_crawler", b"metadump", ..] => {
+            Step { next: State::Closed, ..say("ERROR metadump not allowed", consumed) }
+        }
         [b"version", ..] => step(Action::Answer(Status::Success), Style::Version),
         [b"verbosity", level] if number_of(level).is_some() => say("OK", consumed),
         [b"quit", ..] => Step::skip(consumed, State::Closed),
@@ -253,7 +269,7 @@ pub(super) fn with_data<'a>(
     (input, bytes): (&'a [u8], usize),
     options: &Options,
 ) -> Parsed<'a> {
-    let Action::Item(command) = &mut step.action else {
+    let (Action::Item(command) | Action::Extended(command)) = &mut step.action else {
         return Ok(Step { next: State::Skip(bytes + 2), ..step });
     };
     if options.value_bytes_max < bytes {
@@ -303,7 +319,8 @@ pub(super) fn format(
             out.reserve(name.len() + reply.value.bytes.len().min(OUTPUT_BYTES_MAX) + 64);
             out.extend_from_slice(b"VALUE ");
             out.extend_from_slice(name);
-            let numbers = [(reply.value.version as u32).into(), reply.value.bytes.len() as u64, reply.token];
+            let token = if with_token { ItemToken::decode(reply.token).for_text() } else { 0 };
+            let numbers = [(reply.value.version as u32).into(), reply.value.bytes.len() as u64, token];
             for number in &numbers[..2 + usize::from(with_token)] {
                 out.push(b' ');
                 push_number(*number, out);

@@ -260,6 +260,9 @@ impl Node {
                 self.update_fence_timeout(turn.view);
             }
             Some(Notice::Floor(floor)) => _ = self.on_floor(turn, from, floor, Instant::ZERO),
+            Some(Notice::FlushSchedule(token, schedule)) => {
+                self.on_flush_schedule(turn, from, token, schedule)
+            }
             Some(Notice::Floors(report)) => self.on_floors(turn, from, &report),
             Some(Notice::CheckReturn(query)) => self.on_check_return(turn, from, query),
             Some(Notice::ReturnHistory(history)) => self.on_return_history(sender.id, history),

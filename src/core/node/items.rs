@@ -1,6 +1,7 @@
 //! Record format 2 outside the request path: activation, and the sweeps for expiry and eviction.
 
 use super::Node;
+use super::delayed_flush::FlushTimer;
 use super::operations::Refusal;
 use crate::cluster::Turn;
 use crate::cluster::membership::cluster_id::Founded;
@@ -15,6 +16,7 @@ use std::sync::atomic::Ordering::SeqCst;
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     aged_at: Instant,
+    flush: FlushTimer,
 }
 
 impl Node {
@@ -76,6 +78,7 @@ impl Node {
         if let Some(strict) = self.strict() {
             return strict.delete_expired(turn);
         }
+        self.review_delayed_flush(turn, &mut upkeep.flush);
         if self.states.condition().has_joined() {
             turn.outbox.count_many(Metric::ItemsExpired, self.replica.bury_expired());
         }

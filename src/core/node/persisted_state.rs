@@ -8,6 +8,7 @@ use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
 use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
 use crate::peer::greeting::IdMode;
+use crate::peer::notice::FlushSchedule;
 use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
@@ -46,6 +47,8 @@ pub struct PersistedState {
     pub identity: Option<StoredIdentity>,
     /// The floors when the entry was written, encoded after the identity; empty in older logs. Only replay sets them.
     pub(super) floors: Floors,
+    /// The same for the delayed flush, which follows the floors if there has been one.
+    pub(super) flush_schedule: FlushSchedule,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -111,6 +114,7 @@ impl PersistedState {
         {
             let (extension, rest) = postcard::take_from_bytes(extension).unwrap_or_default();
             let (identity, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            let (floors, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -130,7 +134,8 @@ impl PersistedState {
                 incomplete: PartitionSet::from_bytes(incomplete),
                 extension,
                 identity,
-                floors: postcard::from_bytes(rest).unwrap_or_default(),
+                floors,
+                flush_schedule: postcard::from_bytes(rest).unwrap_or_default(),
             };
         }
     }
@@ -187,6 +192,12 @@ impl Node {
 
     fn persist_with(&self, persisted: &PersistedState, floors: &Floors) {
         let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
+        let mut extension =
+            postcard::to_extend(&(&persisted.extension, &persisted.identity, floors), Vec::new());
+        let schedule = self.replica.eviction.schedule();
+        if schedule != FlushSchedule::default() {
+            extension = extension.and_then(|bytes| postcard::to_extend(&schedule, bytes));
+        }
         self.replica.note(&Entry::Cluster {
             name: persisted.cluster,
             me: persisted.me.0,
@@ -196,8 +207,7 @@ impl Node {
             departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
             swept: persisted.swept,
             incomplete: persisted.incomplete.as_bytes(),
-            extension: &postcard::to_extend(&(&persisted.extension, &persisted.identity, floors), Vec::new())
-                .expect("a vector takes any length"),
+            extension: &extension.expect("a vector takes any length"),
             has_own_ids: persisted.identity.as_ref().is_some_and(|stored| stored.mode == IdMode::InUse),
         });
     }

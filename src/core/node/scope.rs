@@ -95,12 +95,14 @@ impl Node {
         if has_evicted {
             self.replica.persist_floor();
         }
+        self.replica.eviction.merge_schedule(persisted.flush_schedule);
         self.scope.lock().familiar = persisted.layouts().into_iter().flatten().collect();
     }
 
     /// Gives a cluster that starts from copies of another's directories a scope of its own.
     pub(crate) fn split_scope(&self, name: &str) {
         let cluster = self.persisted.lock().cluster;
+        self.replica.eviction.clear_schedule();
         self.replica.eviction.start_scope(xxh3_64_with_seed(name.as_bytes(), cluster));
     }
 
@@ -145,6 +147,7 @@ impl Node {
                 flushed_at: eviction.flushed_at(),
                 members: scope.size(turn),
                 wants_reply: scope.agreed_at(member).is_none(),
+                schedule: eviction.schedule(),
             })
         } else if self.link.speaks(&member.peer, ITEMS_SINCE) && self.is_activated() {
             Notice::Floor(if self.has_same_scope(&scope, member) { eviction.floor() } else { ACTIVATED })
@@ -185,6 +188,9 @@ impl Node {
         }
         self.begin_merge(turn, &mut scope, &theirs);
         let is_same = eviction.with_floors(|own| own.has_scope_of(&theirs));
+        if is_same {
+            self.adopt_schedule(report.schedule);
+        }
         if !is_same {
             scope.agreed.remove(&member.id);
         } else if scope.agreed_at(member).is_none() {
@@ -244,6 +250,16 @@ impl Node {
             || self.has_same_scope(&self.scope.lock(), member)
     }
 
+    /// Whether every live member has reported this node's scope, and with it its flush schedule.
+    pub(super) fn has_heard_all_scopes(&self, turn: &Turn<'_>) -> bool {
+        let (scope, view) = (self.scope.lock(), turn.view);
+        (0..).zip(view.members()).all(|(index, member)| {
+            let is_old =
+                member.peer.newest_frames() != 0 && !self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE);
+            index == view.me() || !view.is_up(index) || is_old || scope.agreed_at(member).is_some()
+        })
+    }
+
     fn has_same_scope(&self, scope: &Scope, member: &Member) -> bool {
         match self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) {
             true => scope.agreed_at(member).is_some(),
@@ -281,7 +297,7 @@ impl Node {
     }
 
     /// A node that has never joined has no state to add the floors to; its join persists them.
-    fn persist_scope(&self) {
+    pub(super) fn persist_scope(&self) {
         let persisted = self.persisted.lock();
         if persisted.cluster != 0 {
             self.persist(&persisted);

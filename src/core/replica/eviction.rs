@@ -8,6 +8,7 @@
 use super::Replica;
 use super::floors::Floors;
 use crate::log::Entry;
+use crate::peer::notice::FlushSchedule;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ pub struct Eviction {
     floors: Mutex<Floors>,
     /// The floor of the last flush that is still in force.
     flushed_at: AtomicU64,
+    /// No other lock is taken while this is held.
+    schedule: Mutex<FlushSchedule>,
     /// The floor that the replay raised to make the log fit.
     replay_floor: AtomicU64,
     /// `when-full=evict`.
@@ -92,6 +95,23 @@ impl Eviction {
     /// Records that a flush has set this floor.
     pub fn note_flush(&self, floor: u64) {
         self.flushed_at.fetch_max(floor, Relaxed);
+    }
+
+    /// The last delayed flush.
+    #[must_use]
+    pub fn schedule(&self) -> FlushSchedule {
+        *self.schedule.lock()
+    }
+
+    /// Takes a schedule if it is newer.
+    pub fn merge_schedule(&self, other: FlushSchedule) {
+        let schedule = &mut *self.schedule.lock();
+        *schedule = other.max(*schedule);
+    }
+
+    /// Forgets the schedule, which applies only to the scope that it was made in.
+    pub fn clear_schedule(&self) {
+        *self.schedule.lock() = FlushSchedule::default();
     }
 
     /// Applies the current floor to this cluster only.
@@ -157,6 +177,7 @@ impl Replica {
         let floor = floors.lowest().unwrap_or(0).min(before);
         self.eviction.floor.store(floor, SeqCst);
         self.eviction.flushed_at.store(0, Relaxed);
+        self.eviction.clear_schedule();
         self.wipe_floor.store(0, SeqCst);
         self.eviction.swept.store(0, SeqCst);
         if let Some(log) = &self.log {

@@ -21,6 +21,7 @@ pub mod reclaim;
 mod removals;
 pub mod restore;
 pub mod state;
+pub mod tokens;
 pub mod transfer;
 mod visible;
 pub mod witness;

@@ -108,11 +108,11 @@ impl Protocol {
     }
 
     /// Erases the cluster's data.
-    pub(super) fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId) {
+    pub(super) fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId, delay: Duration) {
         self.available()
             .expect("strict mode does not start with `memcached-flush`")
             .front_end
-            .flush(turn, to, id);
+            .flush(turn, to, id, delay);
     }
 
     /// Handles a message that is not for the node's control plane.

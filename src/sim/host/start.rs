@@ -142,7 +142,7 @@ impl Host {
             true => FrameVersions::OWN,
             false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
             false if self.runs_old_release => FrameVersions::BEFORE[1],
-            false => FrameVersions::OWN,
+            false => self.frame_versions,
         })
     }
 }

@@ -101,7 +101,7 @@ impl World {
             &mut session.connection,
             Context { node: &process.node, options: &options, connections: 1, room: Room::Ample },
         );
-        reply.iter().for_each(|reply| _ = connection.on_reply(now, reply, Room::Ample));
+        reply.iter().for_each(|reply| connection.on_reply(now, reply, Room::Ample).count(&process.outbox));
         connection.advance(&context, now, &mut process.outbox, &mut Vec::new());
         session.received.extend_from_slice(connection.output());
         connection.on_sent(now, connection.output().len());

@@ -16,6 +16,7 @@ pub fn text_seeds() -> Vec<Vec<u8>> {
         "set k 1 60 2 noreply\r\nab\r\ngets k  l\r\ncas k 0 -1 0 7\r\n\r\nappend k 0 0 1\r\nc\r\n",
         "gat 5 a b\nincr n 1\r\ndecr n 2 noreply\r\ntouch k 2592001\r\ndelete k 0\r\nflush_all\r\nstats\r\nquit\r\n",
         "ms a2V5 2 b T5 F1 C3 MA N9 c k Ox\r\nab\r\nmg k v s t f T1 q\r\nma n N0 J5 D2 MD v\r\nmd k C1 q\r\nmn\r\n",
+        "mg k t N9 R5 E7 C1 v\r\nmd k I x T5\r\nms k 1 I C2 E3 s\r\na\r\nma n T5\r\nstats items\r\nflush_all 9\r\n",
         &oversized,
     ]
     .map(|text| text.as_bytes().to_vec())

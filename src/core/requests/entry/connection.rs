@@ -6,6 +6,7 @@ use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::requests::op::{LocalCommand, Op, ReplyTo};
 use crate::requests::shared::items::Outcome;
+use crate::time::Duration;
 use violet_client::MessageId;
 
 impl Requests {
@@ -43,7 +44,7 @@ impl Requests {
     }
 
     /// Starts a `flush_all`, unless it is running already.
-    pub(crate) fn flush(&self, turn: &mut Turn<'_>, connection: u64, id: MessageId) {
-        self.protocol.flush(turn, ReplyTo::Connection(connection), id);
+    pub(crate) fn flush(&self, turn: &mut Turn<'_>, connection: u64, id: MessageId, delay: Duration) {
+        self.protocol.flush(turn, ReplyTo::Connection(connection), id, delay);
     }
 }

@@ -1,6 +1,6 @@
 //! Decodes a client's datagram, for all entry points.
 
-use super::{Action, Client, Op, ReplyRoute, ReplyShape};
+use super::{Action, Client, Op, ReplyRoute, ReplyShape, ReplyTo, is_extended};
 use crate::cluster::ClusterView;
 use crate::metrics::Metric;
 use violet_client::wire::item::{self, Command};
@@ -63,6 +63,14 @@ pub(crate) fn decode_into<'a, T>(
             take(Op::new(view, client, key, action, datagram))
         }
         Operation::Unknown(item::COMMAND) => match &decode_item(request.format, datagram) {
+            Ok((_, command))
+                if is_extended(command.verb) && !matches!(client.reply_to, ReplyTo::Connection(_)) =>
+            {
+                return Decoded::Invalid(
+                    Client { shape: ReplyShape::Item, ..client },
+                    Status::UnknownCommand,
+                );
+            }
             Ok((key, command)) => take(Op::new(view, client, key, Action::Item(*command), datagram)),
             Err(status) => return Decoded::Invalid(Client { shape: ReplyShape::Item, ..client }, *status),
         },

@@ -6,11 +6,13 @@
 
 mod client;
 mod decode;
+mod extension;
 mod owned;
 
 pub use client::{Client, ReplyTo};
 pub(crate) use client::{ReplyRoute, ReplyShape};
 pub(crate) use decode::{Decoded, decode, decode_into, decode_item};
+pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
 
 use crate::metrics::Metric;

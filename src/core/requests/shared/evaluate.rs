@@ -2,9 +2,12 @@
 //!
 //! Invariant: only the node that orders a key's writes evaluates them. It replicates the result, not the command.
 
+mod extended;
+
 use crate::ids::{Form, Version};
-use crate::replica::numbers::{short_token, token_of};
-use crate::requests::op::{Change, is_conditional};
+use crate::replica::numbers::token_of;
+use crate::replica::tokens::ItemToken;
+use crate::requests::op::{Change, is_conditional, is_extended};
 use crate::storage::Meta;
 use violet_client::Status;
 use violet_client::members::item::Item;
@@ -33,6 +36,8 @@ pub(crate) struct ItemInputs<'a> {
     /// The token and expiry of a new item.
     pub(crate) token: u64,
     pub(crate) expires_at: u64,
+    /// The expiry that an extended command gives a counter that exists.
+    pub(crate) renewed_until: u64,
     /// The longest value that appending may produce.
     pub(crate) bytes_max: usize,
 }
@@ -77,7 +82,7 @@ fn evaluate_item(
     inputs: &ItemInputs<'_>,
     out: &mut Vec<u8>,
 ) -> Decision {
-    let ItemInputs { stored, token, expires_at, bytes_max } = *inputs;
+    let ItemInputs { stored, token, expires_at, bytes_max, .. } = *inputs;
     let new = Item { name: command.name, expires_at, token, ..Item::default() };
     let held = live.map(|meta| {
         let plain = || Item {
@@ -89,10 +94,14 @@ fn evaluate_item(
         let item = Item::decode(stored).filter(|_| meta.form == Form::Item).unwrap_or_else(plain);
         HeldItem { item, client_version: meta.client_version }
     });
+    if is_extended(command.verb) {
+        return extended::apply(command, held, new, inputs, out);
+    }
     apply_verb(command, held, new, bytes_max, out)
 }
 
 /// `new` has the name, token and expiry of a new item.
+#[inline(always)]
 fn apply_verb(
     command: &Command<'_>,
     held: Option<HeldItem<'_>>,
@@ -112,7 +121,7 @@ fn apply_verb(
         }
         return Decision::Store { client_version: value.version };
     };
-    if verb == Verb::Add || ![0, held.token, short_token(held.token)].contains(&command.token) {
+    if verb == Verb::Add || (command.token != 0 && !ItemToken::decode(held.token).matches(command.token)) {
         return Decision::Unchanged(CONFLICT);
     }
     let expires_at = if command.expiry == Expiry::Keep { held.expires_at } else { new.expires_at };

@@ -2,15 +2,15 @@
 
 use super::Shared;
 use crate::cluster::ClusterView;
-use crate::peer::ITEMS_SINCE;
+use crate::peer::{ITEMS_SINCE, LEASES_SINCE};
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::numbers::token_of;
-use crate::requests::op::{Client, ReplyTo};
+use crate::requests::op::{Client, Extension, ReplyTo};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
 use violet_client::members::item::Item;
-use violet_client::wire::item::{self, Reply, Verb};
+use violet_client::wire::item::{self, Command, Reply, Verb};
 use violet_client::{Key, Status, Value};
 
 /// The rate at which timeouts expect a large value to travel, in bytes per millisecond.
@@ -79,6 +79,15 @@ impl Shared {
         Ok(())
     }
 
+    /// Whether no live member is known to run a release that would drop an extended command.
+    pub(crate) fn has_extensions(&self, view: &ClusterView) -> bool {
+        (0..).zip(view.members()).all(|(index, member)| {
+            self.link.speaks(&member.peer, LEASES_SINCE)
+                || member.peer.newest_frames() == 0
+                || !view.is_up(index)
+        })
+    }
+
     /// Raises the eviction floor, and keeps new versions above it.
     pub fn raise_floor(&self, floor: u64) {
         self.clock.observe(floor);
@@ -114,18 +123,30 @@ impl Shared {
         now: Instant,
         partition: u16,
         key: &Key,
-        verb: Verb,
+        command: &Command<'_>,
         request: u64,
     ) -> Option<Box<[u8]>> {
-        let digits = match verb {
+        let (Command { verb, .. }, extension) =
+            Extension::split(command).unwrap_or((*command, Extension::default()));
+        let bytes = match verb {
             Verb::Remove | Verb::Touch => return None,
-            _ if verb.counts() => self.replica.numbers.get(request)?.to_string(),
-            _ => String::new(),
+            _ if verb.counts() => self.replica.numbers.get(request)?.to_string().into_bytes(),
+            _ if extension.returns_value => {
+                self.value_written_by(partition, key, request).unwrap_or_default()
+            }
+            _ => Vec::new(),
         };
         let (expires_at, version) =
             self.replica.meta(partition, key).map_or((0, 0), |it| (it.expires_at, it.client_version));
-        let value = Value { bytes: digits.as_bytes(), version };
+        let value = Value { bytes: &bytes, version };
         Some(encoded(&Reply { token: token_of(request), ttl_ms: self.ttl_ms(now, expires_at), value }))
+    }
+
+    /// The value that a request has written, if that is still the key's and in memory.
+    fn value_written_by(&self, partition: u16, key: &Key, request: u64) -> Option<Vec<u8>> {
+        let mut stored = Vec::new();
+        self.replica.read_stored(partition, key, &mut stored).ok()?;
+        Item::decode(&stored).filter(|item| item.token == token_of(request)).map(|item| item.value.to_vec())
     }
 }
 

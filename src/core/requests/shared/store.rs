@@ -7,10 +7,10 @@ use super::Shared;
 use super::evaluate::{Decision, ItemInputs, evaluate, needs_value};
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
-use crate::requests::op::{Change, is_conditional};
+use crate::requests::op::{Change, Extension, is_conditional};
 use crate::storage::{ColdValue, Meta};
 use crate::time::Instant;
-use violet_client::wire::item::{Command, Expiry};
+use violet_client::wire::item::{Expiry, Verb};
 use violet_client::{Key, Value};
 
 /// A change that this node orders.
@@ -92,14 +92,25 @@ impl Shared {
             _ => self.replica.meta(partition, key),
         };
         let live = seen.as_ref().filter(|meta| !meta.removed && !self.replica.expiry.has_expired(meta));
-        let expires_at = if let Change::Item(command) = change { self.expiry_of(now, command) } else { 0 };
-        let inputs =
-            ItemInputs { stored: &stored, token, expires_at, bytes_max: self.settings.item_bytes_max };
+        let mut inputs = ItemInputs {
+            stored: &stored,
+            token,
+            bytes_max: self.settings.item_bytes_max,
+            ..ItemInputs::default()
+        };
+        if let Change::Item(command) = change {
+            inputs.expires_at = self.expiry_of(now, command.expiry);
+            if command.verb == Verb::ExtendedCount
+                && let Some((_, Extension { renewal: Some(renewal), .. })) = Extension::split(command)
+            {
+                inputs.renewed_until = self.expiry_of(now, renewal);
+            }
+        }
         Ok(Decided { decision: evaluate(change, live, &inputs, out), seen })
     }
 
-    fn expiry_of(&self, now: Instant, command: &Command<'_>) -> u64 {
-        match command.expiry {
+    fn expiry_of(&self, now: Instant, expiry: Expiry) -> u64 {
+        match expiry {
             Expiry::Never | Expiry::Keep => 0,
             Expiry::AfterMs(ms) => {
                 self.clock.time_for_ttl(now).as_millis().saturating_add(ms).saturating_add(1)

@@ -154,7 +154,7 @@ impl Strict {
     ) {
         let payload = match update.change {
             Change::Item(command) => {
-                self.shared.reply_to_retry(turn.now, update.partition, update.key, command.verb, hash)
+                self.shared.reply_to_retry(turn.now, update.partition, update.key, command, hash)
             }
             Change::Put(_) | Change::PutWithContext { .. } | Change::Remove => None,
         };

@@ -147,7 +147,7 @@ impl Coordinator {
         let Op { partition, key, action, .. } = arrival.op;
         match action.change()? {
             Change::Item(command) => {
-                self.shared.reply_to_retry(now, *partition, key, command.verb, arrival.request.short())
+                self.shared.reply_to_retry(now, *partition, key, command, arrival.request.short())
             }
             Change::PutWithContext { .. } => Some(siblings::retry_payload()),
             Change::Put(_) | Change::Remove => None,

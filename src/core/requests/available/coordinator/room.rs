@@ -10,7 +10,7 @@ use super::Coordinator;
 use crate::cluster::Turn;
 use crate::peer::Room;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::Change;
+use crate::requests::op::{Change, Extension};
 use violet_client::members::item;
 use violet_client::wire::item::Verb;
 
@@ -32,7 +32,8 @@ impl Coordinator {
         let value_bytes = match mutation.change {
             Change::Remove => return None,
             Change::Item(command) => {
-                let kept = if matches!(command.verb, Verb::Append | Verb::Prepend) { held_bytes } else { 0 };
+                let verb = Extension::split(command).map_or(command.verb, |(inner, _)| inner.verb);
+                let kept = if matches!(verb, Verb::Append | Verb::Prepend) { held_bytes } else { 0 };
                 kept + item::HEAD_BYTES + command.name.len() + command.value.bytes.len()
             }
             Change::Put(value) if !is_set => value.bytes.len(),

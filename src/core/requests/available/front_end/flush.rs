@@ -1,7 +1,8 @@
 //! `flush_all`: raises the [eviction floor](crate::replica::eviction) of all members past every acknowledged write.
 //!
 //! The first round collects the members' newest versions, and the second distributes the greatest. A member that is
-//! unavailable gets the floor with the comparisons that end its sync.
+//! unavailable gets the floor with the comparisons that end its sync. A flush with a delay has one round, which distributes its
+//! schedule. As in memcached, any flush replaces a delayed one that is pending.
 //!
 //! Invariant: the client is answered only when every usable member has the final floor.
 
@@ -10,8 +11,8 @@ use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
-use crate::peer::Message;
-use crate::peer::notice::Notice;
+use crate::peer::notice::{FlushSchedule, Notice};
+use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Next;
 use crate::time::{Duration, Instant};
@@ -33,12 +34,14 @@ pub(in super::super) struct Flush {
     /// The floor of this round, and in the first round the newest version reported so far.
     floor: u64,
     newest: Option<u64>,
+    /// Set if it has a delay.
+    schedule: Option<FlushSchedule>,
     waiting: Vec<MemberId>,
 }
 
 impl FrontEnd {
     /// Starts a flush for a client inside this node, unless it is running already.
-    pub fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId) {
+    pub fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId, delay: Duration) {
         turn.outbox.count(Metric::InternalRequests);
         let (client, token) = (Client::new(ReplyRoute::proxied(to), Format::Raw, id), xxh3_64(&id.0));
         if self.flushes.contains(token) {
@@ -49,12 +52,47 @@ impl FrontEnd {
             self.shared.answer_status(turn, &client, NOT_ACTIVATED);
         } else {
             let floor = self.shared.clock.next(turn.now).time;
-            self.begin_round(
-                turn,
-                token,
-                Flush { client, started: turn.now, floor, newest: Some(floor), waiting: Vec::new() },
-            );
+            let flush = Flush {
+                client,
+                started: turn.now,
+                floor,
+                newest: Some(floor),
+                schedule: None,
+                waiting: Vec::new(),
+            };
+            if delay.is_zero() {
+                self.begin_round(turn, token, flush);
+            } else {
+                self.schedule_flush(turn, token, flush, delay);
+            }
         }
+    }
+
+    fn schedule_flush(&self, turn: &mut Turn<'_>, token: Token, flush: Flush, delay: Duration) {
+        let eviction = &self.shared.replica.eviction;
+        let schedule = FlushSchedule {
+            changed_at: flush.floor.max(eviction.schedule().changed_at.saturating_add(1)),
+            due_at: flush.floor.saturating_add(delay.as_nanos().try_into().unwrap_or(u64::MAX)),
+        };
+        eviction.merge_schedule(schedule);
+        turn.outbox.say(
+            Level::Warn,
+            "flush",
+            format!("flush_all will erase all keys in {} s", delay.as_secs()),
+        );
+        // An older member gets the floor when it is in force.
+        let waiting = (0..)
+            .zip(turn.view.members())
+            .filter(|(index, member)| {
+                *index != turn.view.me() && self.shared.link.speaks(&member.peer, LEASES_SINCE)
+            })
+            .map(|(_, member)| member.id)
+            .collect();
+        self.advance_flush(
+            turn,
+            token,
+            Flush { floor: schedule.due_at, newest: None, schedule: Some(schedule), waiting, ..flush },
+        );
     }
 
     fn begin_round(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
@@ -70,6 +108,9 @@ impl FrontEnd {
         if eviction.floor() < floor && self.logged_flush.swap(token, Relaxed) != token {
             let text = format!("flush_all through {} erases all keys", turn.view.member(from).address);
             turn.outbox.say(Level::Warn, "flush", text);
+        }
+        if eviction.schedule().due_at != 0 {
+            eviction.merge_schedule(FlushSchedule { changed_at: floor.saturating_add(1), due_at: 0 });
         }
         eviction.note_flush(floor);
         self.shared.raise_floor(floor);
@@ -89,9 +130,11 @@ impl FrontEnd {
                 }
             };
         }
+        let notice =
+            flush.schedule.map_or(Notice::Flush(token, flush.floor), |it| Notice::FlushSchedule(token, it));
         for to in flush.waiting.iter().filter_map(|id| turn.view.index_of(*id)) {
             turn.view.member(to).peer.note_asked(turn.now);
-            self.shared.send(turn, to, &Message::Notice(&Notice::Flush(token, flush.floor).encode()));
+            self.shared.send(turn, to, &Message::Notice(&notice.encode()));
         }
         let timeout = self.shared.settings.hint_after + turn.farthest(flush.waiting.iter().copied());
         self.flushes.insert(token, turn.now + timeout, flush);

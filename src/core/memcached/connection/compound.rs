@@ -1,0 +1,97 @@
+//! Starts the commands that are more than one ordinary item command. Each function returns `false` if its step must wait.
+//!
+//! Invariant: while a member runs release `111c48e`, the commands of that release work, and the others are refused here.
+
+use super::{Connection, Context};
+use crate::cluster::Turn;
+use crate::memcached::order::Access;
+use crate::memcached::transaction::{Plan, Transaction};
+use crate::memcached::{OLD_MEMBER, Step, Tally, meta};
+use crate::replica::numbers::token_of;
+use crate::requests::Requests;
+use crate::requests::op::{Extension, LocalCommand};
+use crate::time::Instant;
+use violet_client::wire::item::{Command, Verb, key_of};
+
+impl Connection {
+    #[inline(never)]
+    pub(super) fn start_fetch(
+        &mut self,
+        step: &Step<'_>,
+        name: &[u8],
+        plan: &Plan,
+        context: &Context<'_>,
+        requests: &Requests,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        if plan.asks_for_lease() && !requests.shared.has_extensions(turn.view) {
+            return self.refuse_for_old_member(step);
+        }
+        let access = access_of(&Command { verb: Verb::Touch, name, ..Command::default() }, turn.now);
+        !self.pipeline.conflicts(&access, context.options.order)
+            && self.start_transaction(step, access, Transaction::new(name, *plan), context, requests, turn)
+    }
+
+    #[inline(never)]
+    pub(super) fn start_extended(
+        &mut self,
+        step: &Step<'_>,
+        command: &Command<'_>,
+        context: &Context<'_>,
+        requests: &Requests,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let access = access_of(command, turn.now);
+        if self.pipeline.conflicts(&access, context.options.order) {
+            return false;
+        }
+        let (extension, mut buffer, mut scratch) =
+            (meta::extension_of(command, step.echo), Vec::new(), Vec::new());
+        let has_new_flags = Extension { renewal: None, ..extension } != Extension::default();
+        let sent = match extension.renewal {
+            _ if requests.shared.has_extensions(turn.view) => extension.wrap(command, &mut buffer),
+            _ if has_new_flags => return self.refuse_for_old_member(step),
+            Some(renewal) => {
+                let transaction = Transaction::of_counter(command, renewal);
+                return self.start_transaction(step, access, transaction, context, requests, turn);
+            }
+            None => *command,
+        };
+        let local =
+            LocalCommand { key: &access.key, command: &sent, token: token_of(self.pipeline.next_hash()) };
+        let Some(mut outcome) = requests.execute_alone(turn, local, &mut scratch) else {
+            self.pipeline.push_command(turn.view, step, access, local);
+            return true;
+        };
+        if extension.returns_value {
+            outcome.reply = meta::without_value(&outcome.reply);
+        }
+        Tally::of(command.verb, command.token != 0, outcome.status, 1).count(turn.outbox);
+        self.pipeline.push_done(step.style, step.echo, &outcome);
+        true
+    }
+
+    #[inline(never)]
+    pub(super) fn start_transaction(
+        &mut self,
+        step: &Step<'_>,
+        access: Access,
+        transaction: Transaction,
+        context: &Context<'_>,
+        requests: &Requests,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        self.pipeline.push_transaction(step, access, transaction);
+        self.pipeline.resume(context, requests, turn);
+        true
+    }
+
+    fn refuse_for_old_member(&mut self, step: &Step<'_>) -> bool {
+        self.pipeline.push_done(step.style, step.echo, &OLD_MEMBER.into());
+        true
+    }
+}
+
+fn access_of(command: &Command<'_>, now: Instant) -> Access {
+    Access::of(key_of(command.name).expect("the parsers check the length"), command, now)
+}
