@@ -341,7 +341,7 @@ soak: build ## Run each mode for 20 minutes through kills, joins, leaves, addres
 	PYTHONPATH=testclient:client/python exec python3 -B -m soak --violet $(VIOLET) --client $(BIN)/violet-client --dir $(DIR)/soak $(SOAK_OPTIONS)
 
 .PHONY: clients-check
-clients-check: build ## Test the memcached port with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root
+clients-check: build ## Test the memcached port against memcached, and with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root
 	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
 
 .PHONY: bench-memcached

@@ -9,6 +9,7 @@ import contextlib
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections import Counter
@@ -24,6 +25,7 @@ HERE = Path(__file__).resolve().parent
 NODES = 5
 MEMCCAPABLE_TESTS = 54
 MEMJS = "memjs@1.3.2"
+MEMCACHED_TOOL = "/usr/share/memcached/scripts/memcached-tool"
 #: The memcached ports start this far above the UDP ports.
 MEMCACHED_OFFSET = 100
 COMMAND_SECONDS_MAX = 600
@@ -93,9 +95,31 @@ def memjs(directory: Path) -> Command:
     return ["env", f"NODE_PATH={directory / 'node/node_modules'}", "node", HERE / "memjs_client.js"]
 
 
-def dalli() -> Command:
+def dalli(script: str) -> Command:
     require("ruby ruby-dalli", lambda: succeeds("ruby", "-e", "require 'dalli'"))
-    return ["ruby", HERE / "dalli_client.rb"]
+    return ["ruby", HERE / script]
+
+
+def dalli_leases(addresses: list[str]) -> str:
+    command = dalli("dalli_leases.rb")
+    if not succeeds("ruby", "-e", "require 'dalli'; exit Dalli::Client.method_defined?(:fetch_with_lock)"):
+        raise Skipped("needs a Dalli with fetch_with_lock, such as 5.0; install it or name its lib in RUBYLIB")
+    return run(*command, *addresses)
+
+
+def memcached_tool(address: str) -> str:
+    tool = shutil.which("memcached-tool") or MEMCACHED_TOOL
+    require("memcached liburi-perl", lambda: succeeds("perl", "-c", tool))
+    modes = {"display": "Item_Size", "stats": "curr_items", "settings": "maxconns", "sizes": "disabled", "dump": "Dump"}
+    for mode, expected in modes.items():
+        if expected not in (output := run(tool, address, mode)):
+            raise Failed(f"{mode} does not show {expected}\n{output}")
+    return ", ".join(modes)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Cluster:
@@ -129,31 +153,52 @@ class Cluster:
 class Checks:
     """Runs all checks and counts their outcomes."""
 
-    def __init__(self, violet: Path, directory: Path, port: int) -> None:
-        self.violet, self.directory, self.port = violet, directory, port
+    def __init__(self, violet: Path, directory: Path, port: int, seed: int) -> None:
+        self.violet, self.directory, self.port, self.seed = violet, directory, port, seed
         self.outcomes: Counter[str] = Counter()
 
     def run_all(self) -> None:
         # memccapable needs flush_all, which strict mode refuses.
         with self.cluster("single", 1, "memcached-flush=on") as cluster:
             self.check("memccapable, one node", partial(memccapable, cluster.addresses[0]))
+            self.check("differential, one node", partial(self.differential, cluster.addresses))
         with self.cluster("default", NODES, "memcached-flush=on") as cluster:
             for node, address in enumerate(cluster.addresses, 1):
                 self.check(f"memccapable, node {node} of {NODES}", partial(memccapable, address))
             self.libraries(cluster.addresses[0])
             self.check(f"1 MiB value through {NODES} nodes", partial(self.python, "large_value", *cluster.addresses))
-            self.check("increments, default mode", partial(self.python, "increments", *cluster.addresses))
+            self.across_nodes("default mode", cluster.addresses)
             self.sessions(cluster)
         with self.cluster("strict", NODES, "consistency=strict") as cluster:
-            self.check("increments, strict mode", partial(self.python, "increments", *cluster.addresses))
+            self.across_nodes("strict mode", cluster.addresses)
+
+    def across_nodes(self, mode: str, addresses: list[str]) -> None:
+        self.check(f"increments, {mode}", partial(self.python, "increments", *addresses))
+        self.check(f"meta-memcache leases, {mode}", partial(self.python, "leases", *addresses))
+        self.check(f"Dalli leases, {mode}", partial(dalli_leases, addresses))
+        self.check(f"differential, {mode}", partial(self.differential, addresses))
+
+    def differential(self, addresses: list[str]) -> str:
+        require("memcached", lambda: shutil.which("memcached"))
+        port = self.port + MEMCACHED_OFFSET + NODES
+        if is_listening(port):
+            raise Failed(f"port {port} is in use")
+        command = ["memcached", "--listen=127.0.0.1", f"--port={port}", "--user=nobody", "--memory-limit=256"]
+        # Its `ma` ignores `T` while one of these threads refers to the item.
+        command.append("--extended=no_lru_maintainer,no_lru_crawler")
+        with Process("memcached", command, self.directory / "memcached.log") as control:
+            control.wait_until_ready(partial(is_listening, port))
+            script = HERE / "differential.py"
+            return run(sys.executable, "-B", script, f"--seed={self.seed}", f"127.0.0.1:{port}", *addresses)
 
     def libraries(self, address: str) -> None:
-        for name in ("pymemcache", "pylibmc", "meta-memcache", "meta-memcache CAS"):
+        for name in ("pymemcache", "pylibmc", "meta-memcache", "meta-memcache CAS", "stats"):
             self.check(name, partial(self.python, name, address))
         for backend in ("PyMemcacheCache", "PyLibMCCache"):
             self.check(f"Django cache, {backend}", partial(self.django, backend, address))
+        self.check("memcached-tool", partial(memcached_tool, address))
         self.check("memjs", lambda: run(*memjs(self.directory), address))
-        self.check("Dalli", lambda: run(*dalli(), address))
+        self.check("Dalli", lambda: run(*dalli("dalli_client.rb"), address))
 
     def sessions(self, cluster: Cluster) -> None:
         """Each visit finds the count of the earlier ones in its sessions, and adds one."""
@@ -224,6 +269,7 @@ def main() -> int:
     parser.add_argument(
         "--port", type=int, default=29410, help=f"first UDP port; memcached is {MEMCACHED_OFFSET} above"
     )
+    parser.add_argument("--seed", type=int, default=1, help="seed of the differential test")
     options = parser.parse_args()
     try:
         lock_directory(parser, options.dir, "check")
@@ -231,7 +277,7 @@ def main() -> int:
         sys.exit(f"cannot use --dir: {error}")
     # Unwinding stops the cluster.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    checks = Checks(options.violet.resolve(), options.dir.resolve(), options.port)
+    checks = Checks(options.violet.resolve(), options.dir.resolve(), options.port, options.seed)
     try:
         checks.run_all()
     except (Failed, OSError) as error:

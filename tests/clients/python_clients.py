@@ -3,6 +3,8 @@
 import os
 import sys
 import time
+from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version
 from unittest import TestCase
@@ -76,6 +78,42 @@ def check_meta_memcache_cas(address: str) -> str:
     return version("meta-memcache")
 
 
+def check_meta_memcache_leases(*addresses: str) -> str:
+    clients = [connect_meta_memcache(address) for address in addresses]
+    first, key = clients[0], "meta-lease"
+    lease = meta_memcache.LeasePolicy(miss_retries=100, miss_retry_wait=0.05)
+    stale = meta_memcache.StalePolicy(mark_stale_on_deletion_ttl=60, mark_stale_on_cas_mismatch=True)
+
+    def fill(client: meta_memcache.CacheClient) -> object:
+        value, token = client.get_or_lease_cas(key, lease)
+        if value is None:
+            equal(client.set(key, "value", ttl=20, cas_token=token), True)
+        return value
+
+    def has_one_winner(read: Callable[[meta_memcache.CacheClient], object], others: str) -> None:
+        with ThreadPoolExecutor(len(clients)) as pool:
+            equal(Counter(pool.map(read, clients)), {None: 1, others: len(clients) - 1})
+
+    has_one_winner(fill, "value")
+    has_one_winner(lambda client: client.get(key, recache_policy=meta_memcache.RecachePolicy(ttl=30)), "value")
+    _, old_token = first.get_cas(key)
+    equal(first.delete(key, stale_policy=stale), True)
+    has_one_winner(lambda client: client.get(key), "value")
+    first.set(key, "fresh", ttl=60)
+    equal(first.set(key, "late", ttl=60, cas_token=old_token, stale_policy=stale), True)
+    has_one_winner(lambda client: client.get(key), "late")
+    return "one winner of a miss, a recache and a stale item"
+
+
+def check_statistics(address: str) -> str:
+    client = Client(address)
+    # The Prometheus exporter reports a server as down if one of these is missing.
+    equal({b"cmd_set", b"cas_hits", b"cas_misses", b"cas_badval"} - client.stats().keys(), set())
+    equal(client.stats("settings")[b"tcpport"], int(address.split(":")[1]))
+    equal([b"items:1:number" in client.stats("items"), client.stats("slabs")], [True, {b"active_slabs": 0}])
+    return "what the Prometheus exporter needs"
+
+
 def check_large_value(*addresses: str) -> str:
     clients = [Client(address) for address in addresses]
     for writer in clients:
@@ -104,6 +142,8 @@ CHECKS = {
     "pylibmc": check_pylibmc,
     "meta-memcache": check_meta_memcache,
     "meta-memcache CAS": check_meta_memcache_cas,
+    "leases": check_meta_memcache_leases,
+    "stats": check_statistics,
     "large_value": check_large_value,
     "increments": check_increments,
 }
