@@ -117,6 +117,9 @@ fn set_of(record: &Record) -> item::Command<'_> {
 /// Reads and checks the operations for `batch`.
 pub fn read_batch(path: &Path, format: Format) -> Result<Vec<BatchLine>, Failure> {
     let text = text::read(path, FILE_BYTES_MAX).map_err(Failure::Usage)?;
+    if text.trim().is_empty() {
+        return Err(Failure::Usage("the input has no operations".into()));
+    }
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
     lines
         .map(|(number, line)| {

@@ -161,12 +161,14 @@ fn a_batch_reports_each_line_or_sends_nothing() {
     ] {
         shown += &transcript("batch", &[lines, &b"\n"[..], bad.as_bytes()].concat(), &[]);
     }
+    shown += &transcript("batch", b"\n", &[]);
     expect![[r#"
         batch => Set AfterMs(5) 0 0 None; Set Never 18446744073709551615 0 None; Increment Never 0 1 Some(3); plain 2; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n{\"error\":\"the token does not match; the key was written since it was read, or has siblings\",\"key\":\"k\",\"outcome\":\"conflict\"}\n{\"key\":\"k\",\"outcome\":\"success\",\"value\":\"42\"}\n{\"error\":\"no such key\",\"key\":\"k\",\"outcome\":\"no such key\"}\n" err: "" exit: 1
         batch => out: "" err: "violet-client: standard input line 5: this operation has no field \"token\". Nothing was sent\n" exit: 2
         batch => out: "" err: "violet-client: standard input line 5: ttl_ms is not a whole number, or is out of range. Nothing was sent\n" exit: 2
         batch => out: "" err: "violet-client: standard input line 5: the key has 0 bytes; 1 to 250 are allowed. Nothing was sent\n" exit: 2
         batch => out: "" err: "violet-client: standard input line 5: expected a string in either value or value_hex. Nothing was sent\n" exit: 2
+        batch => out: "" err: "violet-client: the input has no operations\n" exit: 2
     "#]].assert_eq(&shown);
 }
 
