@@ -15,9 +15,10 @@ mod tests;
 mod value;
 
 pub use choices::{
-    AdminCommands, AfterLeave, BatchExecution, Consistency, CutFrames, Durability, FanOut, ForwardingSockets,
-    GossipPreset, Lanes, LogFormat, MemcachedOrder, Protocol, ReadRule, RecordFormat, ReplicationSockets,
-    ReplyMode, ReplySockets, ScanAccess, Switch, Values, WhenFull, WriteRule,
+    AdminCommands, AfterLeave, BatchExecution, ClientEncryption, Consistency, CutFrames, Durability, FanOut,
+    ForwardingSockets, GossipPreset, Lanes, LogFormat, MemcachedOrder, PeerEncryption, Protocol, ReadRule,
+    RecordFormat, ReplicationSockets, ReplyMode, ReplySockets, ScanAccess, Switch, TlsMode, Values, WhenFull,
+    WriteRule,
 };
 pub use items::ItemConflict;
 pub use load::ConfigError;
@@ -95,6 +96,13 @@ settings! {
          text key is ignored. Required on non-loopback addresses.";
     accepted_key_file "accepted-key-file": Option<PathBuf>, "file", "", ANY,
         "File with a second cluster key to accept from peers, for rolling key rotation.";
+    peer_encryption "peer-encryption": PeerEncryption, "mode", "auto", ANY,
+        "Traffic between members: accept (encrypt nothing), auto (encrypt for each member that is known to support it), \
+         send (always encrypt) or require (also refuse plaintext). Every mode accepts encrypted traffic.";
+    backup_key_file "backup-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with a key (16 to 4,096 bytes) that can read, dump and take snapshots, but cannot write or administer.";
+    accepted_backup_key_file "accepted-backup-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with a second backup key to accept, for key rotation.";
     admin_commands "admin-commands": AdminCommands, "mode", "open", ANY,
         "Who may send WIPEOUT, SHUTDOWN and Leave: any admitted client (open), only holders of the cluster key (key) \
          or no client (off).";
@@ -106,6 +114,13 @@ settings! {
          cannot do that.";
     accepted_client_key_file "accepted-client-key-file": Option<PathBuf>, "file", "", ANY,
         "File with a second client key to accept, for key rotation.";
+    read_only_key_file "read-only-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with a client key that cannot write or administer. Needs client-key-file.";
+    accepted_read_only_key_file "accepted-read-only-key-file": Option<PathBuf>, "file", "", ANY,
+        "File with a second read-only key to accept, for key rotation.";
+    client_encryption "client-encryption": ClientEncryption, "mode", "accept", ANY,
+        "Requests of native clients: accept (encrypted or not) or require (refuse plaintext). require needs \
+         client-key-file.";
     verify_source "verify-source": Switch, "switch", "off", ANY,
         "Limit a reply to three times the size of its request, unless the source is in allow-clients or has returned a \
          cookie. Prevents UDP amplification; course clients cannot return cookies.";
@@ -125,6 +140,12 @@ settings! {
         "Which commands of one connection may overlap: plain sets and gets of different keys, and runs of one verb \
          (barriers); only consecutive reads (full); or all with different keys (per-key). Strict mode implies full and \
          refuses the others.";
+    memcached_tls "memcached-tls": TlsMode, "mode", "off", ANY,
+        "TLS on the memcached port: off, accept (TLS or plaintext) or require. Needs tls-cert-file.";
+    memcached_auth_file "memcached-auth-file": Option<PathBuf>, "file", "", ANY,
+        "File with one USER:PASSWORD per line, with which memcached clients must log in.";
+    memcached_read_only_auth_file "memcached-read-only-auth-file": Option<PathBuf>, "file", "", ANY,
+        "File with further USER:PASSWORD lines, for memcached clients that cannot write. Needs memcached-auth-file.";
     format "format": RecordFormat, "format", "auto", ANY,
         "Record format; items (long keys, expiry, conditions, counters) need 2. With auto, a new cluster has items and an \
          upgraded one keeps its format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
@@ -272,6 +293,16 @@ settings! {
     admin_token_file "admin-token-file": Option<PathBuf>, "file", "", ANY,
         "File with the token that admin requests must send (Authorization: Bearer TOKEN), even over \
          loopback. Health checks are exempt.";
+    metrics_token_file "metrics-token-file": Option<PathBuf>, "file", "", ANY,
+        "File with a second token, which can read metrics and statistics but cannot start a profile. Needs admin-token-file.";
+    admin_tls "admin-tls": TlsMode, "mode", "off", ANY,
+        "TLS on the admin port: off, accept (TLS or plaintext) or require. Needs tls-cert-file.";
+    tls_cert_file "tls-cert-file": Option<PathBuf>, "file", "", ANY,
+        "PEM file with the certificate chain of the memcached and admin ports. It is reloaded when it changes.";
+    tls_key_file "tls-key-file": Option<PathBuf>, "file", "", ANY,
+        "PEM file with the private key of tls-cert-file.";
+    tls_client_ca_file "tls-client-ca-file": Option<PathBuf>, "file", "", ANY,
+        "PEM file with the CAs that must have issued a TLS client's certificate. If empty, clients need none.";
     legacy_metrics "legacy-metrics": Switch, "switch", "on", ANY,
         "Also expose each counter in /metrics under its legacy name, without labels or the _total suffix.";
 }

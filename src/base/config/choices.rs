@@ -68,6 +68,33 @@ choices! {
         /// Replies wait for an fsync, which concurrent writes share.
         Sync "sync"
     }
+    /// How far the traffic between members is encrypted. Every mode accepts encrypted traffic.
+    PeerEncryption {
+        /// This node sends plaintext.
+        Accept "accept"
+        /// It encrypts for the members that are known to support that.
+        Auto "auto"
+        /// It always encrypts.
+        Send "send"
+        /// It always encrypts, and refuses plaintext.
+        Require "require"
+    }
+    /// Whether native clients must encrypt.
+    ClientEncryption {
+        /// They may.
+        Accept "accept"
+        /// They must.
+        Require "require"
+    }
+    /// Whether a TCP port uses TLS.
+    TlsMode {
+        /// It does not.
+        Off "off"
+        /// Each client chooses.
+        Accept "accept"
+        /// Plaintext is refused.
+        Require "require"
+    }
     /// Whether clients may list key names.
     ScanAccess {
         /// Only in a cluster that was founded with items by a release that has scans.
