@@ -29,13 +29,13 @@ pub fn run(
     list: &str,
     arguments: &ActivateArguments,
 ) -> Result<(), Failure> {
-    let cluster_key = arguments.key.read(list)?;
+    let credential = arguments.key.read(list)?;
     let mut servers = client.servers().to_vec();
     let mut members = live_members(&fetch_placement(client, &mut servers)?);
     let reachable = members.iter().zip(overview::ask(client, &members)).find(|(_, answer)| answer.is_some());
     let (&node, _) =
         reachable.ok_or_else(|| Failure::NotReached("no member answers at its own address".into()))?;
-    if !operate(node, &cluster_key, &[ACTIVATE])? {
+    if !operate(node, &credential, &[ACTIVATE])? {
         return Err(Failure::Refused(format!(
             "{node} runs a release without record format 2; upgrade all nodes first"
         )));

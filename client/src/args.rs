@@ -90,7 +90,7 @@ pub struct Arguments {
     #[arg(long, global = true, value_name = "N")]
     pub datagram_bytes: Option<usize>,
 
-    /// The key for nodes that have a client-key-file
+    /// The key for nodes that have a client-key-file, or their read-only key
     #[arg(long, env = "VIOLET_CLIENT_KEY_FILE", global = true, value_name = "FILE")]
     pub client_key_file: Option<PathBuf>,
 

@@ -200,9 +200,18 @@ impl Client {
         self.with_keys(keys)
     }
 
-    /// Replaces both keys.
+    /// Encrypts all requests and replies with the client key, or else the cluster key. A node that cannot do that
+    /// [refuses](crate::Refusal::EncryptionUnavailable); there is no fallback to plaintext.
     #[must_use]
-    pub fn with_keys(mut self, keys: Keys) -> Self {
+    pub fn with_encryption(self) -> Self {
+        let keys = Keys { encrypts: true, ..self.keys().clone() };
+        self.with_keys(keys)
+    }
+
+    /// Replaces both keys. It cannot turn [encryption](Self::with_encryption) off.
+    #[must_use]
+    pub fn with_keys(mut self, mut keys: Keys) -> Self {
+        keys.encrypts |= self.keys().encrypts;
         self.sockets.cookies = Cookies::new(keys.clone());
         self.reconfigure().keys = keys;
         self

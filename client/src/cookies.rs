@@ -1,12 +1,18 @@
 //! The client's side of [access control](crate::wire::access): one cookie per node, and the sealing of requests. No I/O.
 //!
-//! Invariant: a request is sealed only after its node has asked for that, so servers without access control never see a seal.
+//! Invariant: a request is sealed only after its node has asked for that, so servers without access control never see a seal. A
+//! client that [encrypts](encrypting) seals nothing.
+
+mod encrypting;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::wire::access::{AccessKey, Cookie, Proof, Refusal, RefusalReply, Seal};
+use crate::wire::Format;
+use crate::wire::access::{self, AccessKey, Cookie, Proof, Refusal, RefusalReply, Seal};
+use crate::wire::encryption::{self, KeyKind};
+use encrypting::Sessions;
 
 /// Half the time for which a node accepts a cookie. It also ends sealing for a node that has stopped supporting it.
 const COOKIE_USED_FOR: Duration = Duration::from_secs(60);
@@ -21,6 +27,36 @@ pub struct Keys {
     pub client: Option<AccessKey>,
     /// For WIPEOUT, SHUTDOWN and Leave under `admin-commands=key`. It also passes every other access check.
     pub cluster: Option<AccessKey>,
+    /// Encrypt all requests and replies with one of them. There is no fallback to plaintext.
+    pub encrypts: bool,
+}
+
+impl Keys {
+    /// Why these keys cannot be used.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        if self.encrypts && self.preferred().is_none() { Err("encryption needs a key") } else { Ok(()) }
+    }
+
+    /// The weakest key.
+    pub(crate) fn preferred(&self) -> Option<&AccessKey> {
+        self.of(self.preferred_kind())
+    }
+
+    fn preferred_kind(&self) -> KeyKind {
+        if self.client.is_some() { KeyKind::Client } else { KeyKind::Cluster }
+    }
+
+    fn of(&self, kind: KeyKind) -> Option<&AccessKey> {
+        match kind {
+            KeyKind::Client => self.client.as_ref(),
+            KeyKind::Cluster => self.cluster.as_ref(),
+        }
+    }
+
+    /// The most that a seal or encryption adds to a request.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        if self.encrypts { encryption::REQUEST_OVERHEAD_BYTES } else { access::HEADER_BYTES }
+    }
 }
 
 #[derive(Debug)]
@@ -36,15 +72,43 @@ struct Grant {
 pub(crate) struct Cookies {
     keys: Keys,
     grants: BTreeMap<SocketAddr, Grant>,
+    sessions: Sessions,
 }
 
 impl Cookies {
     pub(crate) fn new(keys: Keys) -> Self {
-        Self { keys, grants: BTreeMap::new() }
+        Self { keys, ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// The reply in a received datagram; `None` if there is none that this client may believe.
+    #[inline]
+    pub(crate) fn open<'a>(
+        &mut self,
+        from: SocketAddr,
+        format: Format,
+        datagram: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Option<&'a [u8]> {
+        if self.keys.encrypts {
+            return self.sessions.decrypt(format, datagram, buffer);
+        }
+        if access::is_seal_unsupported(datagram) {
+            self.forget(from);
+            return None;
+        }
+        Some(datagram)
     }
 
     /// Keeps the cookie of a refusal if this client can give the proof that it asks for. Returns whether to resend.
     pub(crate) fn accept(&mut self, now: Duration, server: SocketAddr, reply: &RefusalReply) -> bool {
+        if self.keys.encrypts {
+            return self.sessions.accept(now, &self.keys, server, reply);
+        }
         let proof = match reply.refusal {
             Refusal::SourceUnverified => Proof::Address,
             Refusal::ClientKeyRequired if self.keys.client.is_some() => Proof::ClientKey,
@@ -68,18 +132,21 @@ impl Cookies {
         true
     }
 
-    pub(crate) fn forget(&mut self, server: SocketAddr) {
+    fn forget(&mut self, server: SocketAddr) {
         self.grants.remove(&server);
     }
 
-    /// Whether [`Self::seal`] would add a header.
+    /// Whether [`Self::seal`] would change a request.
     #[inline]
     pub(crate) fn seals(&self, now: Duration, server: SocketAddr) -> bool {
-        self.grants.get(&server).is_some_and(|grant| grant.is_usable(now))
+        self.keys.encrypts || self.grants.get(&server).is_some_and(|grant| grant.is_usable(now))
     }
 
-    /// Appends a request, sealed if the server has issued a cookie.
+    /// Appends a request: encrypted, or else sealed if the server has issued a cookie.
     pub(crate) fn seal(&mut self, now: Duration, server: SocketAddr, request: &[u8], out: &mut Vec<u8>) {
+        if self.keys.encrypts {
+            return self.sessions.encrypt(now, &self.keys, server, request, out);
+        }
         let Some(grant) = self.grants.get_mut(&server).filter(|grant| grant.is_usable(now)) else {
             return out.extend_from_slice(request);
         };
@@ -123,7 +190,7 @@ mod tests {
     fn the_weakest_sufficient_proof_is_used() {
         let key = || Some(AccessKey::cluster(&[0; 32]));
         let proofs = |client, cluster| {
-            let keys = Keys { client, cluster };
+            let keys = Keys { client, cluster, encrypts: false };
             [0x30, 0x31, 0x32, 0x33, 0x34].map(|code| {
                 let mut cookies = Cookies::new(keys.clone());
                 let resends =

@@ -26,7 +26,9 @@ pub use export::dump;
 pub use load::load;
 pub use restore::restore;
 pub use snapshot::{snapshot, stored};
+use violet_client::AccessKey;
 use violet_client::members::key;
+use violet_client::members::line::Credential;
 
 /// A node accepts this many bulk connections from clients.
 const THREADS: usize = 4;
@@ -110,19 +112,26 @@ struct Options {
     key: KeyFile,
 }
 
-/// Where the cluster's key is.
+/// Where the key of bulk connections is, and whether to encrypt.
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
     /// The nodes' cluster key, for administrative commands. Defaults to 'cluster.key' in the directory of the server
     /// list, if it exists
     #[arg(long, env = "VIOLET_CLUSTER_KEY_FILE", global = true, value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
+    /// The nodes' backup key, with which dump and snapshot need no other key; it cannot write or administer
+    #[arg(long, env = "VIOLET_BACKUP_KEY_FILE", global = true, value_name = "FILE")]
+    backup_key_file: Option<PathBuf>,
+    /// Encrypt all requests and replies with the given key, and never fall back to plaintext
+    #[arg(long, env = "VIOLET_ENCRYPT", global = true, value_parser = clap::builder::BoolishValueParser::new())]
+    pub encrypt: bool,
 }
 
 /// A cluster key, and the warning about its file.
 type ReadKey = ([u8; 32], Option<String>);
 /// The session and the command both ask for the key, and a pipe can be read only once.
 static KEY: OnceLock<Result<ReadKey, String>> = OnceLock::new();
+static BACKUP_KEY: OnceLock<Result<AccessKey, String>> = OnceLock::new();
 
 impl KeyFile {
     /// Why the file that was read may not be the key that it seems to be.
@@ -135,8 +144,34 @@ impl KeyFile {
         self.cluster_key_file.is_some()
     }
 
-    /// Reads it; `list` is how the servers were given.
-    pub fn read(&self, list: &str) -> Result<[u8; 32], Failure> {
+    /// Reads the backup key, if one was named.
+    pub fn backup_key(&self) -> Result<Option<AccessKey>, Failure> {
+        let read = |path: &PathBuf| BACKUP_KEY.get_or_init(|| AccessKey::read_client(path)).clone();
+        self.backup_key_file
+            .as_ref()
+            .map(read)
+            .transpose()
+            .map_err(|why| Failure::Usage(format!("backup key: {why}")))
+    }
+
+    /// The credential of a command that only reads: the backup key if there is one.
+    pub fn read_for_backup(&self, list: &str) -> Result<Credential, Failure> {
+        self.backup_key()?.map_or_else(|| self.read(list), |key| Ok(Credential::backup(&key)))
+    }
+
+    /// The credential of any other command; `list` is how the servers were given.
+    pub fn read(&self, list: &str) -> Result<Credential, Failure> {
+        let key = self.cluster_key(list)?;
+        if self.backup_key_file.is_some() && key == key::development() {
+            let why = "the backup key cannot write or administer; this command requires --cluster-key-file";
+            return Err(Failure::Refused(why.into()));
+        }
+        let credential = Credential::cluster(&key);
+        Ok(if self.encrypt { credential.with_encryption() } else { credential })
+    }
+
+    /// Reads the cluster key.
+    pub fn cluster_key(&self, list: &str) -> Result<[u8; 32], Failure> {
         let beside = || Some(Path::new(list).with_file_name("cluster.key")).filter(|path| path.is_file());
         match self.cluster_key_file.clone().or_else(beside) {
             Some(path) => KEY
@@ -155,10 +190,14 @@ fn has_prefix(name: &[u8], prefix: Option<&str>) -> bool {
 }
 
 /// Why a member that should be there does not take part in the conversation, to which this key was brought.
-pub fn not_reached(error: &io::Error, cluster_key: &[u8; 32]) -> Failure {
+pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
     Failure::NotReached(match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            if *cluster_key == key::development() {
+            if credential.is_backup() {
+                format!("{error}: check that --backup-key-file matches the nodes' backup-key-file")
+            } else if credential.with_encryption()
+                == Credential::cluster(&key::development()).with_encryption()
+            {
                 format!("{error}: this command requires the cluster key; pass --cluster-key-file")
             } else {
                 format!("{error}: check that --cluster-key-file matches the nodes' key file")
@@ -174,8 +213,10 @@ mod tests {
 
     #[test]
     fn who_gave_no_key_is_told_that_one_is_needed() {
-        let why = |cluster_key: &[u8; 32]| match not_reached(&ErrorKind::ConnectionReset.into(), cluster_key)
-        {
+        let why = |cluster_key: &[u8; 32]| match not_reached(
+            &ErrorKind::ConnectionReset.into(),
+            &Credential::cluster(cluster_key),
+        ) {
             Failure::NotReached(why) => why,
             other => panic!("{other:?}"),
         };

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::dump::KeyFile;
 use super::replicas::ask_operator;
 use super::report::{Failure, Report};
+use violet_client::members::line::Credential;
 use violet_client::members::operations::{FORGET, forget};
 use violet_client::{Client, Error, overview, servers};
 
@@ -40,7 +41,7 @@ pub fn run(
     list: &str,
     arguments: &ForgetArguments,
 ) -> Result<(), Failure> {
-    let cluster_key = arguments.key.read(list)?;
+    let credential = arguments.key.read(list)?;
     let address = address_of(&arguments.member)?;
     let member = address.map_or_else(|| arguments.member.clone(), |address| address.to_string());
     let request = [&[FORGET], member.as_bytes()].concat();
@@ -53,7 +54,7 @@ pub fn run(
                 "the list has only {member}; name a live member with --servers"
             )));
         }
-        let failure = match ask_all(client, &others, &cluster_key, &request) {
+        let failure = match ask_all(client, &others, &credential, &request) {
             Outcome::Done { node, sentence } => return report.forgotten(&member, node, &sentence),
             // A node name may look like an IP address, so only the nodes can rule it out.
             Outcome::Refused { code: forget::UNKNOWN, .. } if member.parse::<Ipv4Addr>().is_ok() => {
@@ -90,14 +91,14 @@ fn address_of(member: &str) -> Result<Option<SocketAddr>, Failure> {
 }
 
 /// Asks the reachable servers until one forgets the member. Otherwise returns the most informative outcome.
-fn ask_all(client: &mut Client, servers: &[SocketAddr], cluster_key: &[u8; 32], request: &[u8]) -> Outcome {
+fn ask_all(client: &mut Client, servers: &[SocketAddr], credential: &Credential, request: &[u8]) -> Outcome {
     let mut best = Outcome::Silent;
     for (server, answer) in servers.iter().zip(overview::ask(client, servers)) {
         let Some(answer) = answer else { continue };
         // A node accepts bulk connections only under its advertised address.
         let stats: serde_json::Value = serde_json::from_str(&answer.stats).unwrap_or_default();
         let node = stats["address"].as_str().and_then(|text| text.parse().ok()).unwrap_or(*server);
-        best = match (ask(node, cluster_key, request), best) {
+        best = match (ask(node, credential, request), best) {
             (done @ Outcome::Done { .. }, _) => return done,
             (outcome, best) if best.rank() < outcome.rank() => outcome,
             (_, best) => best,
@@ -106,8 +107,8 @@ fn ask_all(client: &mut Client, servers: &[SocketAddr], cluster_key: &[u8; 32], 
     best
 }
 
-fn ask(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Outcome {
-    let response = match ask_operator(node, cluster_key, request) {
+fn ask(node: SocketAddr, credential: &Credential, request: &[u8]) -> Outcome {
+    let response = match ask_operator(node, credential, request) {
         Ok(Some(response)) => response,
         Ok(None) => {
             let advice = format!("{node} runs a release that cannot forget a member; upgrade the nodes");

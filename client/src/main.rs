@@ -93,13 +93,22 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     if let Some(path) = &arguments.client_key_file {
         let key = AccessKey::read_client(path).map_err(|why| Failure::Usage(format!("client key: {why}")))?;
         client = client.with_client_key(key);
+    } else if let Some(key) = arguments.cluster_key.backup_key()? {
+        client = client.with_client_key(key);
     }
     if arguments.command.is_administrative() || arguments.cluster_key.is_given() {
-        match arguments.cluster_key.read(list) {
+        match arguments.cluster_key.cluster_key(list) {
             Ok(key) => client = client.with_cluster_key(&key),
             // Open nodes need no key, and the commands that always do report this themselves.
             Err(failure) => report.hint(&format!("ignoring the cluster key: {}", failure.message())),
         }
+    }
+    if arguments.cluster_key.encrypt {
+        if client.keys().client.is_none() && client.keys().cluster.is_none() {
+            let why = "--encrypt needs --client-key-file, --backup-key-file or --cluster-key-file";
+            return Err(Failure::Usage(why.into()));
+        }
+        client = client.with_encryption();
     }
     if !arguments.command.asks_each() {
         unknown.iter().for_each(|error| report.hint(&format!("{error}; skipping this server")));

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::command::{Command, Counter, Entry, Output};
+use crate::cookies::Keys;
 use crate::placement::stored_key;
 use crate::results::{Error, Item, ItemError, ScanPage, Stored};
 use crate::wire::item::{self, CONFLICT, Expiry, LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOT_ACTIVATED, Verb};
-use crate::wire::{
-    self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Status, Value, access, scan,
-};
+use crate::wire::{self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Status, Value, scan};
 
-/// The most that a datagram adds to an item's name and value: the seal, the raw header and the command's fields.
-const ITEM_OVERHEAD_BYTES: usize = access::HEADER_BYTES + 51 + 39;
+/// The most that a datagram adds to an item's name and value, apart from a seal: the raw header and the command's fields.
+const ITEM_OVERHEAD_BYTES: usize = 51 + 39;
 /// A cursor has a one-byte length.
 const CURSOR_BYTES_MAX: usize = u8::MAX as usize;
 
@@ -154,9 +153,15 @@ impl<'a> Prepared<'a> {
 
     /// Whether it is an item command that exceeds a datagram, or this limit on one.
     #[inline]
-    pub(crate) fn needs_stream(&self, datagram_bytes: Option<usize>) -> bool {
+    pub(crate) fn needs_stream(&self, datagram_bytes: Option<usize>, keys: &Keys) -> bool {
         let item::Command { name, value, .. } = self.arguments;
-        let exceeds = |limit| limit < ITEM_OVERHEAD_BYTES + name.len().max(KEY_BYTES_MAX) + value.bytes.len();
+        let exceeds = |limit| {
+            limit
+                < keys.overhead_bytes()
+                    + ITEM_OVERHEAD_BYTES
+                    + name.len().max(KEY_BYTES_MAX)
+                    + value.bytes.len()
+        };
         self.kind.is_item() && (!self.fits_datagram() || datagram_bytes.is_some_and(exceeds))
     }
 

@@ -13,6 +13,7 @@ use super::dump::KeyFile;
 use super::replicas::ask_operator;
 use super::report::{Failure, Report};
 use violet_client::members::MemberId;
+use violet_client::members::line::Credential;
 use violet_client::members::recovery::{self, Plan, Response};
 use violet_client::overview::{self, Strict};
 use violet_client::{Client, Error};
@@ -39,7 +40,7 @@ pub struct RecoverArguments {
 /// The connection details of the chosen node, and the command's time limit.
 struct Target {
     node: SocketAddr,
-    cluster_key: [u8; 32],
+    credential: Credential,
     deadline: Instant,
 }
 
@@ -50,9 +51,9 @@ pub fn run(
     list: &str,
     arguments: &RecoverArguments,
 ) -> Result<(), Failure> {
-    let (cluster_key, node) = (arguments.key.read(list)?, choose_node(client)?);
+    let (credential, node) = (arguments.key.read(list)?, choose_node(client)?);
     let seconds = arguments.wait_seconds;
-    let target = Target { node, cluster_key, deadline: Instant::now() + Duration::from_secs(seconds) };
+    let target = Target { node, credential, deadline: Instant::now() + Duration::from_secs(seconds) };
     let plan = target.await_plan(report, seconds)?;
     if !plan.is_empty() && !arguments.accept_loss {
         let advice = "nothing was changed; if no missing member can be restarted, repeat with --accept-loss";
@@ -100,7 +101,7 @@ impl Target {
     /// The inner error is the node's reason, which may be transient.
     fn ask(&self, accepts_loss: bool) -> Result<Result<Plan, String>, Failure> {
         let node = self.node;
-        let response = ask_operator(node, &self.cluster_key, &recovery::request(accepts_loss))?;
+        let response = ask_operator(node, &self.credential, &recovery::request(accepts_loss))?;
         let response = response.ok_or_else(|| {
             Failure::Refused(format!(
                 "{node} does not know the recover request; its release has no strict mode"

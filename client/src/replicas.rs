@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::dump::{KeyFile, fetch_placement, not_reached};
 use super::report::Failure;
-use violet_client::members::line::Line;
+use violet_client::members::line::{Credential, Line};
 use violet_client::members::operations::CHANGE_REPLICAS;
 use violet_client::members::questions::{REPLICAS, TIME};
 use violet_client::{Client, Operation, Placement, Reply};
@@ -33,7 +33,7 @@ pub struct ReplicasArguments {
 
 /// Tells one member, which tells the others, and waits until all are settled.
 pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) -> Result<(), Failure> {
-    let cluster_key = arguments.key.read(list)?;
+    let credential = arguments.key.read(list)?;
     let mut servers = client.servers().to_vec();
     let placement = fetch_placement(client, &mut servers)?;
     let (mut alive, count) = (live_members(&placement), usize::from(arguments.count));
@@ -55,8 +55,8 @@ pub fn change(client: &mut Client, list: &str, arguments: &ReplicasArguments) ->
             placed.len()
         )));
     }
-    if !operate(*told, &cluster_key, &[CHANGE_REPLICAS, arguments.count])?
-        && !operate(*told, &cluster_key, &[REPLICAS, arguments.count])?
+    if !operate(*told, &credential, &[CHANGE_REPLICAS, arguments.count])?
+        && !operate(*told, &credential, &[REPLICAS, arguments.count])?
     {
         return Err(Failure::NotReached(format!("{told} closed the connection; check `top` and retry")));
     }
@@ -113,8 +113,8 @@ pub fn live_members(placement: &Placement) -> Vec<SocketAddr> {
 }
 
 /// Sends an operator command. Returns `false` if the node does not know it.
-pub fn operate(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Result<bool, Failure> {
-    match ask_operator(node, cluster_key, request)? {
+pub fn operate(node: SocketAddr, credential: &Credential, request: &[u8]) -> Result<bool, Failure> {
+    match ask_operator(node, credential, request)? {
         Some(reason) if reason.is_empty() => Ok(true),
         Some(reason) => {
             Err(Failure::Refused(format!("{node} refused: {}", String::from_utf8_lossy(&reason))))
@@ -126,15 +126,15 @@ pub fn operate(node: SocketAddr, cluster_key: &[u8; 32], request: &[u8]) -> Resu
 /// Sends an operator command and returns the response; `None` if the node does not know the command.
 pub fn ask_operator(
     node: SocketAddr,
-    cluster_key: &[u8; 32],
+    credential: &Credential,
     request: &[u8],
 ) -> Result<Option<Vec<u8>>, Failure> {
     // A wrong key and an unknown request both close the connection, so the key is tried first.
-    let line = Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
-    match line.map_err(|error| not_reached(&error, cluster_key))?.ask(request) {
+    let line = Line::connect(node, credential).and_then(|mut line| line.ask(&TIME).map(|_| line));
+    match line.map_err(|error| not_reached(&error, credential))?.ask(request) {
         Ok(response) => Ok(Some(response)),
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
-        Err(error) => Err(not_reached(&error, cluster_key)),
+        Err(error) => Err(not_reached(&error, credential)),
     }
 }
 

@@ -159,6 +159,7 @@ fn explain(error: &Error) -> String {
         Some(Refusal::ClusterKeyRequired | Refusal::WrongClusterKey) => {
             format!("{error}; pass the nodes' cluster key with --cluster-key-file")
         }
+        Some(Refusal::EncryptionRequired) => format!("{error}; pass --encrypt"),
         _ => error.to_string(),
     }
 }

@@ -22,6 +22,14 @@ pub struct Bugs {
     pub replayed_requests_execute: bool,
     /// An authentic request is executed however long it was delayed.
     pub withheld_requests_execute: bool,
+    /// An encrypted frame is executed although it was made for an earlier start of its receiver.
+    pub frames_outlive_restarts: bool,
+    /// `peer-encryption=require` accepts unencrypted frames.
+    pub plaintext_frames_execute: bool,
+    /// The reply to an encrypted request is sent in plaintext.
+    pub replies_are_not_encrypted: bool,
+    /// A read-only key may write in a batch.
+    pub readers_write_in_batches: bool,
     /// The node's own error reply is executed as a command when it is echoed back.
     pub echoed_replies_execute: bool,
     /// Replies to unverified sources may have any size.

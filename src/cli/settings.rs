@@ -84,7 +84,8 @@ pub fn key_warnings(config: &Config) -> impl Iterator<Item = String> {
 /// Warnings about misspelt variables, which would otherwise be ignored silently.
 pub fn unknown_variables() -> impl Iterator<Item = String> {
     /// Of the other programs.
-    const OTHERS: [&str; 3] = ["VIOLET_ENDING_CLUSTER", "VIOLET_INVENTORY", "VIOLET_SERVERS"];
+    const OTHERS: [&str; 4] =
+        ["VIOLET_ENCRYPT", "VIOLET_ENDING_CLUSTER", "VIOLET_INVENTORY", "VIOLET_SERVERS"];
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let is_unknown = |name: &String| {
         name.starts_with("VIOLET_")

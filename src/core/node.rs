@@ -84,7 +84,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::{AccessKey, Status};
+use violet_client::{AccessKey, Keys, Status};
 
 /// Fixed memory overhead: code, tables, receive batches and the threads of a node with one worker.
 /// Measured; see "Memory budget" in docs/internals/storage.md.
@@ -112,6 +112,8 @@ pub struct Boot {
     pub accord: Accord,
     /// The keys that clients must authenticate with; empty if they need none.
     pub client_keys: Vec<AccessKey>,
+    /// The keys of clients that may only read.
+    pub read_only_keys: Vec<AccessKey>,
     /// The seed addresses, which may include this node's.
     pub members: Vec<SocketAddr>,
     /// The sites given in the seed list.
@@ -291,6 +293,7 @@ impl Node {
         let settings = Settings::new(config);
         let keys = AccessKeys {
             client: boot.client_keys.clone(),
+            readers: [&boot.read_only_keys, boot.accord.backup_keys()].concat(),
             cluster: boot.accord.request_keys(),
             cookie_secret: boot.accord.cookie_secret(boot.seed),
         };
@@ -537,8 +540,10 @@ impl Node {
             let may_be_deaf = !inject!(self.replica, any_frame_proves_liveness)
                 && peer.reachability.review(turn.now, quiet_for, turn.suspect_after, peer.round_trip());
             let may_be_silent = self.suspect_after / PING_SHARE <= silent_for && is_there();
+            // It drops encrypted frames that do not name its generation.
+            let is_unknown = peer.generation() == 0 && self.link.encrypts_for(peer) && turn.view.is_up(index);
             if index != turn.view.me()
-                && (may_be_deaf || may_be_silent)
+                && (may_be_deaf || may_be_silent || is_unknown)
                 && peer.take_ping(turn.now, self.suspect_after / 4)
             {
                 self.answer_peer(turn, index, &Message::Ping);
@@ -591,10 +596,13 @@ impl Node {
         &self.replica
     }
 
-    /// The key with which this node queries other members as a client.
+    /// The keys with which this node queries other members as a client. They encrypt whenever its frames do.
     #[must_use]
-    pub fn request_key(&self) -> AccessKey {
-        self.requests.shared.access.cluster_key().clone()
+    pub fn request_keys(&self) -> Keys {
+        let (view, mut keys) = (self.view.load(), self.access().own_keys());
+        let mut others = view.members().iter().filter(|member| member.id != self.me && !member.has_left());
+        keys.encrypts |= others.all(|member| self.link.encrypts_for(&member.peer));
+        keys
     }
 
     pub(crate) fn access(&self) -> &Access {

@@ -154,6 +154,8 @@ pub struct Outbox {
     sends: Vec<Send>,
     /// Lent out for values on their way from the engine into a message.
     scratch: Vec<u8>,
+    /// Lent out for the plaintext of a received message.
+    plaintext: Vec<u8>,
     asks: Vec<BulkAsk>,
     cold_reads: Vec<ColdRead>,
     news: Vec<Event>,
@@ -176,6 +178,7 @@ impl Outbox {
             buffer: Vec::with_capacity(64 * 1024),
             sends: Vec::with_capacity(128),
             scratch: Vec::new(),
+            plaintext: Vec::new(),
             asks: Vec::new(),
             cold_reads: Vec::new(),
             news: Vec::new(),
@@ -296,6 +299,17 @@ impl Outbox {
         if scratch.capacity() <= SCRATCH_BYTES_MAX {
             self.scratch = scratch;
         }
+    }
+
+    /// Lends a second buffer, for a message that is decrypted and then handled.
+    #[inline]
+    pub fn with_plaintext_buffer<T>(&mut self, handle: impl FnOnce(&mut Self, &mut Vec<u8>) -> T) -> T {
+        let mut buffer = std::mem::take(&mut self.plaintext);
+        let result = handle(self, &mut buffer);
+        if buffer.capacity() <= SCRATCH_BYTES_MAX {
+            self.plaintext = buffer;
+        }
+        result
     }
 
     /// Asks a member by the bulk transport. Only the control plane does so: in the outbox of another thread the request

@@ -9,7 +9,7 @@
 //! by [`BulkPlane::answer`]: this is never the request path, and may take its time.
 //!
 //! A member that does not read its response, or trickles, stops only itself, and only until its deadline. A connection
-//! at rest keeps no buffers. What a stranger sends takes no memory at all.
+//! at rest keeps no buffers. A stranger can occupy only the memory of one TLS handshake.
 //!
 //! Deliberately not here: asking again (the control plane knows whether that makes sense), and what
 //! requests mean.
@@ -56,8 +56,8 @@ const ACCEPTS_A_ROUND_MAX: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Longest sleep; nothing depends on it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The buffer for hellos and frame headers. Bodies are read in place.
-const SCRATCH_BYTES: usize = 4 * 1024;
+/// The buffer for hellos, frame headers and one TLS record. Unencrypted bodies are read in place.
+const SCRATCH_BYTES: usize = 16 * 1024;
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
 const CONNECTIONS_FROM: usize = 2;
@@ -70,6 +70,12 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn member_at(&self, _address: SocketAddr) -> Option<MemberId> {
         None
     }
+    /// Whether connections to this member use TLS.
+    fn encrypts_for(&self, member: MemberId) -> bool;
+    /// Whether a backup key may make this request.
+    fn is_backup_request(&self, request: &[u8]) -> bool;
+    /// A connection was closed for a cause that its operator should know.
+    fn on_refused(&self, _from: Option<SocketAddr>, _cause: &'static str) {}
     /// A member has answered a request of this node.
     fn on_response(&self, _from: MemberId) {}
     /// Takes over a connection that has begun as a client stream.
@@ -117,6 +123,8 @@ pub(super) struct Identity {
     pub(super) generation: Generation,
     /// The key for a new connection. It changes if the node corrects its founding replica count.
     pub(super) key: Box<dyn Fn() -> BulkKey + Send>,
+    /// Refuse connections without TLS.
+    pub(super) requires_tls: bool,
 }
 
 /// What became of a request.
@@ -295,6 +303,12 @@ enum End {
     ClientStream,
     /// Not of a member, or changed on the way.
     Forged,
+    /// Its TLS handshake named a key that this side does not have.
+    WrongKey,
+    /// It has no TLS, which is required.
+    Plaintext,
+    /// A backup key does not permit its request.
+    Forbidden,
     /// Too long a frame.
     TooLarge,
     /// Authentic, but no member.
@@ -313,13 +327,25 @@ impl End {
     fn metric(self) -> Option<Metric> {
         match self {
             Self::Closed | Self::ClientStream => None,
-            Self::Forged => Some(Metric::BulkForged),
+            Self::Forged | Self::WrongKey => Some(Metric::BulkForged),
+            Self::Plaintext => Some(Metric::BulkPlaintext),
+            Self::Forbidden => Some(Metric::RefusedPrivilege),
             Self::TooLarge => Some(Metric::BulkTooLarge),
             Self::Unknown => Some(Metric::BulkRefusedUnknown),
             Self::Full => Some(Metric::BulkRefusedFull),
             Self::Malformed => Some(Metric::BulkMalformed),
             Self::TimedOut => Some(Metric::BulkTimedOut),
             Self::Panicked => Some(Metric::Panics),
+        }
+    }
+
+    /// Its cause, if that is a matter of keys or settings.
+    fn cause(self) -> Option<&'static str> {
+        match self {
+            Self::WrongKey => Some("it has the wrong cluster key or backup key"),
+            Self::Plaintext => Some("it is not encrypted (peer-encryption=require); upgrade its program"),
+            Self::Forbidden => Some("a backup key cannot write or administer"),
+            _ => None,
         }
     }
 
@@ -362,7 +388,7 @@ impl<P: BulkPlane> BulkThread<P> {
             self.drive_ready();
             self.answering.expire(&mut self.tools);
             self.asking.expire(&mut self.tools);
-            self.asking.open_waiting(&mut self.tools);
+            self.asking.open_waiting(&|member| self.plane.encrypts_for(member), &mut self.tools);
         }
         Ok(())
     }

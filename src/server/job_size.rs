@@ -1,16 +1,19 @@
 //! Estimates the work in a job, so that the listener keeps only what costs less than waking a worker.
 
 use super::batch::Batch;
-use crate::peer::{Message, frames, glance};
+use crate::peer::{Message, frames, glance, is_encrypted};
 use crate::requests::strict::message::Bundled;
 use violet_client::Format;
 use violet_client::wire::access::Sealed;
+use violet_client::wire::encryption::EncryptedRequest;
 use violet_client::wire::{MESSAGE_ID_BYTES, batch};
 
 /// This many batched operations cost about as much as a single request with its own reply datagram.
 const OPERATIONS_PER_DATAGRAM: usize = 16;
 /// No batched request or replicated write is shorter.
 const OPERATION_BYTES_MIN: usize = 32;
+/// An encrypted message is assumed to hold operations of this length, up to a full batch.
+const OPERATION_BYTES_TYPICAL: usize = 128;
 /// Reading and sending this much of a value costs about as much as a single request.
 const SENT_BYTES_PER_DATAGRAM: usize = 8 * 1024;
 /// The most connections in one job.
@@ -53,9 +56,12 @@ fn weight(datagram: &[u8]) -> usize {
         let operations_of = |frame| match glance(frame) {
             Some((_, Message::Strict(body))) => Bundled(body).count().max(1),
             Some((_, message)) => message.operations(),
+            None if is_encrypted(frame) => guess_operations(frame),
             None => 1,
         };
         frames(datagram).map(operations_of).sum()
+    } else if EncryptedRequest::claims(datagram) {
+        guess_operations(datagram)
     } else {
         let datagram = Sealed::decode(datagram).map_or(datagram, |sealed| sealed.request);
         let count = |format| batch::requests(format, datagram).map(Iterator::count).ok();
@@ -63,6 +69,10 @@ fn weight(datagram: &[u8]) -> usize {
         is_raw_batch.then_some(Format::Raw).and_then(count).or_else(|| count(Format::Protobuf)).unwrap_or(1)
     };
     operations.div_ceil(OPERATIONS_PER_DATAGRAM).max(1)
+}
+
+fn guess_operations(ciphertext: &[u8]) -> usize {
+    (ciphertext.len() / OPERATION_BYTES_TYPICAL).clamp(1, batch::REQUESTS_MAX)
 }
 
 #[cfg(test)]

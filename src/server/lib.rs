@@ -65,7 +65,7 @@ use violet_base::{config, events, ids, metrics, peer, time};
 use violet_core::{control, memcached, node, outbox, requests};
 use violet_store::{backup, log};
 
-use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, Switch};
+use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, PeerEncryption, Switch};
 use crate::control::Planes;
 use crate::control::claim::Refusal;
 use crate::ids::MemberId;
@@ -282,6 +282,7 @@ impl Server {
                 segments: files.map(|files| (files, storage.backups.clone())),
                 connections: Arc::clone(&connections),
                 round: Default::default(),
+                logged_at: Default::default(),
                 inlet: frame_inlet::FrameInlet::new(inlet.clone(), node.metrics().sheet()),
                 clock,
                 data_plane: Arc::clone(&data_threads.shared),
@@ -483,6 +484,7 @@ fn identity(config: &Config, boot: &Boot) -> Identity {
         alias: MemberId::of(config.address()),
         generation: boot.generation(),
         key: Box::new(move || accord.bulk_key()),
+        requires_tls: config.peer_encryption == PeerEncryption::Require,
     }
 }
 

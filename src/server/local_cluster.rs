@@ -99,6 +99,9 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     // A node that cannot read its key reports that itself.
     if let Ok(cluster_key) = key::read(&files.key) {
         client = client.with_cluster_key(&cluster_key);
+        if config.client_encryption == crate::config::ClientEncryption::Require {
+            client = client.with_encryption();
+        }
     }
     let client = client.with_format(format(&config)).with_policy(RetryPolicy::once(ANSWER_TIME_MAX));
     match cluster.wait_for_members(client, interrupted)? {

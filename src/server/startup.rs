@@ -2,6 +2,8 @@
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
+mod keys;
+
 use super::data;
 use crate::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
 use crate::ids::Site;
@@ -10,16 +12,14 @@ use crate::node::Boot;
 use crate::node::disk::new_log;
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
-use crate::peer::greeting::Accord;
 use crate::time::Instant;
+use keys::Keys;
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use violet_client::AccessKey;
-use violet_client::members::key;
 use violet_client::servers::{self, Family, ServersError};
 
 /// The log buffer's share of memory (one part in this many), and its bounds in bytes.
@@ -62,8 +62,10 @@ pub enum BootError {
     DiskLimitWithoutDiskValues,
     #[error("disk-mib: compaction needs at least {0} MiB with this memory-mib")]
     DiskLimitTooLow(u64),
-    #[error("accepted-client-key-file needs client-key-file")]
-    SecondClientKeyAlone,
+    #[error("{0} needs {1}")]
+    KeyMissing(&'static str, &'static str),
+    #[error("{0}: this is also the key of {1}, which permits more; create a separate key")]
+    ReusedKey(&'static str, &'static str),
     #[error(
         "{0}: this is the cluster key, with which a client could join the cluster; create a separate key"
     )]
@@ -116,11 +118,7 @@ pub struct Listed {
 pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
     check_storage(config)?;
-    let mut accord = Accord::new(cluster_key(config)?, config.shared());
-    if let Some(path) = &config.accepted_key_file {
-        accord = accord.accepting(read_key("accepted-key-file", path)?);
-    }
-    let client_keys = client_keys(config, &accord)?;
+    let Keys { accord, client_keys, read_only_keys } = keys::load(config)?;
     let Listed { members: list, mut unknown } = members(config)?;
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
@@ -136,7 +134,19 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
     let log = config.data.as_ref().map(|_| Arc::new(new_log(config, Geometry::STANDARD, log_bytes(config))));
     let identity = Identity::default();
     Ok((
-        Boot { now, pid, seed, identity, accord, client_keys, members, sites, log, huge_pages: true },
+        Boot {
+            now,
+            pid,
+            seed,
+            identity,
+            accord,
+            client_keys,
+            read_only_keys,
+            members,
+            sites,
+            log,
+            huge_pages: true,
+        },
         unknown,
     ))
 }
@@ -247,32 +257,6 @@ fn ephemeral_port_warning_for(port: u16, range: &str) -> Option<String> {
     })
 }
 
-fn cluster_key(config: &Config) -> Result<[u8; 32], BootError> {
-    let Some(path) = &config.cluster_key_file else {
-        return Ok(key::development());
-    };
-    read_key("cluster-key-file", path)
-}
-
-fn client_keys(config: &Config, accord: &Accord) -> Result<Vec<AccessKey>, BootError> {
-    if config.client_key_file.is_none() && config.accepted_client_key_file.is_some() {
-        return Err(BootError::SecondClientKeyAlone);
-    }
-    let read = |setting, path: &Path| {
-        let key = AccessKey::read_client(path).map_err(|reason| BootError::Key { setting, reason })?;
-        let is_shared =
-            key::read(path).is_ok_and(|key| accord.request_keys().contains(&AccessKey::cluster(&key)));
-        if is_shared { Err(BootError::SharedKey(setting)) } else { Ok(key) }
-    };
-    [
-        ("client-key-file", &config.client_key_file),
-        ("accepted-client-key-file", &config.accepted_client_key_file),
-    ]
-    .into_iter()
-    .filter_map(|(setting, path)| Some(read(setting, path.as_ref()?)))
-    .collect()
-}
-
 /// A warning if any host that can reach a non-loopback address can abuse the node.
 #[must_use]
 pub fn open_access_warning(config: &Config) -> Option<String> {
@@ -304,10 +288,6 @@ pub fn open_memcached_warning(config: &Config) -> Option<String> {
 
 fn is_exposed(config: &Config) -> bool {
     [config.listen, config.address()].iter().any(|address| !address.ip().is_loopback())
-}
-
-fn read_key(setting: &'static str, path: &Path) -> Result<[u8; 32], BootError> {
-    key::read(path).map_err(|reason| BootError::Key { setting, reason })
 }
 
 /// The member list; this node alone when there is none.
@@ -386,6 +366,7 @@ fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootE
 
 #[cfg(test)]
 mod tests {
+    use super::keys::cluster_key;
     use super::*;
     use std::path::PathBuf;
 

@@ -427,6 +427,7 @@ fn a_server_starts_leaves_and_stops() {
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
+            read_only_keys: Vec::new(),
             now: clock.now(),
             pid: 1,
             seed: 1,

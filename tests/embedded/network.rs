@@ -91,6 +91,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
     let boot = Boot {
         identity: Default::default(),
         client_keys: Vec::new(),
+        read_only_keys: Vec::new(),
         now: clock.now(),
         pid: std::process::id(),
         seed: 1,

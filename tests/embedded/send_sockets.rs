@@ -26,6 +26,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
+            read_only_keys: Vec::new(),
             now: clock.now(),
             pid: std::process::id(),
             seed: index as u64,

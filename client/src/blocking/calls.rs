@@ -16,7 +16,7 @@ use crate::ids::{MessageIds, random_number};
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
 use crate::udp::{is_passing, is_too_large, open, too_large};
-use crate::wire::access::{self, RefusalReply};
+use crate::wire::access::RefusalReply;
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
 /// The shortest socket timeout; zero would disable it.
@@ -205,7 +205,7 @@ impl Call {
     }
 }
 
-/// A socket that seals requests for the servers that ask for it.
+/// A socket that encrypts requests, or seals them for the servers that ask for it.
 struct Sender<'a> {
     socket: &'a UdpSocket,
     cookies: &'a mut Cookies,
@@ -216,7 +216,9 @@ impl Sender<'_> {
         if !self.cookies.seals(now, to) {
             return self.socket.send_to(request, to);
         }
-        let mut sealed = Vec::with_capacity(access::HEADER_BYTES + request.len());
+        let keys = self.cookies.keys();
+        keys.check().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        let mut sealed = Vec::with_capacity(keys.overhead_bytes() + request.len());
         self.cookies.seal(now, to, request, &mut sealed);
         self.socket.send_to(&sealed, to)
     }
@@ -235,6 +237,8 @@ pub(super) struct Sockets {
     ipv4: Option<UdpSocket>,
     ipv6: Option<UdpSocket>,
     buffer: Vec<u8>,
+    /// The last decrypted reply.
+    plaintext: Vec<u8>,
 }
 
 impl Sockets {
@@ -248,6 +252,7 @@ impl Sockets {
             ipv4: None,
             ipv6: None,
             buffer: vec![0; DATAGRAM_BYTES_MAX],
+            plaintext: Vec::new(),
         }
     }
 
@@ -256,12 +261,16 @@ impl Sockets {
         (self.ipv4, self.ipv6) = (None, None);
     }
 
-    /// Sends the probes that are due. They need no seal, because a refusal is a sign of life too.
+    /// Sends the probes that are due. Even a refusal shows that a server is alive.
     pub(super) fn probe(&mut self, format: Format, ids: &mut MessageIds) {
         while let Some((server, datagram)) = self.suspects.next_probe(self.started.elapsed(), format, ids) {
             if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
                 // After an error it stays a suspect.
-                let _ = socket.send_to(&datagram, server);
+                let _ = Sender { socket, cookies: &mut self.cookies }.send(
+                    self.started.elapsed(),
+                    server,
+                    &datagram,
+                );
             }
         }
     }
@@ -284,6 +293,7 @@ impl Sockets {
 
     fn run_family(&mut self, calls: &mut [&mut Call]) -> io::Result<()> {
         let Some(first) = calls.first() else { return Ok(()) };
+        let format = first.exchange.format();
         let slot = if first.server().is_ipv4() { &mut self.ipv4 } else { &mut self.ipv6 };
         let socket = match slot.take() {
             Some(socket) => socket,
@@ -317,14 +327,13 @@ impl Sockets {
                 Err(error) => return Err(error),
             };
             let now = self.started.elapsed();
-            self.suspects.on_datagram(from, bytes);
+            let reply = sender.cookies.open(from, format, bytes, &mut self.plaintext);
+            self.suspects.on_datagram(from, reply.unwrap_or_default());
+            let Some(bytes) = reply else { continue };
             // The id tells which call a reply belongs to. A reply that fits no call is late or foreign.
             let _ = calls.iter_mut().any(|call| {
                 call.on_challenge(now, from, bytes, &mut sender) || call.on_datagram(now, from, bytes)
             });
-            if access::is_seal_unsupported(bytes) {
-                sender.cookies.forget(from);
-            }
         }
     }
 }

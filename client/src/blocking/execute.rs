@@ -21,7 +21,7 @@ impl Client {
     }
 
     fn run_prepared(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
-        if prepared.needs_stream(self.options.single_bytes_max(&self.servers)) {
+        if prepared.needs_stream(self.options.single_bytes_max(&self.servers), &self.options.keys) {
             return self.run_on_stream(prepared);
         }
         let operation = prepared.operation(self.options.format);

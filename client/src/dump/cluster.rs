@@ -14,6 +14,7 @@ use super::{Options, not_reached};
 use crate::report::Failure;
 use violet_client::members::Generation;
 use violet_client::members::import::NodeStatus;
+use violet_client::members::line::Credential;
 use violet_client::members::strict::Chains;
 use violet_client::{Client, Error, Placement, overview};
 
@@ -39,7 +40,7 @@ pub struct Cluster<'a> {
     placement: Mutex<(Arc<Placement>, Instant)>,
     client: Mutex<&'a mut Client>,
     pools: Mutex<BTreeMap<SocketAddr, Pool>>,
-    cluster_key: [u8; 32],
+    credential: Credential,
     wait: Duration,
     has_announced_retry: AtomicBool,
     has_timed_out: AtomicBool,
@@ -61,9 +62,12 @@ pub struct Reading {
 }
 
 impl<'a> Cluster<'a> {
-    /// Fetches the placement from any listed server and checks that some node accepts the cluster key.
-    pub(super) fn connect(client: &'a mut Client, list: &str, options: &Options) -> Result<Self, Failure> {
-        let cluster_key = options.key.read(list)?;
+    /// Fetches the placement from any listed server and checks that some node accepts the key.
+    pub(super) fn connect(
+        client: &'a mut Client,
+        credential: Credential,
+        options: &Options,
+    ) -> Result<Self, Failure> {
         let mut servers = client.servers().to_vec();
         let placement = Arc::new(fetch_placement(client, &mut servers)?);
         let cluster = Self {
@@ -73,7 +77,7 @@ impl<'a> Cluster<'a> {
             placement: Mutex::new((Arc::clone(&placement), Instant::now())),
             client: Mutex::new(client),
             pools: Mutex::default(),
-            cluster_key,
+            credential,
             wait: Duration::from_secs(options.wait_seconds),
             has_announced_retry: AtomicBool::new(false),
             has_timed_out: AtomicBool::new(false),
@@ -86,7 +90,7 @@ impl<'a> Cluster<'a> {
                 Err(error) => failure = error,
             }
         }
-        Err(not_reached(&failure, &cluster_key))
+        Err(not_reached(&failure, &credential))
     }
 
     /// A recent placement, or the last known one if no node answers.
@@ -164,7 +168,7 @@ impl<'a> Cluster<'a> {
         match self.pool(node, |pool| (pool.idle.pop(), pool.skipped_until)) {
             (Some(connection), _) => Ok(connection),
             (None, Some((until, kind))) if started < until => Err(kind.into()),
-            (None, _) => Connection::open(node, &self.cluster_key).inspect_err(|error| {
+            (None, _) => Connection::open(node, &self.credential).inspect_err(|error| {
                 let until = Instant::now() + SKIP_MAX.min(started.elapsed() * SKIP_FACTOR);
                 self.pool(node, |pool| pool.skipped_until = Some((until, error.kind())));
             }),

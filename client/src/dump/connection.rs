@@ -8,7 +8,7 @@ use violet_client::members::Generation;
 use violet_client::members::conversation::LARGE_FRAME_BYTES_MAX;
 use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
 use violet_client::members::item;
-use violet_client::members::line::Line;
+use violet_client::members::line::{Credential, Line};
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 use violet_client::members::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME};
 use violet_client::members::room::{Demand, Room};
@@ -41,9 +41,9 @@ pub struct Connection {
 
 impl Connection {
     /// Connects and finds out which requests the node knows.
-    pub fn open(node: SocketAddr, cluster_key: &[u8; 32]) -> io::Result<Self> {
+    pub fn open(node: SocketAddr, credential: &Credential) -> io::Result<Self> {
         // A node also hangs up on a wrong key or too many connections. `TIME`, which all releases know, rules those out.
-        let open = || Line::open(node, cluster_key).and_then(|mut line| line.ask(&TIME).map(|_| line));
+        let open = || Line::connect(node, credential).and_then(|mut line| line.ask(&TIME).map(|_| line));
         let mut line = open()?;
         match line.ask(&STATUS) {
             Ok(status) => Ok(Self {

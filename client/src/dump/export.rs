@@ -33,7 +33,7 @@ const ALL_LEAVES: u32 = u32::MAX >> (u32::BITS as usize - DIGEST_LEAVES);
 
 /// Writes all keys to standard output.
 pub fn dump(client: &mut Client, list: &str, arguments: &DumpArguments) -> Result<(), Failure> {
-    let cluster = Cluster::connect(client, list, &arguments.options)?;
+    let cluster = Cluster::connect(client, arguments.options.key.read_for_backup(list)?, &arguments.options)?;
     let partitions: Vec<u16> = (0..=u16::MAX).take(cluster.placement().partitions()).collect();
     let groups: Vec<&[u16]> = partitions.chunks(partitions.len().div_ceil(GROUPS_MAX)).collect();
     let output =

@@ -65,7 +65,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
         awaits_fsync: false,
         has_unique_keys: false,
     };
-    let cluster = Cluster::connect(client, list, options)?;
+    let cluster = Cluster::connect(client, options.key.read(list)?, options)?;
     // Only a regular file can be read twice.
     let path = file.as_deref().filter(|path| *path != Path::new("-") && path.is_file());
     if let Some(path) = path.filter(|_| cluster.is_strict || !cluster.accepts_items()) {

@@ -27,7 +27,7 @@ pub fn restore(client: &mut Client, list: &str, arguments: &RestoreArguments) ->
     let RestoreArguments { directory, merge, replace, missing, prefix, skip_capacity_check, options } =
         arguments;
     let snapshot = Verified::open(directory)?;
-    let cluster = Cluster::connect(client, list, options)?;
+    let cluster = Cluster::connect(client, options.key.read(list)?, options)?;
     if cluster.is_strict || (snapshot.has_items && !cluster.accepts_items()) {
         let checked = snapshot.each_record(|record| match has_prefix(record.name(), prefix.as_deref()) {
             true => load::check_storable(&cluster, record).map_err(io::Error::other),

@@ -35,7 +35,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// Takes a snapshot. After a failure or Ctrl-C the directory is as it was before.
 pub fn snapshot(client: &mut Client, list: &str, arguments: &SnapshotArguments) -> Result<(), Failure> {
     files::check_unused(&arguments.directory)?;
-    let cluster = Cluster::connect(client, list, &arguments.options)?;
+    let cluster = Cluster::connect(client, arguments.options.key.read_for_backup(list)?, &arguments.options)?;
     let mut failover = Failover::new(Duration::from_secs(arguments.options.wait_seconds));
     let mut pinned = pin(&cluster, &[])?;
     let mut interrupt = Interrupt::catch();

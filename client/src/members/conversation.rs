@@ -24,7 +24,8 @@
 //! and applies backpressure by not reading. No frame buffer is allocated for an unauthenticated initiator.
 //! Frame lengths are validated first, and the buffer grows only as bytes arrive.
 //!
-//! Traffic is not encrypted. Timeouts, connection limits and request handling are the caller's
+//! The key names and tags serve only peers without [TLS](super::tls). [Inside it](Conversation::over_tls), tags are zero and
+//! neither is checked. Timeouts, connection limits and request handling are the caller's
 //! responsibility.
 
 use super::fields::Reader;
@@ -59,13 +60,15 @@ pub struct BulkKey {
     newest: u8,
     /// The first is this side's own. An asker may have any.
     keys: Vec<[u8; 32]>,
+    /// Accepted only by TLS.
+    backup_keys: Vec<[u8; 32]>,
 }
 
 impl BulkKey {
     /// Creates a key set from this endpoint's highest protocol version and its own key.
     #[must_use]
     pub fn new(newest: u8, key: &[u8; 32]) -> Self {
-        Self { newest, keys: vec![blake3::derive_key("violet bulk session", key)] }
+        Self { newest, keys: vec![blake3::derive_key("violet bulk session", key)], backup_keys: Vec::new() }
     }
 
     /// Also accepts initiators that use `key`.
@@ -75,7 +78,19 @@ impl BulkKey {
         self
     }
 
-    fn own(&self) -> &[u8; 32] {
+    /// Also accepts TLS initiators that use `key`, and [marks](super::tls::Tls::has_backup_key) them.
+    #[must_use]
+    pub fn accepting_backups(mut self, key: &[u8; 32]) -> Self {
+        self.backup_keys.push(blake3::derive_key("violet bulk session", key));
+        self
+    }
+
+    /// All keys, and whether each is a backup key.
+    pub(super) fn accepted(&self) -> impl Iterator<Item = (&[u8; 32], bool)> {
+        self.keys.iter().map(|key| (key, false)).chain(self.backup_keys.iter().map(|key| (key, true)))
+    }
+
+    pub(super) fn own(&self) -> &[u8; 32] {
         &self.keys[0]
     }
 
@@ -219,6 +234,7 @@ pub struct Conversation {
     /// See [`Conversation::with_alias`].
     alias: Option<MemberId>,
     sealed_requests: Option<SealedRequests>,
+    is_over_tls: bool,
     peer: Option<Hello>,
     session: Session,
     /// The answerer hears nothing but a proof before this is set. (The asker needs none: whatever the
@@ -271,6 +287,23 @@ impl Conversation {
         Self { sealed_requests: Some(requests), ..self }
     }
 
+    /// Leaves authentication to the TLS connection that carries all its bytes. Call it before the first byte.
+    pub fn over_tls(&mut self) {
+        self.is_over_tls = true;
+    }
+
+    /// Whether it is the responder's endpoint.
+    #[must_use]
+    pub fn is_answerer(&self) -> bool {
+        self.side == Side::Answerer
+    }
+
+    /// Its keys.
+    #[must_use]
+    pub fn key(&self) -> &BulkKey {
+        &self.key
+    }
+
     fn new(key: BulkKey, side: Side, hello: Hello) -> Self {
         let own = Hello { newest: key.newest, key: name_of(key.own()), ..hello };
         Self {
@@ -279,6 +312,7 @@ impl Conversation {
             own,
             alias: None,
             sealed_requests: None,
+            is_over_tls: false,
             peer: None,
             session: Session([0; 32]),
             is_proven: side == Side::Asker,
@@ -409,6 +443,7 @@ impl Conversation {
         }
         let is_right = peer.receiver == self.own.sender && peer.sender != self.own.sender;
         self.session = match self.side {
+            Side::Answerer if is_right && self.is_over_tls => Session([0; 32]),
             Side::Answerer if is_right => {
                 self.own.receiver = peer.sender;
                 let key = self.key.of(&peer).ok_or(Fault::Forged)?;
@@ -463,6 +498,9 @@ impl Conversation {
     }
 
     fn tag(&self, sender: Side, number: u64, body: &[u8]) -> [u8; TAG_BYTES] {
+        if self.is_over_tls {
+            return [0; TAG_BYTES];
+        }
         let prefix = self.sealed_prefix(body).filter(|_| sender == Side::Asker);
         let mut hasher = blake3::Hasher::new_keyed(&self.session.0);
         hasher.update(&[prefix.map_or(sender.code(), |_| SEALED_REQUEST_CODE)]);

@@ -1,22 +1,69 @@
 //! A blocking, authenticated TCP connection to a node.
+//!
+//! It uses TLS, unless the node predates that. Invariant: no request leaves in plaintext before the node has proven that it
+//! accepts plaintext, so an attacker cannot force the fallback.
 
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::conversation::{BulkKey, Conversation, Fault, Heard, Hello, NONCE_BYTES};
+use super::conversation::{BulkKey, Conversation, Fault, Heard, Hello};
+use super::questions::TIME;
+use super::tls::Tls;
 use super::{Generation, MemberId, key};
-use crate::ids::random_number;
+use crate::AccessKey;
+use crate::wire::cipher;
 
 /// The newest version of questions that programs of this release know.
 const NEWEST: u8 = 1;
 /// How long a member may take for anything.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The key with which a client opens a [`Line`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Credential {
+    key: [u8; 32],
+    is_backup: bool,
+    requires_tls: bool,
+}
+
+impl Credential {
+    /// The cluster key, which permits everything.
+    #[must_use]
+    pub fn cluster(cluster_key: &[u8; 32]) -> Self {
+        Self { key: key::for_programs(cluster_key), is_backup: false, requires_tls: false }
+    }
+
+    /// A backup key, which permits only reads.
+    #[must_use]
+    pub fn backup(key: &AccessKey) -> Self {
+        Self { key: key.for_backups(), is_backup: true, requires_tls: true }
+    }
+
+    /// The same key, for nodes with TLS only.
+    #[must_use]
+    pub fn with_encryption(self) -> Self {
+        Self { requires_tls: true, ..self }
+    }
+
+    /// Whether it is a backup key.
+    #[must_use]
+    pub fn is_backup(&self) -> bool {
+        self.is_backup
+    }
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credential").field("is_backup", &self.is_backup).finish_non_exhaustive()
+    }
+}
+
 /// An open bulk connection. Drop it after an error.
 #[derive(Debug)]
 pub struct Line {
     stream: TcpStream,
+    tls: Option<Box<Tls>>,
     talk: Conversation,
     /// What is sent next, and what was read.
     out: Vec<u8>,
@@ -29,28 +76,56 @@ impl Line {
     /// # Errors
     /// If the node is unreachable or closes the connection, as it does on a key mismatch.
     pub fn open(member: SocketAddr, cluster_key: &[u8; 32]) -> io::Result<Self> {
-        let mut nonce = [0; NONCE_BYTES];
-        nonce.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random_number().to_le_bytes()));
+        Self::connect(member, &Credential::cluster(cluster_key))
+    }
+
+    /// Like [`Self::open`], with any credential.
+    ///
+    /// # Errors
+    /// As [`Self::open`]. A wrong key is [`ErrorKind::InvalidData`].
+    pub fn connect(member: SocketAddr, credential: &Credential) -> io::Result<Self> {
+        let mut line = Self::dial(member, credential)?;
+        line.talk.over_tls();
+        line.tls = Some(Box::new(Tls::connect(line.talk.key())));
+        let Err(error) = line.greet() else { return Ok(line) };
+        let is_rejected = matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
+        if !is_rejected || line.tls.is_some_and(|tls| tls.has_received()) {
+            return Err(error);
+        }
+        if credential.requires_tls {
+            let why =
+                "the node closed the connection: its release has no TLS, or it has too many connections";
+            return Err(io::Error::new(ErrorKind::ConnectionRefused, why));
+        }
+        let mut line = Self::dial(member, credential)?;
+        line.greet()?;
+        // Only a response authenticates the node.
+        line.ask(&TIME).map(|_| line)
+    }
+
+    fn dial(member: SocketAddr, credential: &Credential) -> io::Result<Self> {
         let hello = Hello {
             newest: 0,
             key: [0; 4],
             sender: MemberId::PROGRAM,
             receiver: MemberId::of(member),
             generation: 0,
-            nonce,
+            nonce: cipher::random(),
         };
-        let talk = Conversation::ask(BulkKey::new(NEWEST, &key::for_programs(cluster_key)), hello);
+        let talk = Conversation::ask(BulkKey::new(NEWEST, &credential.key), hello);
         let stream = TcpStream::connect_timeout(&member, PATIENCE)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_write_timeout(Some(PATIENCE))?;
-        let out = talk.hello().to_vec();
-        let mut line = Self { stream, talk, out, buffer: vec![0; 64 * 1024] };
-        line.send()?;
-        line.await_one(Heard::Hello)?;
-        line.talk.greet(&mut line.out);
-        line.send()?;
-        Ok(line)
+        Ok(Self { stream, tls: None, talk, out: Vec::new(), buffer: vec![0; 64 * 1024] })
+    }
+
+    fn greet(&mut self) -> io::Result<()> {
+        self.out.extend_from_slice(&self.talk.hello());
+        self.send()?;
+        self.await_one(Heard::Hello)?;
+        self.talk.greet(&mut self.out);
+        self.send()
     }
 
     /// The generation of the node's process. It differs after a restart.
@@ -71,7 +146,16 @@ impl Line {
     }
 
     fn send(&mut self) -> io::Result<()> {
-        self.stream.write_all(&self.out)?;
+        match &mut self.tls {
+            Some(tls) => {
+                let mut sent = 0;
+                while sent < self.out.len() {
+                    sent += tls.write(&mut self.stream, &[IoSlice::new(&self.out[sent..])])?;
+                }
+                tls.flush(&mut self.stream)?;
+            }
+            None => self.stream.write_all(&self.out)?,
+        }
         self.out.clear();
         Ok(())
     }
@@ -79,21 +163,28 @@ impl Line {
     fn await_one(&mut self, wanted: Heard) -> io::Result<()> {
         loop {
             let most = self.talk.wanted().min(self.buffer.len());
-            let count = match self.stream.read(&mut self.buffer[..most]) {
-                Ok(0) => return Err(io::ErrorKind::ConnectionReset.into()),
+            let read = match &mut self.tls {
+                Some(tls) => tls.read(&mut self.stream, &mut self.buffer[..most]),
+                None => self.stream.read(&mut self.buffer[..most]),
+            };
+            let count = match read {
+                Ok(0) => return Err(ErrorKind::ConnectionReset.into()),
                 Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(io::Error::new(ErrorKind::InvalidData, error));
+                }
                 Err(error) => return Err(error),
             };
             match self.talk.feed(&self.buffer[..count]).map_err(nonsense)? {
                 Heard::Part => {}
                 heard if heard == wanted => return Ok(()),
-                _ => return Err(io::ErrorKind::InvalidData.into()),
+                _ => return Err(ErrorKind::InvalidData.into()),
             }
         }
     }
 }
 
 fn nonsense(fault: Fault) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{fault:?}"))
+    io::Error::new(ErrorKind::InvalidData, format!("{fault:?}"))
 }

@@ -1,6 +1,6 @@
 //! The bulk TCP protocol, used between nodes and by clients that have the cluster key.
 //!
-//! [`conversation`] implements mutual authentication and framing, and [`questions`] defines the basic
+//! [`tls`] authenticates and encrypts, [`conversation`] implements the framing, and [`questions`] defines the basic
 //! requests; the server uses both. [`mod@line`] is a blocking connection, over which [`whole`] reads and
 //! restores partitions. The UDP protocol between nodes is not part of this crate.
 
@@ -19,6 +19,7 @@ pub mod room;
 pub mod sibling_set;
 pub mod snapshot;
 pub mod strict;
+pub mod tls;
 pub mod whole;
 
 use std::fmt;

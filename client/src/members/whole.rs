@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::Version;
-use super::line::Line;
+use super::line::{Credential, Line};
 use super::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME};
 use crate::placement::Placement;
 use crate::wire::Key;
@@ -31,7 +31,7 @@ const LISTED_PER_LEAF_MAX: usize = 1_500;
 #[derive(Debug)]
 pub struct Members {
     placement: Arc<Placement>,
-    cluster_key: [u8; 32],
+    credential: Credential,
     /// By the member's number; `None` for one that does not answer.
     lines: BTreeMap<u16, Option<Line>>,
 }
@@ -54,7 +54,13 @@ impl Members {
     /// Uses the members of this placement. Connections are opened on demand.
     #[must_use]
     pub fn new(placement: Arc<Placement>, cluster_key: [u8; 32]) -> Self {
-        Self { placement, cluster_key, lines: BTreeMap::new() }
+        Self::with_credential(placement, Credential::cluster(&cluster_key))
+    }
+
+    /// Like [`Self::new`], with any credential.
+    #[must_use]
+    pub fn with_credential(placement: Arc<Placement>, credential: Credential) -> Self {
+        Self { placement, credential, lines: BTreeMap::new() }
     }
 
     /// Returns the latest cluster time reported by any live member.
@@ -65,7 +71,7 @@ impl Members {
         let mut latest = 0;
         let members = Arc::clone(&self.placement);
         for (number, member) in (0..).zip(members.members()).filter(|(_, member)| member.is_alive) {
-            let mut line = Line::open(member.address, &self.cluster_key)
+            let mut line = Line::connect(member.address, &self.credential)
                 .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", member.address)))?;
             let answer = line.ask(&TIME)?;
             latest = latest.max(answer.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)));
@@ -247,7 +253,7 @@ impl Members {
 
     fn ask_bytes(&mut self, member: u16, question: &[u8]) -> Option<Vec<u8>> {
         let address = self.placement.members()[usize::from(member)].address;
-        let line = self.lines.entry(member).or_insert_with(|| Line::open(address, &self.cluster_key).ok());
+        let line = self.lines.entry(member).or_insert_with(|| Line::connect(address, &self.credential).ok());
         let answer = line.as_mut()?.ask(question).ok();
         if answer.is_none() {
             *line = None;

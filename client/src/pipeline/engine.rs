@@ -64,6 +64,8 @@ pub struct Engine {
     cookies: Cookies,
     /// Swapped with the caller's buffer when datagrams are sealed.
     sealed: Datagrams,
+    /// The last decrypted reply.
+    plaintext: Vec<u8>,
     window: Window,
     order: KeyOrder,
     slots: Vec<Slot>,
@@ -221,6 +223,7 @@ impl Engine {
             router: Router::new(servers, &options, scramble(!seed)),
             cookies: Cookies::new(options.keys.clone()),
             sealed: Datagrams::default(),
+            plaintext: Vec::new(),
             window: Window::new(Session::new(seed)),
             order: KeyOrder::new(options.window),
             slots: Vec::new(),
@@ -292,7 +295,7 @@ impl Engine {
     /// Queues an operation. The window must have room.
     #[inline(always)]
     pub(crate) fn submit_prepared(&mut self, prepared: Prepared<'_>) -> Ticket {
-        if prepared.needs_stream(self.single_bytes_max) && self.has_streams {
+        if prepared.needs_stream(self.single_bytes_max, &self.options.keys) && self.has_streams {
             return self.submit_to_stream(prepared);
         }
         let format = self.options.format;

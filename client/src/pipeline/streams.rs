@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Options, Output, Ticket};
+use crate::cookies::Keys;
 use crate::exchange::RetryPolicy;
 use crate::prepared::Owned;
 use crate::results::{Error, ItemError};
-use crate::wire::access::AccessKey;
 use crate::wire::{Format, MessageId, Status};
 use connection::{Connection, Fault};
 use transfer::Transfer;
@@ -79,7 +79,7 @@ impl Timeouts {
 #[derive(Debug)]
 pub(super) struct Streams<S> {
     format: Format,
-    key: Option<AccessKey>,
+    keys: Keys,
     connections: BTreeMap<SocketAddr, Connection<S>>,
     failures: BTreeMap<SocketAddr, Failure>,
     transfers: BTreeMap<Ticket, Transfer>,
@@ -128,7 +128,7 @@ impl<S: Read + Write> Streams<S> {
     pub(super) fn new(options: &Options) -> Self {
         Self {
             format: options.format,
-            key: options.keys.client.clone().or_else(|| options.keys.cluster.clone()),
+            keys: options.keys.clone(),
             connections: BTreeMap::new(),
             failures: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -298,7 +298,7 @@ impl<S: Read + Write> Streams<S> {
                 }
                 match connect(server) {
                     Ok(socket) => {
-                        self.connections.insert(server, Connection::new(now, socket, self.key.clone()));
+                        self.connections.insert(server, Connection::new(now, socket, self.keys.clone()));
                         self.clock.wake_at = now;
                         return Choice::Wait;
                     }

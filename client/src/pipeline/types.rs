@@ -49,7 +49,7 @@ pub struct Options {
     /// The size limit of datagrams, 512 to 59,000. A larger item goes on a stream, and a larger PUT alone. Default:
     /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.
     pub datagram_bytes: Option<usize>,
-    /// The keys for nodes with access control. Default: none.
+    /// The keys for nodes with access control, and whether to encrypt. Default: none.
     pub keys: Keys,
 }
 
@@ -93,7 +93,7 @@ impl Options {
                 return Err(OptionsError(format!("{name} is {value}; {min} to {max} are allowed")));
             }
         }
-        Ok(())
+        self.keys.check().map_err(|why| OptionsError(why.into()))
     }
 }
 

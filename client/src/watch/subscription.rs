@@ -13,7 +13,7 @@ use crate::dump::{KeyFile, not_reached};
 use crate::interrupt::Interrupt;
 use crate::report::Failure;
 use violet_cli_support::text;
-use violet_client::members::line::Line;
+use violet_client::members::line::{Credential, Line};
 use violet_client::members::questions::WATCH;
 use violet_client::{Client, overview};
 
@@ -31,7 +31,7 @@ pub struct Subscription<'a> {
     /// The most members that were connected at once.
     lines_max: usize,
     answered_at: Instant,
-    cluster_key: [u8; 32],
+    credential: Credential,
     question: Value,
     /// The members that stopped answering.
     lost: Vec<String>,
@@ -45,16 +45,16 @@ impl<'a> Subscription<'a> {
         key_file: &KeyFile,
         mut question: Value,
     ) -> Result<Self, Failure> {
-        let cluster_key = key_file.read(list)?;
+        let credential = key_file.read(list)?;
         let server = client.random_server();
         let placement = client.fetch_placement(server)?;
         let alive = placement.members().iter().filter(|member| member.is_alive);
-        let open = |address| Line::open(address, &cluster_key).map(|line| (address, line));
+        let open = |address| Line::connect(address, &credential).map(|line| (address, line));
         let lines: io::Result<Vec<_>> = alive.map(|member| open(member.address)).collect();
-        let lines = lines.map_err(|error| not_reached(&error, &cluster_key))?;
+        let lines = lines.map_err(|error| not_reached(&error, &credential))?;
         question["watcher"] = RandomState::new().hash_one(std::process::id()).into();
         let (lines_max, answered_at) = (lines.len(), Instant::now());
-        Ok(Self { client, lines, lines_max, answered_at, cluster_key, question, lost: Vec::new() })
+        Ok(Self { client, lines, lines_max, answered_at, credential, question, lost: Vec::new() })
     }
 
     /// Polls once a second until `seconds` have passed, a signal arrives or `print` returns `false`. `print` is told
@@ -101,7 +101,7 @@ impl<'a> Subscription<'a> {
             alive.filter(|address| self.lines.iter().all(|(member, _)| member != address)).collect();
         let question = self.question(true, false);
         for member in responsive(self.client, missing) {
-            let Ok(mut line) = Line::open(member, &self.cluster_key) else { continue };
+            let Ok(mut line) = Line::connect(member, &self.credential) else { continue };
             if line.ask(&question).is_ok() {
                 warn(member, "is watched from now on");
                 self.lines.push((member, line));
@@ -129,7 +129,7 @@ impl<'a> Subscription<'a> {
         });
         for (member, error) in failures {
             if answers.is_empty() && is_first {
-                return Err(not_reached(&error, &self.cluster_key));
+                return Err(not_reached(&error, &self.credential));
             } else if answers.is_empty() && !self.client.follows_names() {
                 return Err(Failure::NotReached(format!("{member} stopped answering: {error}")));
             }

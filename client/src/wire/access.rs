@@ -16,10 +16,12 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use hmac::{Hmac, Mac};
-use sha2::Sha256;
+use constant_time_eq::constant_time_eq_16;
+use ring::hmac;
 use violet_cli_support::text;
 
+use super::cipher::Secret;
+use super::encryption::KeyId;
 use super::{Format, MessageId, Response, Status, Value, protobuf};
 
 /// The length of the header of a sealed request.
@@ -28,8 +30,8 @@ pub const HEADER_BYTES: usize = SIGNED_BYTES + MAC_BYTES;
 const SIGNED_BYTES: usize = 33;
 pub(super) const MAC_BYTES: usize = 16;
 /// The last byte is an invalid protobuf tag, so a sealed request never parses as an envelope.
-const MAGIC: &[u8; 7] = b"\xf5VAuth\x06";
-const COMMAND: u8 = 0x2a;
+pub(super) const MAGIC: &[u8; 7] = b"\xf5VAuth\x06";
+pub(super) const COMMAND: u8 = 0x2a;
 /// Shorter keys can be guessed, and a longer file is the wrong one.
 const KEY_BYTES: RangeInclusive<usize> = 16..=4_096;
 
@@ -54,6 +56,12 @@ pub enum Refusal {
     WrongClusterKey = 0x35,
     /// The node runs with `admin-commands=off`.
     CommandDisabled = 0x36,
+    /// The key permits only reads.
+    ReadOnly = 0x37,
+    /// The node runs with `client-encryption=require`. It is also the answer to a [hello](super::encryption::Hello).
+    EncryptionRequired = 0x38,
+    /// The client must encrypt, but the node has no client key or predates encryption.
+    EncryptionUnavailable = 0x39,
 }
 
 impl Refusal {
@@ -68,6 +76,9 @@ impl Refusal {
             0x34 => Self::WrongClientKey,
             0x35 => Self::WrongClusterKey,
             0x36 => Self::CommandDisabled,
+            0x37 => Self::ReadOnly,
+            0x38 => Self::EncryptionRequired,
+            0x39 => Self::EncryptionUnavailable,
             _ => return None,
         })
     }
@@ -96,6 +107,11 @@ impl fmt::Display for Refusal {
             Self::WrongClusterKey => "wrong cluster key",
             Self::CommandDisabled => {
                 "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)"
+            }
+            Self::ReadOnly => "the key is read-only",
+            Self::EncryptionRequired => "encryption is required (client-encryption=require)",
+            Self::EncryptionUnavailable => {
+                "the node cannot encrypt: it has no client-key-file, or its release is too old"
             }
         })
     }
@@ -148,9 +164,15 @@ impl RefusalReply {
     }
 }
 
-/// A secret that authenticates requests. Its `Debug` output does not show it.
+/// A secret that authenticates or encrypts requests. Its `Debug` output does not show it.
 #[derive(Clone)]
-pub struct AccessKey(Arc<Hmac<Sha256>>);
+pub struct AccessKey(Arc<KeyMaterial>);
+
+struct KeyMaterial {
+    mac: hmac::Key,
+    secret: Secret,
+    id: KeyId,
+}
 
 impl AccessKey {
     /// The client key in the contents of a key file. A UTF-8 byte order mark and trailing ASCII whitespace are ignored.
@@ -181,18 +203,44 @@ impl AccessKey {
         Self::new(&blake3::derive_key("violet sealed requests", cluster_key))
     }
 
-    fn new(secret: &[u8]) -> Self {
-        Self(Arc::new(Hmac::new_from_slice(secret).expect("HMAC takes keys of any length")))
+    fn new(input: &[u8]) -> Self {
+        let secret = Secret::new("violet client encryption 1", input);
+        let id = *secret.derive(&[b"key id"]).first_chunk().expect("a key is longer than its ID");
+        Self(Arc::new(KeyMaterial { mac: hmac::Key::new(hmac::HMAC_SHA256, input), secret, id }))
     }
 
-    pub(super) fn mac(&self, header: &[u8], request: &[u8]) -> Hmac<Sha256> {
-        Hmac::clone(&self.0).chain_update(header).chain_update(request)
+    /// A public fingerprint.
+    #[must_use]
+    pub fn id(&self) -> KeyId {
+        self.0.id
+    }
+
+    /// The key of bulk connections, if nodes have this one as their `backup-key-file`.
+    #[must_use]
+    pub fn for_backups(&self) -> [u8; 32] {
+        self.secret().derive(&[b"backup"])
+    }
+
+    pub(super) fn secret(&self) -> &Secret {
+        &self.0.secret
+    }
+
+    pub(super) fn mac(&self, header: &[u8], request: &[u8]) -> [u8; MAC_BYTES] {
+        let mut context = hmac::Context::with_key(&self.0.mac);
+        context.update(header);
+        context.update(request);
+        *context.sign().as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+    }
+
+    /// Whether this key made the MAC. The comparison takes constant time.
+    pub(super) fn has_signed(&self, header: &[u8], request: &[u8], mac: &[u8]) -> bool {
+        mac.try_into().is_ok_and(|mac| constant_time_eq_16(mac, &self.mac(header, request)))
     }
 }
 
 impl PartialEq for AccessKey {
     fn eq(&self, other: &Self) -> bool {
-        self.mac(&[], &[]).finalize() == other.mac(&[], &[]).finalize()
+        self.has_signed(&[], &[], &other.mac(&[], &[]))
     }
 }
 
@@ -238,8 +286,8 @@ impl Seal {
         out.extend_from_slice(&self.age_ms.to_be_bytes());
         out.push(COMMAND);
         out.extend_from_slice(&self.cookie);
-        let mac = key.map(|key| key.mac(&out[start..], request).finalize().into_bytes()).unwrap_or_default();
-        out.extend_from_slice(&mac[..MAC_BYTES]);
+        let mac = key.map(|key| key.mac(&out[start..], request)).unwrap_or_default();
+        out.extend_from_slice(&mac);
         out.extend_from_slice(request);
     }
 }
@@ -272,7 +320,7 @@ impl<'a> Sealed<'a> {
     #[must_use]
     pub fn is_signed_with(&self, key: &AccessKey) -> bool {
         let (signed, mac) = self.header.split_at(SIGNED_BYTES);
-        key.mac(signed, self.request).verify_truncated_left(mac).is_ok()
+        key.has_signed(signed, self.request, mac)
     }
 }
 

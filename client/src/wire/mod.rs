@@ -11,6 +11,8 @@
 
 pub mod access;
 pub mod batch;
+pub mod cipher;
+pub mod encryption;
 pub mod item;
 pub mod placement;
 pub mod protobuf;

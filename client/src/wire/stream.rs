@@ -9,11 +9,18 @@
 //!
 //! Integers are little-endian, and codes are those of the protobuf format. Replies come in the order of the requests. A node
 //! without streams closes the connection after the first four bytes.
+//!
+//! A client encrypts by sending an opening in place of its proof. The reply to that is the last plaintext:
+//!
+//! ```text
+//! opening  ff ff ff ff  tag(16) random(16)
+//! message  length(4) tag(16) ciphertext       a request or reply from its ID on
+//! ```
 
 use super::access::{AccessKey, MAC_BYTES};
+use super::cipher::{Cipher, TAG_BYTES};
 use super::item::{Command, Reply};
 use super::{Format, MESSAGE_ID_BYTES, MessageId, Status, Value};
-use hmac::Mac;
 use std::time::Duration;
 
 /// The first bytes in both directions.
@@ -24,6 +31,10 @@ pub const GREETING_BYTES: usize = MAGIC.len() + 1 + 4 + size_of::<Nonce>();
 pub const LENGTH_BYTES: usize = 4;
 /// The bytes of a request that its length does not count.
 pub const REQUEST_HEAD_BYTES: usize = LENGTH_BYTES + MAC_BYTES;
+/// The length of an opening.
+pub const OPENING_BYTES: usize = REQUEST_HEAD_BYTES + size_of::<Nonce>();
+/// The length field of an opening.
+pub const OPENING_LENGTH: u32 = u32::MAX;
 /// The most that the length of a request or reply adds to its value.
 pub const OVERHEAD_BYTES_MAX: usize = 320;
 /// A node closes a stream that has been idle for this long.
@@ -95,19 +106,84 @@ impl Signer {
 
     /// Fills in the MAC of the next request.
     pub fn sign(&mut self, request: &mut [u8]) {
-        let mac = self.next_mac(request).finalize().into_bytes();
-        request[LENGTH_BYTES..REQUEST_HEAD_BYTES].copy_from_slice(&mac[..MAC_BYTES]);
+        let header = self.next_header();
+        let mac = self.key.mac(&header, &request[REQUEST_HEAD_BYTES..]);
+        request[LENGTH_BYTES..REQUEST_HEAD_BYTES].copy_from_slice(&mac);
     }
 
     /// Checks the MAC of the next request.
     pub fn verify(&mut self, request: &[u8]) -> bool {
-        self.next_mac(request).verify_truncated_left(&request[LENGTH_BYTES..REQUEST_HEAD_BYTES]).is_ok()
+        let (header, (head, body)) = (self.next_header(), request.split_at(REQUEST_HEAD_BYTES));
+        self.key.has_signed(&header, body, &head[LENGTH_BYTES..])
     }
 
-    fn next_mac(&mut self, request: &[u8]) -> hmac::Hmac<sha2::Sha256> {
-        let header = [&MAGIC[..], &self.nonce, &self.requests.to_le_bytes()].concat();
+    fn next_header(&mut self) -> Vec<u8> {
         self.requests += 1;
-        self.key.mac(&header, &request[REQUEST_HEAD_BYTES..])
+        [&MAGIC[..], &self.nonce, &(self.requests - 1).to_le_bytes()].concat()
+    }
+}
+
+/// One direction of an encrypted stream. The nonce is the number of the message, which prevents replays and reordering.
+#[derive(Debug)]
+pub struct Direction {
+    cipher: Cipher,
+    messages: u64,
+}
+
+impl Direction {
+    /// Encrypts the next message in place, and fills in its tag.
+    pub fn encrypt(&mut self, message: &mut [u8]) {
+        let (head, body) = message.split_at_mut(REQUEST_HEAD_BYTES);
+        let tag = self.cipher.encrypt(self.messages, &head[..LENGTH_BYTES], body);
+        head[LENGTH_BYTES..].copy_from_slice(&tag);
+        self.messages += 1;
+    }
+
+    /// Decrypts the next message in place, and returns whether it is authentic.
+    #[must_use]
+    pub fn decrypt(&mut self, message: &mut [u8]) -> bool {
+        let (head, body) = message.split_at_mut(REQUEST_HEAD_BYTES);
+        let (length, tag) = head.split_last_chunk::<TAG_BYTES>().expect("a head ends with a tag");
+        self.messages += 1;
+        self.cipher.decrypt(self.messages - 1, length, tag, body)
+    }
+}
+
+/// The keys of an encrypted stream. They derive from the whole greeting, and from random bytes of both sides.
+#[derive(Debug)]
+pub struct Encryption {
+    /// From the client to the node.
+    pub requests: Direction,
+    /// From the node to the client.
+    pub replies: Direction,
+}
+
+impl Encryption {
+    /// The client's keys, and its opening. `random` must be new.
+    #[must_use]
+    pub fn open(key: &AccessKey, greeting: &Greeting, random: &Nonce) -> (Self, [u8; OPENING_BYTES]) {
+        let (mut keys, mut opening) = (Self::derive(key, greeting, random), [0; OPENING_BYTES]);
+        opening[..LENGTH_BYTES].copy_from_slice(&OPENING_LENGTH.to_le_bytes());
+        keys.requests.encrypt(&mut opening[..REQUEST_HEAD_BYTES]);
+        opening[REQUEST_HEAD_BYTES..].copy_from_slice(random);
+        (keys, opening)
+    }
+
+    /// The node's keys, if the opening was made with this key.
+    #[must_use]
+    pub fn accept(key: &AccessKey, greeting: &Greeting, opening: &[u8; OPENING_BYTES]) -> Option<Self> {
+        let mut keys = Self::derive(key, greeting, opening.last_chunk()?);
+        keys.requests.decrypt(&mut opening.clone()[..REQUEST_HEAD_BYTES]).then_some(keys)
+    }
+
+    fn derive(key: &AccessKey, greeting: &Greeting, random: &Nonce) -> Self {
+        let mut greeted = Vec::new();
+        greeting.encode(&mut greeted);
+        let direction = |label: &[u8]| Direction {
+            cipher: Cipher::new(&key.secret().derive(&[label, &greeted, random])),
+            messages: 0,
+        };
+        Self { requests: direction(b"stream request"), replies: direction(b"stream reply") }
     }
 }
 
@@ -150,4 +226,61 @@ pub fn decode_reply(body: &[u8]) -> Option<(MessageId, Result<Reply<'_>, Status>
 
 fn status_of(code: u8) -> Status {
     Status::from_code(code.into(), Format::Protobuf)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Refusal;
+
+    fn greeting() -> Greeting {
+        Greeting { status: Refusal::ClientKeyRequired.status(), value_bytes_max: 1 << 20, nonce: [3; 16] }
+    }
+
+    fn opened(key: &[u8]) -> (Encryption, [u8; OPENING_BYTES]) {
+        let random = std::array::from_fn(|index| 0x10 + index as u8);
+        Encryption::open(&AccessKey::client(key).unwrap(), &greeting(), &random)
+    }
+
+    fn encrypted_reply(keys: &mut Encryption) -> Vec<u8> {
+        let mut message = [&5_u32.to_le_bytes()[..], &[0; TAG_BYTES], b"reply"].concat();
+        keys.replies.encrypt(&mut message);
+        message
+    }
+
+    /// Computed with Python's `cryptography`. docs/reference/protocol.md has the same example.
+    #[test]
+    fn the_encrypted_bytes_are_those_of_the_reference() {
+        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let (mut keys, opening) = opened(b"0123456789abcdef");
+        assert_eq!(hex(&opening), "ffffffffab7a0f600c5413fc8bec89f0e796c8fc101112131415161718191a1b1c1d1e1f");
+        assert_eq!(hex(&encrypted_reply(&mut keys)), "05000000efe17cad9d766dbb0d32be7f5a33939d36e18d1826");
+    }
+
+    #[test]
+    fn an_opening_is_valid_for_one_key_and_greeting() {
+        let (key, (_, opening)) =
+            (AccessKey::client(b"0123456789abcdef").unwrap(), opened(b"0123456789abcdef"));
+        assert!(Encryption::accept(&key, &greeting(), &opening).is_some());
+        assert!(Encryption::accept(&key, &greeting(), &opened(b"0123456789abcdeg").1).is_none());
+        for other in
+            [Greeting { nonce: [4; 16], ..greeting() }, Greeting { value_bytes_max: 1, ..greeting() }]
+        {
+            assert!(Encryption::accept(&key, &other, &opening).is_none());
+        }
+    }
+
+    #[test]
+    fn a_message_is_valid_for_one_position_and_direction() {
+        let keys = || opened(b"0123456789abcdef").0;
+        let (message, mut receiver) = (encrypted_reply(&mut keys()), keys());
+        assert!(!receiver.requests.decrypt(&mut message.clone()));
+        assert!(receiver.replies.decrypt(&mut message.clone()));
+        assert!(!receiver.replies.decrypt(&mut message.clone()));
+        for bit in 0..message.len() * 8 {
+            let mut changed = message.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(!keys().replies.decrypt(&mut changed), "{bit}");
+        }
+    }
 }

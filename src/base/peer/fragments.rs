@@ -7,14 +7,14 @@
 //! Invariant: a body can be reassembled if each group loses at most one fragment. Each fragment is an authenticated frame, so
 //! only members can occupy the buffer. Fragments are not retransmitted: the sender retries the whole request.
 
-use super::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
+use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX};
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The message kind, an empty acknowledgement list and the fields of [`Fragment`].
 const HEADER_BYTES: usize = 1 + 1 + 8 + 4 + 1;
-/// The largest payload of a fragment.
+/// The largest payload of a fragment in an unencrypted frame.
 pub const FRAGMENT_BYTES_MAX: usize = JOINED_BYTES_MAX - ENVELOPE_BYTES - HEADER_BYTES;
 /// Data fragments per parity fragment: enough for the largest protobuf value.
 const GROUP_FRAGMENTS: usize = 9;
@@ -27,7 +27,14 @@ const GATHERED_BYTES_MAX: usize = 512 * 1024;
 /// The limit on tracked bodies. Completed ones are kept too, because their last fragment is still in flight.
 const WHOLES_MAX: usize = 1_024;
 
-const _: () = assert!(Shape::of(WHOLE_BYTES_MAX).fragments() <= u64::BITS as usize);
+const _: () = assert!(Shape::of(WHOLE_BYTES_MAX, true).fragments() <= u128::BITS as usize);
+
+/// The largest payload of a fragment. All fragments of a body are encrypted, or none is.
+#[must_use]
+#[inline]
+pub const fn bytes_max(is_encrypted: bool) -> usize {
+    if is_encrypted { FRAGMENT_BYTES_MAX - ENCRYPTION_BYTES } else { FRAGMENT_BYTES_MAX }
+}
 
 /// One fragment of a frame body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +60,8 @@ struct Shape {
 }
 
 impl Shape {
-    const fn of(whole_bytes: usize) -> Self {
-        let parts = whole_bytes.div_ceil(FRAGMENT_BYTES_MAX);
+    const fn of(whole_bytes: usize, is_encrypted: bool) -> Self {
+        let parts = whole_bytes.div_ceil(bytes_max(is_encrypted));
         let parts = if parts == 0 { 1 } else { parts };
         Self { parts, groups: parts.div_ceil(GROUP_FRAGMENTS), fragment_bytes: whole_bytes.div_ceil(parts) }
     }
@@ -73,14 +80,14 @@ impl Fragment<'_> {
     /// The zeros that make it as long as the other fragments of its body, so that GSO can send them together. Receivers accept
     /// them since [`BATCHES_SINCE`](super::BATCHES_SINCE).
     #[must_use]
-    pub fn padding_bytes(&self) -> usize {
-        Shape::of(self.whole_bytes as usize).fragment_bytes - self.bytes.len()
+    pub fn padding_bytes(&self, is_encrypted: bool) -> usize {
+        Shape::of(self.whole_bytes as usize, is_encrypted).fragment_bytes - self.bytes.len()
     }
 }
 
 /// Emits the data fragments of a body, then its parity fragments.
-pub fn cut(whole: u64, bytes: &[u8], mut send: impl FnMut(Fragment<'_>)) {
-    let shape = Shape::of(bytes.len());
+pub fn cut(whole: u64, bytes: &[u8], is_encrypted: bool, mut send: impl FnMut(Fragment<'_>)) {
+    let shape = Shape::of(bytes.len(), is_encrypted);
     let whole_bytes = bytes.len() as u32;
     for (index, part) in (0..).zip(bytes.chunks(shape.fragment_bytes)) {
         send(Fragment { whole, whole_bytes, index, bytes: part });
@@ -122,9 +129,10 @@ struct Whole {
     sender: Sender,
     number: u64,
     length: usize,
+    is_encrypted: bool,
     since: Instant,
     /// A bitmap of the received fragments.
-    there: u64,
+    there: u128,
     /// All fragments in order; empty after delivery.
     bytes: Vec<u8>,
 }
@@ -145,20 +153,26 @@ pub struct Reassembly {
 
 impl Reassembly {
     /// Adds a fragment, and returns the body if that completes it.
-    pub fn add(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>) -> Reassembled {
+    pub fn add(
+        &mut self,
+        now: Instant,
+        sender: Sender,
+        fragment: &Fragment<'_>,
+        is_encrypted: bool,
+    ) -> Reassembled {
         let length = fragment.whole_bytes as usize;
-        let (shape, index) = (Shape::of(length), usize::from(fragment.index));
+        let (shape, index) = (Shape::of(length, is_encrypted), usize::from(fragment.index));
         let from = index * shape.fragment_bytes;
         let is_last_part = index + 1 == shape.parts;
         let wanted = if is_last_part { length - from.min(length) } else { shape.fragment_bytes };
         let is_possible =
-            FRAGMENT_BYTES_MAX < length && length <= WHOLE_BYTES_MAX && index < shape.fragments();
+            bytes_max(is_encrypted) < length && length <= WHOLE_BYTES_MAX && index < shape.fragments();
         if !is_possible || ![wanted, shape.fragment_bytes].contains(&fragment.bytes.len()) {
             return Reassembled::Odd;
         }
-        let place = self.place(now, sender, fragment, shape);
+        let place = self.place(now, sender, fragment, is_encrypted);
         let whole = &mut self.wholes[place];
-        if whole.bytes.is_empty() || whole.length != length {
+        if whole.bytes.is_empty() || (whole.length, whole.is_encrypted) != (length, is_encrypted) {
             return Reassembled::Kept;
         }
         whole.there |= 1 << index;
@@ -183,10 +197,11 @@ impl Reassembly {
     }
 
     /// The index of the fragment's body. A new body may evict old ones.
-    fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, shape: Shape) -> usize {
+    fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, is_encrypted: bool) -> usize {
         if let Some(place) = self.index.get(&(fragment.whole, sender)) {
             return (place - self.evicted) as usize;
         }
+        let shape = Shape::of(fragment.whole_bytes as usize, is_encrypted);
         let bytes = shape.fragments() * shape.fragment_bytes;
         while let Some(oldest) = self.wholes.front()
             && (GATHERED_FOR <= now.since(oldest.since)
@@ -202,7 +217,15 @@ impl Reassembly {
         self.index.insert((fragment.whole, sender), self.evicted + self.wholes.len() as u64);
         self.bytes += bytes;
         let (number, length) = (fragment.whole, fragment.whole_bytes as usize);
-        self.wholes.push_back(Whole { sender, number, length, since: now, there: 0, bytes: vec![0; bytes] });
+        self.wholes.push_back(Whole {
+            sender,
+            number,
+            length,
+            is_encrypted,
+            since: now,
+            there: 0,
+            bytes: vec![0; bytes],
+        });
         self.wholes.len() - 1
     }
 }

@@ -15,7 +15,12 @@
 
 mod id_report;
 
-use super::{FrameVersions, GOSSIP_MAGIC, TAG_BYTES, TAG_FROM, VERSION_AT, length_of};
+use super::cipher::FrameNumbers;
+use super::{
+    ENCRYPTION_SINCE, EncryptionPolicy, FrameVersions, GOSSIP_MAGIC, TAG_BYTES, TAG_FROM, VERSION_AT,
+    length_of,
+};
+use crate::config::PeerEncryption;
 use crate::ids::{Generation, MemberId};
 pub use id_report::{IdMode, IdReport};
 use siphasher::sip128::{Hasher128, SipHasher24};
@@ -81,6 +86,9 @@ pub struct Accord {
     settings: Vec<(&'static str, String)>,
     founding: FoundingCount,
     frame_versions: FrameVersions,
+    encryption: EncryptionPolicy,
+    frame_numbers: Option<FrameNumbers>,
+    backup_keys: Vec<AccessKey>,
 }
 
 impl std::fmt::Debug for Accord {
@@ -94,7 +102,54 @@ impl Accord {
     #[must_use]
     pub fn new(cluster_key: [u8; 32], settings: Vec<(&'static str, String)>) -> Self {
         let founding = FoundingCount(Arc::new(AtomicUsize::new(FoundingCount::of(&settings).unwrap_or(0))));
-        Self { cluster_key, accepted_key: None, settings, founding, frame_versions: FrameVersions::OWN }
+        Self {
+            cluster_key,
+            accepted_key: None,
+            settings,
+            founding,
+            frame_versions: FrameVersions::OWN,
+            encryption: EncryptionPolicy::new(PeerEncryption::Accept),
+            frame_numbers: None,
+            backup_keys: Vec::new(),
+        }
+    }
+
+    /// The same process with this `peer-encryption`. `random` must come from the system's generator, at every start.
+    #[must_use]
+    pub fn encrypting(self, mode: PeerEncryption, random: u128) -> Self {
+        Self {
+            encryption: EncryptionPolicy::new(mode),
+            frame_numbers: Some(FrameNumbers::starting_at(random)),
+            ..self
+        }
+    }
+
+    /// The same process; it lets the holders of these keys read everything.
+    #[must_use]
+    pub fn with_backup_keys(self, backup_keys: Vec<AccessKey>) -> Self {
+        Self { backup_keys, ..self }
+    }
+
+    /// See [`Self::with_backup_keys`].
+    #[must_use]
+    pub fn backup_keys(&self) -> &[AccessKey] {
+        &self.backup_keys
+    }
+
+    /// Which members get encrypted traffic.
+    #[must_use]
+    pub fn encryption(&self) -> &EncryptionPolicy {
+        &self.encryption
+    }
+
+    pub(super) fn frame_numbers(&self) -> Option<FrameNumbers> {
+        self.frame_numbers.clone()
+    }
+
+    /// The versions of which a peer needs one. Older releases thus report why they cannot read this node's frames.
+    fn needed_versions(&self) -> FrameVersions {
+        let needed = if self.encryption.always_encrypts() { ENCRYPTION_SINCE } else { 0 };
+        FrameVersions { oldest: self.frame_versions.oldest.max(needed), ..self.frame_versions }
     }
 
     /// The same process; it understands members with this key as well.
@@ -164,14 +219,15 @@ impl Accord {
         })
     }
 
-    /// What the other side of a bulk connection may have: the key of a member, or that of a program with the cluster's key.
+    /// What the other side of a bulk connection may have: the key of a member, that of a program with the cluster key, or a backup key.
     #[must_use]
     pub fn bulk_key(&self) -> BulkKey {
         let (own, accepted) = self.member_keys(self.founding.get());
         let own = BulkKey::new(self.frame_versions.newest, &own);
         let programs = [Some(self.cluster_key), self.accepted_key];
         let programs = programs.iter().flatten().map(key::for_programs);
-        accepted.into_iter().chain(programs).fold(own, |keys, key| keys.accepting(&key))
+        let keys = accepted.into_iter().chain(programs).fold(own, |keys, key| keys.accepting(&key));
+        self.backup_keys.iter().fold(keys, |keys, key| keys.accepting_backups(&key.for_backups()))
     }
 
     fn member_key_by(&self, cluster_key: &[u8; 32], founding: usize) -> [u8; 32] {
@@ -195,6 +251,15 @@ impl Accord {
         }
         if !theirs.fit(own) {
             return Some(format!("the peer supports frame {theirs}, this node {own}"));
+        }
+        if !theirs.fit(self.needed_versions()) {
+            return Some(
+                "peer-encryption: this node always encrypts, which the peer's release cannot; upgrade it"
+                    .into(),
+            );
+        }
+        if greeting.requires_encryption && self.encryption.mode() == PeerEncryption::Accept {
+            return Some("peer-encryption is require there and accept here".into());
         }
         let named = greeting.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let theirs = |name: &str| named.clone().chain(OMITTED_DEFAULTS).find(|(other, _)| *other == name);
@@ -248,6 +313,8 @@ pub struct Greeting {
     pub replicas_change: u64,
     /// Its settings that members must have in common. Empty to be written: the accord has them.
     pub settings: Vec<(String, String)>,
+    /// It has `peer-encryption=require`. Ignored when written: the accord has it.
+    pub requires_encryption: bool,
     /// It was made with the key of this cluster.
     pub is_signed: bool,
 }
@@ -269,6 +336,7 @@ impl Greeting {
             is_other_cluster: false,
             replicas_change: 0,
             settings: Vec::new(),
+            requires_encryption: false,
             is_signed: true,
         }
     }
@@ -285,7 +353,7 @@ impl Greeting {
     /// When it does not fit into a datagram, which settings never come near.
     pub fn seal(&self, accord: &Accord, out: &mut Vec<u8>) {
         let Self { address, start, asks, answers, knows, denies, is_other_cluster, .. } = self;
-        let FrameVersions { oldest, newest } = accord.frame_versions;
+        let FrameVersions { oldest, newest } = accord.needed_versions();
         let (other_cluster, oldest) = (&u64::from(*is_other_cluster), &u64::from(oldest));
         let mut text = format!("address {address}\nstart {start}\nframes {newest}\n");
         let numbers = [
@@ -294,6 +362,7 @@ impl Greeting {
             ("answers", answers),
             ("knows", knows),
             ("other-cluster", other_cluster),
+            ("requires-encryption", &u64::from(accord.encryption.mode() == PeerEncryption::Require)),
             ("replicas-change", &self.replicas_change),
             ("id", if self.id == MemberId::of(*address) { &0 } else { &self.id.0 }),
         ];
@@ -357,6 +426,7 @@ impl Greeting {
             answers: number("answers").unwrap_or(0),
             knows: number("knows").unwrap_or(0),
             is_other_cluster: number("other-cluster").is_some(),
+            requires_encryption: number("requires-encryption").is_some(),
             replicas_change: number("replicas-change").unwrap_or(0),
             denies: value("denies").and_then(|address| address.parse().ok()),
             settings: lines.iter().filter_map(setting).collect(),

@@ -1,4 +1,4 @@
-//! The frame MAC: SipHash-2-4-128, with a universal hash in front of it for long frames.
+//! The MAC of unencrypted frames, which older releases need: SipHash-2-4-128, with a universal hash in front of it for long frames.
 //!
 //! SipHash is the cheapest choice for short frames, but took a tenth of a node's CPU time when it covered write groups. Long
 //! frames are therefore first compressed with POLYVAL (RFC 8452) under an independent key. A PRF of a universal hash is a PRF,

@@ -1,4 +1,4 @@
-//! The peer wire format: versioned frames, authenticated by a MAC.
+//! The peer wire format: versioned frames, which are [encrypted] or authenticated by a MAC. This is the layout of the latter:
 //!
 //! ```text
 //! magic(4) version(1) length(2) tag(16) sender(8) generation(8) sequence(8) sent_at(8) status(8) answered kind(1) body
@@ -19,6 +19,8 @@
 //!
 //! Sequence numbers are per sender, receiver and lane. [`crate::cluster::Peer::accept`] rejects replayed and stale frames.
 
+mod cipher;
+pub mod encrypted;
 mod fields;
 pub mod fragments;
 pub mod greeting;
@@ -26,11 +28,14 @@ mod mac;
 pub mod message;
 pub mod notice;
 mod partition_set;
+mod policy;
 pub mod progress;
 pub mod scan;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
+use cipher::FrameCipher;
+pub use encrypted::{ENCRYPTION_BYTES, is_encrypted};
 use fields::Reader;
 use greeting::{Accord, FoundingCount};
 use mac::{Mac, TAG_BYTES};
@@ -39,6 +44,8 @@ pub use message::{
     ReadRole, Room, Roots, Write, WriteOutcome,
 };
 pub use partition_set::PartitionSet;
+pub use policy::EncryptionPolicy;
+use std::sync::Arc;
 pub use violet_client::members::{conversation as bulk, questions as transfer};
 
 /// First bytes of a frame of the peer lane; the kernel steers by them.
@@ -82,6 +89,8 @@ pub const EVICTION_NOTICES_SINCE: u8 = 5;
 pub const STRICT_SESSIONS_SINCE: u8 = 6;
 /// The first frame version whose strict members report the positions of their copies.
 pub const COPY_REPORTS_SINCE: u8 = 6;
+/// Since this version members accept [encrypted] frames, and TLS on bulk connections.
+pub const ENCRYPTION_SINCE: u8 = 7;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +103,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 6 };
+    pub const OWN: Self = Self { oldest: 1, newest: 7 };
     /// Those of earlier releases, for simulated upgrades.
     pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 
@@ -162,17 +171,24 @@ fn length_of(frame: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_le_bytes(*bytes)))
 }
 
-/// The unauthenticated generation in a frame; 0 if it is too short.
+/// Whether a frame has its stated length, and at least this one.
+#[inline]
+fn is_whole(frame: &[u8], bytes_min: usize) -> bool {
+    bytes_min <= frame.len() && length_of(frame) == Some(u16::try_from(frame.len()).unwrap_or(0).into())
+}
+
+/// An unauthenticated number that differs for each start of a frame's sender; 0 if the frame is too short. It is the
+/// generation, or the high half of an encrypted frame's number.
 #[must_use]
 pub fn claimed_start(frame: &[u8]) -> Generation {
     let start = frame.get(SEALED_FROM + 8..).and_then(|rest| rest.first_chunk());
     start.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Decodes a frame without authenticating it, for traffic inspection.
+/// Decodes an unencrypted frame without authenticating it, for traffic inspection.
 #[must_use]
 pub fn glance(frame: &[u8]) -> Option<(usize, Message<'_>)> {
-    glance_body(frame.get(ENVELOPE_BYTES..)?)
+    glance_body(frame.get(ENVELOPE_BYTES..).filter(|_| !is_encrypted(frame))?)
 }
 
 /// Like [`glance`], for a frame body or reassembled [`fragments`].
@@ -262,7 +278,7 @@ impl MemberStatus {
     }
 }
 
-/// The MAC keys of one lane.
+/// The keys of one lane.
 #[derive(Clone)]
 pub struct FrameKey {
     magic: [u8; 4],
@@ -270,6 +286,8 @@ pub struct FrameKey {
     founding: FoundingCount,
     /// By founding count: the key that signs and verifies, and an optional one that only verifies.
     keys: Box<[(Mac, Option<Mac>); FoundingCount::VALUES]>,
+    policy: EncryptionPolicy,
+    cipher: Arc<FrameCipher>,
 }
 
 impl std::fmt::Debug for FrameKey {
@@ -295,6 +313,28 @@ pub struct Envelope {
     pub newest: u8,
 }
 
+impl Envelope {
+    #[inline]
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self { sender, generation, sequence, sent_at, member_status, newest } = *self;
+        let status = member_status.pack() | u64::from(newest) << NEWEST_SHIFT;
+        for number in [sender.0, generation, sequence, sent_at.as_nanos(), status] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+    }
+
+    /// Also returns the bytes that follow.
+    #[inline]
+    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let mut reader = Reader(bytes);
+        let (sender, generation, sequence) = (MemberId(reader.u64()?), reader.u64()?, reader.u64()?);
+        let (sent_at, status) = (Instant::from_nanos(reader.u64()?), reader.u64()?);
+        let member_status = MemberStatus::unpack(status);
+        let newest = (status >> NEWEST_SHIFT) as u8 & NEWEST_MAX;
+        Some((Self { sender, generation, sequence, sent_at, member_status, newest }, reader.0))
+    }
+}
+
 impl FrameKey {
     /// For the peer lane.
     #[must_use]
@@ -318,6 +358,8 @@ impl FrameKey {
                 let (own, accepted) = accord.member_keys(count);
                 (key(own), accepted.map(key))
             })),
+            policy: accord.encryption().clone(),
+            cipher: Arc::new(FrameCipher::new(magic, accord)),
         }
     }
 
@@ -335,7 +377,7 @@ impl FrameKey {
         bytes.starts_with(&self.magic)
     }
 
-    /// Appends an authenticated frame, whose body `body` writes. `newest` is the receiver's newest version; 0 = unknown.
+    /// Appends an unencrypted frame, whose body `body` writes. `newest` is the receiver's newest version; 0 = unknown.
     #[inline]
     pub fn seal(
         &self,
@@ -349,11 +391,7 @@ impl FrameKey {
         let version = self.versions.for_member(newest);
         out.push(version);
         out.extend_from_slice(&[0; SEALED_FROM - LENGTH_FROM]);
-        let Envelope { sender, generation, sequence, sent_at, member_status, newest } = *envelope;
-        let status = member_status.pack() | u64::from(newest) << NEWEST_SHIFT;
-        for number in [sender.0, generation, sequence, sent_at.as_nanos(), status] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
+        envelope.encode(out);
         body(out);
         // A frame too long for this field travels alone, over TCP.
         let length = u16::try_from(out.len() - start).unwrap_or(0);
@@ -367,9 +405,7 @@ impl FrameKey {
     /// sealed for another receiver.
     #[must_use]
     pub fn open<'a>(&self, receiver: MemberId, bytes: &'a [u8]) -> Option<(Envelope, &'a [u8])> {
-        let is_whole = ENVELOPE_BYTES <= bytes.len()
-            && length_of(bytes) == Some(u16::try_from(bytes.len()).unwrap_or(0).into());
-        if !is_whole || !self.claims(bytes) || !self.versions.has(bytes[VERSION_AT]) {
+        if !is_whole(bytes, ENVELOPE_BYTES) || !self.claims(bytes) || !self.versions.has(bytes[VERSION_AT]) {
             return None;
         }
         let claimed = bytes[TAG_FROM..].first_chunk::<TAG_BYTES>()?;
@@ -381,13 +417,7 @@ impl FrameKey {
         if !is_of(own) && !accepted.as_ref().is_some_and(is_of) {
             return None;
         }
-        let mut reader = Reader(&bytes[SEALED_FROM..]);
-        let (sender, generation, sequence) = (MemberId(reader.u64()?), reader.u64()?, reader.u64()?);
-        let (sent_at, status) = (Instant::from_nanos(reader.u64()?), reader.u64()?);
-        let member_status = MemberStatus::unpack(status);
-        let newest = (status >> NEWEST_SHIFT) as u8 & NEWEST_MAX;
-        let envelope = Envelope { sender, generation, sequence, sent_at, member_status, newest };
-        Some((envelope, reader.0))
+        Envelope::decode(&bytes[SEALED_FROM..])
     }
 }
 

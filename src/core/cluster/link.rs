@@ -1,17 +1,17 @@
-//! The send path for peer frames: piggybacked acknowledgements, fragmentation and authentication.
+//! The send path for peer frames: piggybacked acknowledgements, fragmentation, and encryption or authentication.
 //!
-//! Invariant: every frame, including each fragment, has its own sequence number and MAC, and carries this node's status.
+//! Invariant: every frame, including each fragment, has its own sequence number and tag, and carries this node's status.
 
 use super::{ClusterView, Member, Peer, Turn};
 use crate::config::CutFrames;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::outbox::{Lane, Outbox};
-use crate::peer::fragments::{self, FRAGMENT_BYTES_MAX};
+use crate::peer::fragments;
 use crate::peer::message::answered::push_answered;
 use crate::peer::{
-    BATCHES_SINCE, DATAGRAM_FRAME_BYTES_MAX, ENVELOPE_BYTES, Envelope, FrameKey, JOINED_BYTES_MAX,
-    LOOPBACK_BYTES_MAX, MemberStatus, Message,
+    BATCHES_SINCE, DATAGRAM_FRAME_BYTES_MAX, ENCRYPTION_BYTES, ENVELOPE_BYTES, Envelope, FrameKey,
+    JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX, MemberStatus, Message,
 };
 use crate::time::Instant;
 use std::sync::Arc;
@@ -19,6 +19,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What precedes the entries in the body of a frame: an empty acknowledgement list, the kind and the other fields.
 const LIST_HEADER_BYTES_MAX: usize = 32;
+
+/// How the frames of one message travel. It is chosen once, because the member's version may change meanwhile.
+#[derive(Clone, Copy)]
+struct Route<'a> {
+    member: &'a Member,
+    lane: Lane,
+    is_encrypted: bool,
+}
+
+impl Route<'_> {
+    /// What a frame adds to its body.
+    #[inline]
+    fn overhead_bytes(&self) -> usize {
+        ENVELOPE_BYTES + if self.is_encrypted { ENCRYPTION_BYTES } else { 0 }
+    }
+}
 
 /// This process as a sender of peer frames.
 #[derive(Clone, Debug)]
@@ -42,6 +58,24 @@ impl Link {
     #[must_use]
     pub fn key(&self) -> &FrameKey {
         &self.key
+    }
+
+    /// The start of this process.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// Whether the traffic to a member is encrypted.
+    #[must_use]
+    #[inline]
+    pub fn encrypts_for(&self, peer: &Peer) -> bool {
+        self.key.encrypts_for(peer.newest_frames())
+    }
+
+    #[inline]
+    fn route<'a>(&self, member: &'a Member, message: &Message<'_>) -> Route<'a> {
+        Route { member, lane: lane_of(message), is_encrypted: self.encrypts_for(&member.peer) }
     }
 
     /// Sets the status that every frame advertises.
@@ -82,27 +116,27 @@ impl Link {
         if message.wants_answer() {
             member.peer.note_asked(now);
         }
-        let lane = lane_of(message);
+        let route = self.route(member, message);
         let answered = member.peer.take_answered(now);
         let mut more_fragments = Vec::new();
-        self.seal(now, member, lane, outbox, |out| {
+        self.seal(now, route, outbox, |out| {
             let start = out.len();
             push_answered(out, answered.iter().copied());
             message.encode(out);
-            if out.len() - start <= FRAGMENT_BYTES_MAX {
+            if out.len() - start <= fragments::bytes_max(route.is_encrypted) {
                 return;
             }
-            if DATAGRAM_FRAME_BYTES_MAX < ENVELOPE_BYTES + out.len() - start {
+            if DATAGRAM_FRAME_BYTES_MAX < route.overhead_bytes() + out.len() - start {
                 member.peer.has_streamed.store(true, Ordering::Relaxed);
             } else if self.cuts(member) {
                 more_fragments =
-                    fragment_bodies(&member.peer, self.speaks(&member.peer, BATCHES_SINCE), &out[start..]);
+                    fragment_bodies(route, self.speaks(&member.peer, BATCHES_SINCE), &out[start..]);
                 out.truncate(start);
                 out.extend_from_slice(&more_fragments.remove(0));
             }
         });
         if !more_fragments.is_empty() {
-            self.send_fragments(now, member, lane, outbox, &more_fragments);
+            self.send_fragments(now, route, outbox, &more_fragments);
         }
     }
 
@@ -118,7 +152,8 @@ impl Link {
         let member = turn.view.member(to);
         let ignores_mtu = member.address.ip().is_loopback() && !self.cuts(member);
         let frame_bytes = if ignores_mtu { LOOPBACK_BYTES_MAX } else { JOINED_BYTES_MAX };
-        let room = frame_bytes - ENVELOPE_BYTES;
+        let route = self.route(member, &message_of(&[]));
+        let room = frame_bytes - route.overhead_bytes();
         if message_of(&[]).wants_answer() {
             member.peer.note_asked(turn.now);
         }
@@ -129,7 +164,7 @@ impl Link {
                 self.send(turn.now, turn.view, to, &message, turn.outbox);
                 continue;
             }
-            self.seal(turn.now, member, lane_of(&message), turn.outbox, |out| {
+            self.seal(turn.now, route, turn.outbox, |out| {
                 let end = out.len() + room;
                 push_answered(out, [].into_iter());
                 message.encode(out);
@@ -147,17 +182,10 @@ impl Link {
     }
 
     #[inline(never)]
-    fn send_fragments(
-        &self,
-        now: Instant,
-        member: &Member,
-        lane: Lane,
-        outbox: &mut Outbox,
-        bodies: &[Vec<u8>],
-    ) {
+    fn send_fragments(&self, now: Instant, route: Route<'_>, outbox: &mut Outbox, bodies: &[Vec<u8>]) {
         outbox.count(Metric::FramesCut);
         for body in bodies {
-            self.seal(now, member, lane, outbox, |out| out.extend_from_slice(body));
+            self.seal(now, route, outbox, |out| out.extend_from_slice(body));
         }
     }
 
@@ -173,8 +201,7 @@ impl Link {
     fn seal(
         &self,
         now: Instant,
-        member: &Member,
-        lane: Lane,
+        Route { member, lane, is_encrypted }: Route<'_>,
         outbox: &mut Outbox,
         body: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -186,8 +213,14 @@ impl Link {
             member_status: self.member_status(),
             newest: self.key.newest(),
         };
-        let to = (member.id, member.peer.newest_frames());
-        outbox.send(lane, member.address, |out| self.key.seal(to, &envelope, out, body));
+        let (id, newest) = (member.id, member.peer.newest_frames());
+        outbox.send(lane, member.address, |out| {
+            if is_encrypted {
+                self.key.encrypt((id, newest, member.peer.generation()), &envelope, out, body);
+            } else {
+                self.key.seal((id, newest), &envelope, out, body);
+            }
+        });
     }
 }
 
@@ -204,14 +237,14 @@ fn lane_of(message: &Message<'_>) -> Lane {
 
 /// Splits the body of a long frame into the bodies of its fragments.
 #[inline(never)]
-fn fragment_bodies(peer: &Peer, may_pad: bool, whole: &[u8]) -> Vec<Vec<u8>> {
+fn fragment_bodies(route: Route<'_>, may_pad: bool, whole: &[u8]) -> Vec<Vec<u8>> {
     let mut bodies = Vec::new();
-    fragments::cut(peer.next_sequence(), whole, |fragment| {
+    fragments::cut(route.member.peer.next_sequence(), whole, route.is_encrypted, |fragment| {
         let mut body = Vec::with_capacity(JOINED_BYTES_MAX);
         push_answered(&mut body, [].into_iter());
         Message::Fragment(fragment).encode(&mut body);
         if may_pad {
-            body.resize(body.len() + fragment.padding_bytes(), 0);
+            body.resize(body.len() + fragment.padding_bytes(route.is_encrypted), 0);
         }
         bodies.push(body);
     });

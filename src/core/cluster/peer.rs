@@ -66,6 +66,8 @@ pub struct Peer {
     pub has_streamed: AtomicBool,
     /// A packed [`MemberStatus`].
     member_status: AtomicU64,
+    /// A copy of that in `inbound`, for the send path.
+    generation: AtomicU64,
     newest_frames: AtomicU8,
     /// The hash of the last layout that it advertised as settled.
     settled: AtomicU64,
@@ -104,7 +106,7 @@ impl Peer {
     /// The generation of its current process.
     #[must_use]
     pub fn generation(&self) -> Generation {
-        self.inbound.lock().generation
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Its clock minus the local one, in nanoseconds, once a frame was received.
@@ -179,6 +181,7 @@ impl Peer {
                 return Err(Metric::PeerUnknown);
             }
             inbound.begin(envelope.generation);
+            self.generation.store(envelope.generation, Ordering::Relaxed);
             self.proven.store(0, Ordering::Release);
             self.reachability.reset();
             self.set_suspect_after_ms(0);

@@ -20,17 +20,15 @@ impl Control {
     pub(super) fn on_unauthenticated(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         if !Greeting::claims(datagram.bytes) {
             outbox.count(Metric::PeerForged);
-            if let Some(greeting) =
-                self.applicants.on_unauthenticated(now, datagram.from, claimed_start(datagram.bytes))
-            {
-                self.greet_unverified(datagram, &greeting, outbox);
-            }
-            return;
+            return self.greet_stranger(now, datagram, outbox);
         }
         let Some(greeting) = Greeting::open(self.applicants.accord(), datagram.bytes) else {
             return outbox.count(Metric::GossipRejected);
         };
         let is_member = greeting.is_signed && self.applicants.accord().separation(&greeting).is_none();
+        if is_member && greeting.requires_encryption {
+            self.applicants.accord().encryption().note_required();
+        }
         if greeting.report.heartbeat != 0 {
             // It is no reason for a refusal: its sender may not have read its stored settings yet.
             if is_member {
@@ -68,6 +66,21 @@ impl Control {
         }
         self.apply_admission(now, datagram.from, outcome, outbox);
         self.send(now, sends, outbox);
+    }
+
+    /// Refuses an unencrypted frame. The greeting makes a sender with `peer-encryption=auto` encrypt, and tells others why they fail.
+    pub(super) fn on_plaintext(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        outbox.count(Metric::PeerPlaintext);
+        self.node.access().log_plaintext_frame(now, datagram.from, outbox);
+        self.greet_stranger(now, datagram, outbox);
+    }
+
+    fn greet_stranger(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        if let Some(greeting) =
+            self.applicants.on_unauthenticated(now, datagram.from, claimed_start(datagram.bytes))
+        {
+            self.greet_unverified(datagram, &greeting, outbox);
+        }
     }
 
     /// Whether to accept gossip from generation `start` of a sender whose frame is authentic.

@@ -10,7 +10,8 @@ use crate::cluster::membership::cluster_id::ClusterTag;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Lane, Outbox};
-use crate::peer::Envelope;
+use crate::peer::greeting::Greeting;
+use crate::peer::{Envelope, is_encrypted};
 use crate::time::Instant;
 use std::net::SocketAddr;
 
@@ -21,7 +22,14 @@ impl Control {
         if datagram.received_at < self.node.states().fenced_at() {
             return outbox.count(Metric::PeerFenced);
         }
-        let opened = self.key.open(MemberId::of(self.me.address), datagram.bytes);
+        let (receiver, mut buffer) = (MemberId::of(self.me.address), Vec::new());
+        let opened = if is_encrypted(datagram.bytes) {
+            self.key.decrypt(receiver, datagram.bytes, &mut buffer).map(|frame| (frame.envelope, frame.body))
+        } else if self.key.requires_encryption() && !Greeting::claims(datagram.bytes) {
+            return self.on_plaintext(now, datagram, outbox);
+        } else {
+            self.key.open(receiver, datagram.bytes).inspect(|_| outbox.count(Metric::PeerUnencrypted))
+        };
         let Some((envelope, packet)) =
             opened.filter(|(envelope, _)| self.node.admits_release(envelope.newest))
         else {
@@ -85,15 +93,21 @@ impl Control {
             let peer = self.membership.id_at(to).and_then(|id| self.peers.get(&id));
             // A release that is refused must not be able to open the frame, or it would count this node as a member.
             let oldest = self.applicants.accord().frame_versions().oldest;
-            let newest = peer.map_or(0, |peer| peer.newest_frames()).max(oldest);
+            let newest = peer.map_or(0, |peer| peer.newest_frames());
             let replicas = self.node.replicas_change();
             let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
-            let key = &self.key;
+            let (key, receiver) = (&self.key, MemberId::of(to));
+            let body = |out: &mut Vec<u8>| {
+                out.extend_from_slice(&cluster_tag);
+                out.extend_from_slice(&packet);
+            };
             outbox.send(Lane::Gossip, to, |out| {
-                key.seal((MemberId::of(to), newest), &envelope, out, |out| {
-                    out.extend_from_slice(&cluster_tag);
-                    out.extend_from_slice(&packet);
-                });
+                if key.encrypts_for(newest) {
+                    // Gossip must reach any start of its receiver, and has incarnation numbers against replays.
+                    key.encrypt((receiver, newest, 0), &envelope, out, body);
+                } else {
+                    key.seal((receiver, newest.max(oldest)), &envelope, out, body);
+                }
             });
         }
     }

@@ -25,6 +25,7 @@ fn boot(seeds: Vec<SocketAddr>) -> Boot {
     Boot {
         identity: Identity::default(),
         client_keys: Vec::new(),
+        read_only_keys: Vec::new(),
         now: BEGIN,
         pid: 1,
         seed: 1,

@@ -143,7 +143,7 @@ impl Connection {
         if self.expires_at() <= now {
             (self.state, self.pipeline) = (State::Closed, Pipeline::default());
         }
-        let (input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
+        let (mut input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
         self.is_blocked = false;
         context.node.serve(now, outbox, |requests, turn| {
             if self.pipeline.may_resume() {
@@ -151,7 +151,7 @@ impl Connection {
                 self.pipeline.resume(context, requests, turn);
             }
             while self.state != State::Closed && self.needed <= input.len() - consumed {
-                let rest = &input[consumed..];
+                let rest = &mut input[consumed..];
                 let parsed = match &mut self.stream {
                     Some(stream) => stream.parse(now, rest, context.options),
                     None => parse(self.state, self.first_byte.unwrap_or(0), rest, context.options, &mut name),
@@ -162,9 +162,11 @@ impl Connection {
                         (self.state, self.needed, self.is_in_multi_get) = (step.next, 1, step.is_quiet_read);
                         self.progress.renew(now);
                         consumed += step.consumed;
-                        self.stream
-                            .iter_mut()
-                            .for_each(|stream| stream.on_started(&requests.shared.access, turn));
+                        if let Some(stream) = &mut self.stream
+                            && let Some(replies) = stream.on_started(&requests.shared.access, turn)
+                        {
+                            self.pipeline.encryption = Some(replies);
+                        }
                     }
                     Ok(_) => {
                         self.is_blocked = true;

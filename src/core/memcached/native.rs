@@ -1,17 +1,22 @@
-//! The dialect of [client streams](violet_client::wire::stream): native item commands, with an optional MAC.
+//! The dialect of [client streams](violet_client::wire::stream): native item commands, with optional MACs or encryption.
 //!
 //! Invariant: a write keeps its client's ID and starts only before its deadline, so a retry on another stream or node executes at most once.
 
 use super::{Action, Options, Outcome, Parsed, State, Step, Style};
 use crate::cluster::Turn;
-use crate::requests::access::Access;
+use crate::metrics::Metric;
+use crate::requests::access::{Access, Trust};
 use crate::requests::op::is_extended;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use violet_client::wire::MESSAGE_ID_BYTES;
-use violet_client::wire::item::Command;
-use violet_client::wire::stream::{self, Greeting, Nonce, OVERHEAD_BYTES_MAX, REQUEST_HEAD_BYTES, Signer};
-use violet_client::{MessageId, Refusal, Status};
+use violet_client::wire::cipher::TAG_BYTES;
+use violet_client::wire::item::{Command, Verb};
+use violet_client::wire::stream::{
+    self, Direction, Encryption, Greeting, Nonce, OPENING_BYTES, OPENING_LENGTH, OVERHEAD_BYTES_MAX,
+    REQUEST_HEAD_BYTES, Signer,
+};
+use violet_client::{AccessKey, MessageId, Refusal, Status};
 
 /// The state of one stream.
 #[derive(Debug)]
@@ -19,17 +24,37 @@ pub(super) struct Stream {
     from: SocketAddr,
     greeted_at: Instant,
     authentication: Authentication,
-    /// The MAC of the next request was checked. That request is parsed again until it can start.
+    /// What its key permits.
+    trust: Trust,
+    /// The next request was verified or decrypted. That request is parsed again until it can start.
     is_verified: bool,
+    /// What is left to do when that request starts.
+    pending: Option<Pending>,
 }
 
 #[derive(Debug)]
 enum Authentication {
     NotRequired,
-    /// The client must prove that it has the key of one of these.
-    AwaitingProof(Vec<Signer>),
-    Proven(Signer),
-    Failed,
+    /// The client must prove that it has one of these keys.
+    AwaitingProof {
+        keys: Vec<(AccessKey, Trust)>,
+        greeting: Greeting,
+        requires_encryption: bool,
+    },
+    Signed(Signer),
+    Encrypted(Box<Direction>),
+}
+
+#[derive(Debug)]
+enum Pending {
+    /// It is the proof of an unencrypted stream.
+    Signed,
+    /// It is an opening, so later replies are encrypted.
+    Encrypted(Box<Direction>),
+    /// It is a write with a read-only key.
+    ReadOnly,
+    /// It ends the stream.
+    Refused(Refusal),
 }
 
 impl Stream {
@@ -42,35 +67,54 @@ impl Stream {
         options: &Options,
         out: &mut Vec<u8>,
     ) -> Self {
-        let signers: Vec<_> = access.stream_keys().map(|key| Signer::new(key.clone(), nonce)).collect();
-        let (status, authentication) = if signers.is_empty() {
-            (Status::Success, Authentication::NotRequired)
+        let keys: Vec<_> = access.stream_keys().map(|(key, trust)| (key.clone(), trust)).collect();
+        let status = if keys.is_empty() { Status::Success } else { Refusal::ClientKeyRequired.status() };
+        let greeting = Greeting { status, value_bytes_max: options.value_bytes_max as u32, nonce };
+        greeting.encode(out);
+        let authentication = if keys.is_empty() {
+            Authentication::NotRequired
         } else {
-            (Refusal::ClientKeyRequired.status(), Authentication::AwaitingProof(signers))
+            Authentication::AwaitingProof {
+                keys,
+                greeting,
+                requires_encryption: access.requires_encryption(),
+            }
         };
-        Greeting { status, value_bytes_max: options.value_bytes_max as u32, nonce }.encode(out);
-        Self { from, greeted_at: now, authentication, is_verified: false }
+        Self {
+            from,
+            greeted_at: now,
+            authentication,
+            trust: Trust::Client,
+            is_verified: false,
+            pending: None,
+        }
     }
 
-    /// Parses and authenticates the next request.
-    pub(super) fn parse<'a>(&mut self, now: Instant, input: &'a [u8], options: &Options) -> Parsed<'a> {
-        let length = u32::from_le_bytes(*input.first_chunk().ok_or(REQUEST_HEAD_BYTES)?) as usize;
-        let last =
-            |status| Ok(Step { next: State::Closed, ..Step::new(Action::Answer(status), Style::Native, 0) });
-        if length != 0
-            && matches!(self.authentication, Authentication::AwaitingProof(_) | Authentication::Failed)
-        {
-            self.authentication = Authentication::Failed;
-            return last(Refusal::WrongClientKey.status());
+    /// Parses and authenticates the next request. An encrypted one is decrypted in place.
+    pub(super) fn parse<'a>(&mut self, now: Instant, input: &'a mut [u8], options: &Options) -> Parsed<'a> {
+        let length = u32::from_le_bytes(*input.first_chunk().ok_or(REQUEST_HEAD_BYTES)?);
+        let answer = |status, consumed| Step::new(Action::Answer(status), Style::Native, consumed);
+        let last = |status| Ok(Step { next: State::Closed, ..answer(status, 0) });
+        if matches!(self.authentication, Authentication::AwaitingProof { .. }) && self.pending.is_none() {
+            self.pending = Some(self.authenticate(length, input)?);
         }
+        match self.pending {
+            Some(Pending::Signed) => return Ok(answer(Status::Success, REQUEST_HEAD_BYTES)),
+            Some(Pending::Encrypted(_)) => return Ok(answer(Status::Success, OPENING_BYTES)),
+            Some(Pending::Refused(refusal)) => return last(refusal.status()),
+            Some(Pending::ReadOnly) | None => {}
+        }
+        let length = length as usize;
         if options.value_bytes_max + OVERHEAD_BYTES_MAX < length {
             return last(Status::InvalidValue);
         }
-        let request = input.get(..REQUEST_HEAD_BYTES + length).ok_or(REQUEST_HEAD_BYTES + length)?;
+        let request = input.get_mut(..REQUEST_HEAD_BYTES + length).ok_or(REQUEST_HEAD_BYTES + length)?;
         self.is_verified = self.is_verified || self.authentication.verify(request);
         if !self.is_verified {
+            self.pending = Some(Pending::Refused(Refusal::WrongClientKey));
             return last(Refusal::WrongClientKey.status());
         }
+        let request = &*request;
         let (id, rest) = request[REQUEST_HEAD_BYTES..].split_at(MESSAGE_ID_BYTES.min(length));
         let (start_by, command) = rest.split_first_chunk().unwrap_or((&[0; 4], &[]));
         let is_late =
@@ -78,6 +122,10 @@ impl Stream {
         let action = match Command::decode_value(command) {
             _ if length == 0 => Action::Answer(Status::Success),
             Ok((_, command)) if is_extended(command.verb) => Action::Answer(Status::UnknownCommand),
+            Ok((_, command)) if self.trust == Trust::Reader && command.verb != Verb::Get => {
+                self.pending = Some(Pending::ReadOnly);
+                Action::Answer(Refusal::ReadOnly.status())
+            }
             Ok(_) if is_late => Action::Answer(stream::TOO_LATE),
             Ok((_, command)) if command.value.bytes.len() <= options.value_bytes_max => Action::Item(command),
             Ok(_) => Action::Answer(Status::InvalidValue),
@@ -86,27 +134,74 @@ impl Stream {
         Ok(Step { echo: id, ..Step::new(action, Style::Native, request.len()) })
     }
 
-    /// The step of the last [`Stream::parse`] has started.
-    pub(super) fn on_started(&mut self, access: &Access, turn: &mut Turn<'_>) {
+    /// Checks the first request, which is a proof or an opening. Fails with the length that it needs.
+    fn authenticate(&mut self, length: u32, input: &[u8]) -> Result<Pending, usize> {
+        let Authentication::AwaitingProof { keys, greeting, requires_encryption } = &self.authentication
+        else {
+            unreachable!("only the first request is a proof")
+        };
+        let proven = match length {
+            OPENING_LENGTH => {
+                let opening = input.first_chunk().ok_or(OPENING_BYTES)?;
+                keys.iter().find_map(|(key, trust)| {
+                    let Encryption { requests, replies } = Encryption::accept(key, greeting, opening)?;
+                    Some((
+                        Authentication::Encrypted(requests.into()),
+                        *trust,
+                        Pending::Encrypted(replies.into()),
+                    ))
+                })
+            }
+            _ if *requires_encryption => return Ok(Pending::Refused(Refusal::EncryptionRequired)),
+            0 => {
+                let proof = input.get(..REQUEST_HEAD_BYTES).ok_or(REQUEST_HEAD_BYTES)?;
+                keys.iter().find_map(|(key, trust)| {
+                    let mut signer = Signer::new(key.clone(), greeting.nonce);
+                    signer.verify(proof).then_some((Authentication::Signed(signer), *trust, Pending::Signed))
+                })
+            }
+            _ => None,
+        };
+        let Some((authentication, trust, pending)) = proven else {
+            return Ok(Pending::Refused(Refusal::WrongClientKey));
+        };
+        (self.authentication, self.trust) = (authentication, trust);
+        Ok(pending)
+    }
+
+    /// The step of the last [`Stream::parse`] has started. Returns the key of all later replies, if it was an opening.
+    pub(super) fn on_started(&mut self, access: &Access, turn: &mut Turn<'_>) -> Option<Box<Direction>> {
         self.is_verified = false;
-        if matches!(self.authentication, Authentication::Failed) {
-            access.refuse_stream(turn.now, self.from, turn.outbox);
+        match self.pending.take()? {
+            Pending::Signed => turn.outbox.count(Metric::ClientUnencrypted),
+            Pending::Encrypted(replies) => return Some(replies),
+            Pending::ReadOnly => access.note_read_only(turn.now, self.from, turn.outbox),
+            Pending::Refused(refusal) => access.refuse_stream(turn.now, self.from, refusal, turn.outbox),
         }
+        None
     }
 }
 
 impl Authentication {
-    fn verify(&mut self, request: &[u8]) -> bool {
-        let check = |mut signer: Signer| signer.verify(request).then_some(Self::Proven(signer));
-        let next = match std::mem::replace(self, Self::Failed) {
-            Self::NotRequired => Some(Self::NotRequired),
-            Self::AwaitingProof(signers) => signers.into_iter().find_map(check),
-            Self::Proven(signer) => check(signer),
-            Self::Failed => None,
-        };
-        *self = next.unwrap_or(Self::Failed);
-        !matches!(self, Self::Failed)
+    fn verify(&mut self, request: &mut [u8]) -> bool {
+        match self {
+            Self::NotRequired => true,
+            Self::AwaitingProof { .. } => false,
+            Self::Signed(signer) => signer.verify(request),
+            Self::Encrypted(requests) => requests.decrypt(request),
+        }
     }
+}
+
+/// Appends an encrypted reply, whose plaintext with its length `write` appends.
+#[inline(never)]
+pub(super) fn encrypt_reply(replies: &mut Direction, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; TAG_BYTES]);
+    write(out);
+    // The length comes before the tag.
+    out[start..start + REQUEST_HEAD_BYTES].rotate_left(TAG_BYTES);
+    replies.encrypt(&mut out[start..]);
 }
 
 /// The ID in the echo of a step; zeros if its request had none.

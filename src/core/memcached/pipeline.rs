@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 use violet_client::wire::batch::REQUESTS_MAX;
 use violet_client::wire::item::{self, CONFLICT, Command, NOT_ACTIVATED, Reply, Verb};
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
+use violet_client::wire::stream::Direction;
 use violet_client::{Format, MessageId, Status, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -62,6 +63,8 @@ pub(super) struct Pipeline {
     has_paused: bool,
     may_resume: bool,
     pub(super) output: Output,
+    /// Encrypts the replies of a client stream.
+    pub(super) encryption: Option<Box<Direction>>,
 }
 
 impl Pipeline {
@@ -126,7 +129,10 @@ impl Pipeline {
     /// Whether a hit with a value of this length is next in line, and should be sent from the buffer that it was read into.
     #[inline]
     pub(super) fn prefers_attaching(&self, value_bytes: usize) -> bool {
-        self.output.prefers_attaching(value_bytes) && self.slots.is_empty() && self.failure.is_none()
+        self.output.prefers_attaching(value_bytes)
+            && self.slots.is_empty()
+            && self.failure.is_none()
+            && self.encryption.is_none()
     }
 
     /// Adds such a hit without its value. Returns where to attach that, if the reply includes it.
@@ -414,7 +420,9 @@ impl Pipeline {
         let failure = if is_part || style == Style::NoReply { self.failure } else { self.failure.take() };
         let failed = failure.map(|status| Outcome { status, reply: Reply::default() });
         let outcome = failed.as_ref().unwrap_or(outcome);
-        if !is_part || failure.is_none() {
+        if let Some(replies) = &mut self.encryption {
+            super::native::encrypt_reply(replies, self.output.tail(), |out| style.format(echo, outcome, out));
+        } else if !is_part || failure.is_none() {
             style.format(echo, outcome, self.output.tail());
         }
     }

@@ -71,6 +71,16 @@ impl Node {
             || self.answer_listing(from, request, read, response)
     }
 
+    /// Whether a backup key may make a request: those of `dump` and `snapshot`, which change no data.
+    #[must_use]
+    pub fn is_backup_request(request: &[u8]) -> bool {
+        request == TIME
+            || request == STATUS
+            || listing::is_request(request)
+            || Link::requested(request).is_some()
+            || snapshot::Request::decode(request).is_some()
+    }
+
     /// In sync mode, the log offset that must be fsynced before the response to a request is sent. A client must not see
     /// an import or a record that a power cut could undo. A member logs what it copies itself.
     #[must_use]

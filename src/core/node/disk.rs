@@ -481,6 +481,7 @@ mod tests {
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
+            read_only_keys: Vec::new(),
             now,
             pid: 1,
             seed: 1,

@@ -10,7 +10,7 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE};
+use crate::peer::{Envelope, ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, is_encrypted};
 use crate::replica::anti_entropy::Since;
 use crate::requests::shared::cold::Sender;
 use crate::time::{Duration, Instant};
@@ -26,14 +26,56 @@ pub(super) struct Delay {
     pub(super) received_at: Instant,
 }
 
+/// How an authentic frame was protected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protection {
+    Mac,
+    Encrypted,
+    /// Encrypted, but for another start of this node or an unknown one. It may be a recording.
+    Misaddressed,
+}
+
 impl Node {
     pub(super) fn on_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
         if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::PeerFenced);
         }
+        if is_encrypted(datagram.bytes) {
+            return self.on_encrypted_frame(turn, datagram);
+        }
+        if self.link.key().requires_encryption() && !inject!(self.replica, plaintext_frames_execute) {
+            return turn.outbox.count(Metric::PeerPlaintext);
+        }
         let Some((envelope, body)) = self.link.key().open(self.me, datagram.bytes) else {
             return turn.outbox.count(Metric::PeerForged);
         };
+        turn.outbox.count(Metric::PeerUnencrypted);
+        self.on_authentic(turn, datagram, &envelope, body, Protection::Mac);
+    }
+
+    fn on_encrypted_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
+        let Turn { now, view, suspect_after, .. } = *turn;
+        turn.outbox.with_plaintext_buffer(|outbox, buffer| {
+            let Some(frame) = self.link.key().decrypt(self.me, datagram.bytes, buffer) else {
+                return outbox.count(Metric::PeerForged);
+            };
+            let is_current =
+                frame.is_for(self.link.generation()) || inject!(self.replica, frames_outlive_restarts);
+            let protection = if is_current { Protection::Encrypted } else { Protection::Misaddressed };
+            let turn = &mut Turn { now, view, suspect_after, outbox };
+            self.on_authentic(turn, datagram, &frame.envelope, frame.body, protection);
+        });
+    }
+
+    #[inline(always)]
+    fn on_authentic(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        envelope: &Envelope,
+        body: &[u8],
+        protection: Protection,
+    ) {
         let Some(from) = turn.view.index_of(envelope.sender).filter(|from| *from != turn.view.me()) else {
             self.on_stranger(envelope.sender, body);
             return turn.outbox.count(Metric::PeerUnknown);
@@ -47,7 +89,7 @@ impl Node {
         };
         let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
         let accepted =
-            peer.accept(FrameLane::Peer, &envelope, is_home, received_at, turn.now, self.stale_after);
+            peer.accept(FrameLane::Peer, envelope, is_home, received_at, turn.now, self.stale_after);
         let late_by = match accepted {
             Ok(late_by) => late_by,
             Err(metric) => {
@@ -64,7 +106,13 @@ impl Node {
             self.answer_peer(turn, from, &Message::Pong);
             return turn.outbox.count(Metric::PeerFenced);
         }
-        self.on_body(turn, from, envelope.generation, body, Delay { late_by, received_at });
+        if protection == Protection::Misaddressed {
+            // The response tells its sender this node's generation.
+            self.answer_peer(turn, from, &Message::Pong);
+            return turn.outbox.count(Metric::PeerMisaddressed);
+        }
+        let origin = (envelope.generation, protection);
+        self.on_body(turn, from, origin, body, Delay { late_by, received_at });
     }
 
     /// Pings the sender of a stale frame. Its clock may have frozen, which it can detect only from a peer's frame.
@@ -98,7 +146,14 @@ impl Node {
         inject!(self.replica, addresses_are_not_proven) || datagram.from == address
     }
 
-    fn on_body(&self, turn: &mut Turn<'_>, from: u16, generation: Generation, body: &[u8], delay: Delay) {
+    fn on_body(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        origin: (Generation, Protection),
+        body: &[u8],
+        delay: Delay,
+    ) {
         let Some((answered, body)) = split_answered(body) else {
             return turn.outbox.count(Metric::PeerMalformed);
         };
@@ -109,7 +164,7 @@ impl Node {
             self.requests.protocol.on_answered(turn, from, &one);
         }
         match Message::decode(body) {
-            Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, generation, &fragment, delay),
+            Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, origin, &fragment, delay),
             Some(message) => {
                 // The tail of a chain got the write from another member.
                 if !ends_chain && message.is_reply() {
@@ -125,12 +180,17 @@ impl Node {
         &self,
         turn: &mut Turn<'_>,
         from: u16,
-        generation: Generation,
+        (generation, protection): (Generation, Protection),
         fragment: &Fragment<'_>,
         delay: Delay,
     ) {
         let mut reassembly = self.reassembly.lock();
-        let gathered = reassembly.add(turn.now, (turn.view.member(from).id, generation), fragment);
+        let gathered = reassembly.add(
+            turn.now,
+            (turn.view.member(from).id, generation),
+            fragment,
+            protection != Protection::Mac,
+        );
         turn.outbox.count_many(Metric::PeerIncomplete, reassembly.take_given_up());
         drop(reassembly);
         match gathered {
@@ -138,7 +198,7 @@ impl Node {
             Reassembled::Odd => turn.outbox.count(Metric::PeerMalformed),
             Reassembled::Whole { bytes, recovered } => {
                 turn.outbox.count_many(Metric::FramesMended, u64::from(recovered));
-                self.on_body(turn, from, generation, &bytes, delay);
+                self.on_body(turn, from, (generation, protection), &bytes, delay);
             }
         }
     }

@@ -222,6 +222,7 @@ mod tests {
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
+            read_only_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,
             seed: 1,

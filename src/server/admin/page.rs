@@ -10,8 +10,8 @@ use crate::node::Node;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use violet_client::Client;
 use violet_client::overview::{self, Answer, Listed, Sheet};
-use violet_client::{Client, Keys};
 
 /// The page. After a change to its script or style a test below says how its policy has to name them.
 pub const HTML: &str = include_str!("page/cluster.html");
@@ -80,9 +80,8 @@ impl Overview {
 impl Poller {
     /// Fetches the members' statistics, authenticated with the cluster key.
     fn ask(&mut self, node: &Node, members: &[SocketAddr]) -> Vec<Option<Answer>> {
-        if self.client.as_ref().is_none_or(|client| client.servers() != members) {
-            let mut keys = Keys::default();
-            keys.cluster = Some(node.request_key());
+        let keys = node.request_keys();
+        if self.client.as_ref().is_none_or(|client| client.servers() != members || *client.keys() != keys) {
             // This fails if there are no other members, or no free descriptors.
             self.client = Client::new(members.to_vec()).ok().map(|client| client.with_keys(keys));
         }
@@ -176,6 +175,7 @@ mod tests {
         let boot = Boot {
             identity: Default::default(),
             client_keys: Vec::new(),
+            read_only_keys: Vec::new(),
             now: crate::time::Instant::ZERO,
             pid: 1,
             seed: 1,

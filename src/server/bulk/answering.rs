@@ -164,6 +164,9 @@ impl<P: BulkPlane> Answering<P> {
 
     fn close(&mut self, inbound: &Inbound, end: End, tools: &mut Tools) {
         end.count(tools);
+        if let Some(cause) = end.cause() {
+            self.plane.on_refused(inbound.pipe.peer_address(), cause);
+        }
         if inbound.is_working() {
             self.on_work_done(tools);
         }
@@ -211,9 +214,12 @@ impl<P: BulkPlane> Answering<P> {
         Ok(())
     }
 
-    /// Decides about an asker that has proven to have the cluster's key.
+    /// Decides about an asker that has proven that it has a key.
     fn admit(&mut self, inbound: &mut Inbound, tools: &Tools) -> Result<(), End> {
         let from = inbound.pipe.talk().peer().expect("a proof comes after the hello").sender;
+        if inbound.pipe.has_backup_key() && from != MemberId::PROGRAM {
+            return Err(End::Forbidden);
+        }
         if !self.plane.is_member(from) {
             return Err(End::Unknown);
         }
@@ -247,6 +253,9 @@ impl<P: BulkPlane> Answering<P> {
             return Err(End::Unknown);
         }
         let request = inbound.pipe.talk().take_frame();
+        if inbound.pipe.has_backup_key() && !self.plane.is_backup_request(&request) {
+            return Err(End::Forbidden);
+        }
         // The connection has authenticated only the start of such a request, so it must never reach `BulkPlane::answer`.
         if request.starts_with(&STREAMED_FRAMES.magic) {
             if !self.plane.on_frame(from, request) {

@@ -168,14 +168,14 @@ impl Asking {
     }
 
     /// Connects to the members that wait for it, as far as there is room.
-    pub(super) fn open_waiting(&mut self, tools: &mut Tools) {
+    pub(super) fn open_waiting(&mut self, encrypts_for: &dyn Fn(MemberId) -> bool, tools: &mut Tools) {
         while let Some(member) = self.in_line.front().copied() {
             if OUTBOUND_MAX <= self.tokens.len() && !self.close_an_idle_one(tools) {
                 return;
             }
             self.in_line.pop_front();
             let asked = self.members.get_mut(&member).expect("who is in line is asked something");
-            match connect(asked.to, member, tools) {
+            match connect(asked.to, member, encrypts_for(member), tools) {
                 Some(connection) => {
                     self.tokens.insert(connection.token, member);
                     asked.connection = Some(connection);
@@ -274,7 +274,7 @@ impl Asked {
     }
 }
 
-fn connect(to: SocketAddr, member: MemberId, tools: &mut Tools) -> Option<Outbound> {
+fn connect(to: SocketAddr, member: MemberId, encrypts: bool, tools: &mut Tools) -> Option<Outbound> {
     let identity = &tools.identity;
     let hello = Hello {
         newest: 0,
@@ -288,6 +288,9 @@ fn connect(to: SocketAddr, member: MemberId, tools: &mut Tools) -> Option<Outbou
     let stream = TcpStream::connect(to).ok()?;
     let token = tools.new_token();
     let mut pipe = Pipe::open(stream, talk, token, tools.now() + tools.times.connect, tools)?;
+    if encrypts {
+        pipe.connect_tls();
+    }
     pipe.hello();
     Some(Outbound { token, pipe, step: Step::Connecting, ticket: None })
 }

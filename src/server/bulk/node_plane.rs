@@ -1,6 +1,7 @@
 //! Connects the bulk transport to the node, and does the waiting and file reading that the core must not.
 
 use super::BulkPlane;
+use crate::events::{Event, Level};
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
@@ -10,10 +11,13 @@ use crate::server::connections::Connections;
 use crate::server::frame_inlet::FrameInlet;
 use crate::server::free_space::filesystem;
 use crate::server::job::Shared;
+use crate::server::logging::log_format;
 use crate::server::readers::OpenSlots;
+use crate::time::Instant;
 use crossbeam_utils::sync::Unparker;
 use mio::net::TcpStream;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
@@ -25,6 +29,8 @@ use violet_client::members::room::Demand;
 
 /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
 const DELAYS_MAX: usize = 200;
+/// The least time between two log lines about refusals with the same cause.
+const LOG_EVERY: Duration = Duration::from_secs(5);
 
 /// A node and its data directory, if it has one.
 pub(crate) struct NodePlane {
@@ -43,6 +49,8 @@ pub(crate) struct NodePlane {
     pub(crate) inlet: FrameInlet,
     pub(crate) connections: Arc<Connections>,
     pub(crate) clock: Clock,
+    /// When each cause of a refusal was last logged.
+    pub(crate) logged_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl BulkPlane for NodePlane {
@@ -54,6 +62,31 @@ impl BulkPlane for NodePlane {
         let view = self.node.view();
         let members = view.members().iter().filter(|member| member.address == address);
         members.max_by_key(|member| member.peer.heard_at()).map(|member| member.id)
+    }
+
+    fn encrypts_for(&self, member: MemberId) -> bool {
+        let view = self.node.view();
+        let newest = view.index_of(member).map_or(0, |index| view.member(index).peer.newest_frames());
+        self.node.link().key().encrypts_for(newest)
+    }
+
+    fn is_backup_request(&self, request: &[u8]) -> bool {
+        Node::is_backup_request(request)
+    }
+
+    fn on_refused(&self, from: Option<SocketAddr>, cause: &'static str) {
+        let (now, mut logged_at) = (self.clock.now(), self.logged_at.lock());
+        if logged_at.get(cause).is_some_and(|at| now.since(*at) < LOG_EVERY) {
+            return;
+        }
+        logged_at.insert(cause, now);
+        let from = from.map_or_else(String::new, |from| format!(" from {from}"));
+        let event = Event {
+            level: Level::Warn,
+            name: "bulk-refused",
+            text: format!("closed a TCP connection{from}: {cause}"),
+        };
+        self.node.events().keep(log_format::tell(&event), event);
     }
 
     fn on_response(&self, from: MemberId) {

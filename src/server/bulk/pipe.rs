@@ -2,17 +2,19 @@
 //!
 //! Nothing here blocks. What is written is kept only until the kernel has taken it. Reading takes no more
 //! than the next thing needs, so a side that stops reading leaves the rest to the kernel, whose flow
-//! control stops the sender.
+//! control stops the sender. With TLS it reads at most one record ahead.
 
-use super::{End, Tools};
+use super::{End, SCRATCH_BYTES, Tools};
 use crate::metrics::Metric;
 use crate::peer::STREAMED_FRAMES;
-use crate::peer::bulk::{Conversation, Fault, Heard};
+use crate::peer::bulk::{BULK_MAGIC, Conversation, Fault, Heard};
 use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::SocketAddr;
+use violet_client::members::tls::{HANDSHAKE_RECORD, Tls};
 use violet_client::wire::stream::MAGIC;
 
 impl From<Fault> for End {
@@ -24,15 +26,26 @@ impl From<Fault> for End {
     }
 }
 
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::PermissionDenied => Self::WrongKey,
+            ErrorKind::InvalidData => Self::Forged,
+            _ => Self::Closed,
+        }
+    }
+}
+
 /// A connection.
 pub(super) struct Pipe {
     stream: TcpStream,
+    tls: Option<Box<Tls>>,
     talk: Conversation,
     out: Vec<u8>,
     /// The body of a request, which follows `out`.
     request: Vec<u8>,
     written_bytes: usize,
-    /// The first bytes, which tell a client stream from a member.
+    /// The first bytes, which tell TLS, plaintext and client streams apart.
     magic: Vec<u8>,
     /// When what is going on must be over.
     pub(super) deadline: Instant,
@@ -53,6 +66,7 @@ impl Pipe {
         let talk = talk.with_sealed_requests(STREAMED_FRAMES);
         Some(Self {
             stream,
+            tls: None,
             talk,
             out: Vec::new(),
             request: Vec::new(),
@@ -72,6 +86,22 @@ impl Pipe {
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
             Err(_) => Err(End::Closed),
         }
+    }
+
+    /// Makes a connection that this node has opened use TLS.
+    pub(super) fn connect_tls(&mut self) {
+        self.talk.over_tls();
+        self.tls = Some(Box::new(Tls::connect(self.talk.key())));
+    }
+
+    /// Whether the other side has authenticated with a backup key.
+    pub(super) fn has_backup_key(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.has_backup_key())
+    }
+
+    /// The other side's address, while it is connected.
+    pub(super) fn peer_address(&self) -> Option<SocketAddr> {
+        self.stream.peer_addr().ok()
     }
 
     /// Says hello.
@@ -111,7 +141,11 @@ impl Pipe {
         while self.written_bytes < self.out.len() + self.request.len() {
             let mut unwritten = &mut [IoSlice::new(&self.out), IoSlice::new(&self.request)][..];
             IoSlice::advance_slices(&mut unwritten, self.written_bytes);
-            match self.stream.write_vectored(unwritten) {
+            let written = match &mut self.tls {
+                Some(tls) => tls.write(&mut self.stream, unwritten),
+                None => self.stream.write_vectored(unwritten),
+            };
+            match written {
                 Ok(0) => return Err(End::Closed),
                 Ok(bytes) => {
                     self.written_bytes += bytes;
@@ -124,39 +158,56 @@ impl Pipe {
         }
         (self.out, self.request) = (Vec::new(), Vec::new());
         self.written_bytes = 0;
-        Ok(true)
+        match self.tls.as_mut().map_or(Ok(()), |tls| tls.flush(&mut self.stream)) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            Err(_) => Err(End::Closed),
+        }
     }
 
     /// Reads a piece; `None` when nothing is there.
     pub(super) fn read(&mut self, tools: &mut Tools) -> Result<Option<Heard>, End> {
-        let missing_magic = MAGIC.len() - self.magic.len();
-        let wanted =
-            if 0 < missing_magic { missing_magic } else { self.talk.wanted().min(tools.scratch.len()) };
         loop {
-            let body = self.talk.body_buffer();
-            let is_in_place = body.is_some();
-            let read = match body {
-                Some(body) => rustix::io::read(&self.stream, spare_capacity(body)).map_err(io::Error::from),
-                None => self.stream.read(&mut tools.scratch[..wanted]),
-            };
-            match read {
-                Ok(0) => return Err(End::Closed),
-                Ok(bytes) => {
-                    tools.count(Metric::BulkBytesIn, bytes);
-                    self.magic.extend_from_slice(&tools.scratch[..bytes.min(missing_magic)]);
-                    if self.magic == MAGIC {
-                        return Err(End::ClientStream);
-                    }
-                    return Ok(Some(self.talk.feed(if is_in_place {
-                        &[]
-                    } else {
-                        &tools.scratch[..bytes]
-                    })?));
+            let is_unidentified = self.tls.is_none() && self.magic.len() < MAGIC.len();
+            let wanted = if is_unidentified { MAGIC.len() - self.magic.len() } else { self.talk.wanted() };
+            let scratch = &mut tools.scratch[..wanted.min(SCRATCH_BYTES)];
+            let (read, is_in_place) = match (&mut self.tls, self.talk.body_buffer()) {
+                (Some(tls), _) => (tls.read(&mut self.stream, scratch), false),
+                (None, Some(body)) => {
+                    (rustix::io::read(&self.stream, spare_capacity(body)).map_err(io::Error::from), true)
                 }
+                (None, None) => (self.stream.read(scratch), false),
+            };
+            let bytes = match read {
+                Ok(0) => return Err(End::Closed),
+                Ok(bytes) => bytes,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return Err(End::Closed),
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) => return Err(error.into()),
+            };
+            tools.count(Metric::BulkBytesIn, bytes);
+            let received = &tools.scratch[..if is_in_place { 0 } else { bytes }];
+            if is_unidentified && self.identify(received, tools)? {
+                continue;
             }
+            return Ok(Some(self.talk.feed(received)?));
         }
+    }
+
+    /// Takes the first bytes of a connection. Returns whether they start a TLS handshake.
+    fn identify(&mut self, mut bytes: &[u8], tools: &Tools) -> Result<bool, End> {
+        self.magic.extend_from_slice(bytes);
+        if self.magic == MAGIC {
+            return Err(End::ClientStream);
+        }
+        if self.magic == BULK_MAGIC && tools.identity.requires_tls {
+            return Err(End::Plaintext);
+        }
+        if self.magic[0] != HANDSHAKE_RECORD || !self.talk.is_answerer() {
+            return Ok(false);
+        }
+        self.talk.over_tls();
+        self.tls.insert(Box::new(Tls::accept(self.talk.key()))).receive(&mut bytes)?;
+        Ok(true)
     }
 }

@@ -420,6 +420,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
     let boot = Boot {
         identity: Default::default(),
         client_keys: Vec::new(),
+        read_only_keys: Vec::new(),
         now: clock.now(),
         pid: 1,
         seed: 1,

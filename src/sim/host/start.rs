@@ -37,6 +37,7 @@ impl Host {
         Boot {
             identity: Identity::default(),
             client_keys: config.client_key_file.iter().flat_map(|_| AccessKey::client(CLIENT_KEY)).collect(),
+            read_only_keys: Vec::new(),
             now: self.local(now),
             pid: self.boots,
             seed,

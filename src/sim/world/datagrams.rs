@@ -45,7 +45,8 @@ fn note_frame(
     }
     match glance(bytes) {
         Some((_, Message::Fragment(piece))) => {
-            if let Reassembled::Whole { bytes, .. } = reassembly.add(BEGIN, (MemberId::of(to), 0), &piece)
+            if let Reassembled::Whole { bytes, .. } =
+                reassembly.add(BEGIN, (MemberId::of(to), 0), &piece, false)
                 && let Some((_, message)) = glance_body(&bytes)
             {
                 note_message(history, &message);

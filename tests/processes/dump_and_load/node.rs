@@ -33,6 +33,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
     let boot = Boot {
         identity: Default::default(),
         client_keys: Vec::new(),
+        read_only_keys: Vec::new(),
         now: Instant::ZERO,
         pid: 1,
         seed: 1,

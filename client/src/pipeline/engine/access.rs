@@ -7,7 +7,7 @@ use super::Engine;
 use crate::cookies::CHALLENGES_MAX;
 use crate::pipeline::Datagrams;
 use crate::results::Error;
-use crate::wire::access::{HEADER_BYTES, Refusal, RefusalReply};
+use crate::wire::access::{Refusal, RefusalReply};
 
 impl Engine {
     /// Resends the operations of a refused flight with the cookie, or fails them if that cannot help.
@@ -33,7 +33,10 @@ impl Engine {
             }
         }
         // The cookie is gone, so queued operations would start over and use up their challenges on the same key.
-        if matches!(reply.refusal, Refusal::WrongClientKey | Refusal::WrongClusterKey) {
+        if matches!(
+            reply.refusal,
+            Refusal::WrongClientKey | Refusal::WrongClusterKey | Refusal::EncryptionUnavailable
+        ) {
             while let Some(sequence) = self.links.get_mut(link).and_then(|link| link.queue.pop_front()) {
                 if let Some(index) = self.window.slot(sequence) {
                     self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }));
@@ -45,7 +48,7 @@ impl Engine {
     /// The size limit of a request to this server, which leaves room for the seal.
     pub(super) fn request_bytes_max(&self, now: Duration, server: usize) -> usize {
         let is_sealed = self.cookies.seals(now, self.router.address(server));
-        self.router.datagram_bytes(server) - if is_sealed { HEADER_BYTES } else { 0 }
+        self.router.datagram_bytes(server) - if is_sealed { self.options.keys.overhead_bytes() } else { 0 }
     }
 
     /// Seals the datagrams if the server asks for that, and returns its address.

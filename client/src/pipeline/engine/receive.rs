@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Batching, Engine};
-use crate::wire::access::{self, RefusalReply};
+use crate::wire::access::RefusalReply;
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
 
@@ -20,9 +20,15 @@ const DECAY_DIVISOR: usize = 16;
 impl Engine {
     /// Handles a received datagram. Duplicate, corrupt and unrelated ones are ignored.
     pub fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
-        if access::is_seal_unsupported(datagram) {
-            return self.cookies.forget(from);
+        let mut plaintext = std::mem::take(&mut self.plaintext);
+        if let Some(reply) = self.cookies.open(from, self.options.format, datagram, &mut plaintext) {
+            self.on_reply(now, from, reply);
         }
+        self.plaintext = plaintext;
+    }
+
+    #[inline(always)]
+    fn on_reply(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
         let Some((response, index)) = self.decode(datagram) else { return };
         if let Some(server) = self.router.index(from) {
             self.router.on_heard(now, server);

@@ -1,13 +1,17 @@
-//! One [client stream](crate::wire::stream) on a non-blocking socket: its handshake, framing and signatures.
+//! One [client stream](crate::wire::stream) on a non-blocking socket: its handshake, framing, signatures and encryption.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
+use crate::cookies::Keys;
 use crate::pipeline::Ticket;
-use crate::wire::access::{AccessKey, Refusal};
+use crate::wire::access::Refusal;
+use crate::wire::cipher::{self, TAG_BYTES};
 use crate::wire::item::{Command, LARGE_VALUE_BYTES_MAX, Reply};
-use crate::wire::stream::{self, GREETING_BYTES, Greeting, LENGTH_BYTES, MAGIC, OVERHEAD_BYTES_MAX, Signer};
+use crate::wire::stream::{
+    self, Encryption, GREETING_BYTES, Greeting, LENGTH_BYTES, MAGIC, OVERHEAD_BYTES_MAX, Signer,
+};
 use crate::wire::{MessageId, Status};
 
 /// Unanswered requests on one stream.
@@ -30,6 +34,7 @@ pub(super) struct Connection<S> {
     socket: S,
     phase: Phase,
     signer: Option<Signer>,
+    encryption: Option<Box<Encryption>>,
     pub(super) opened_at: Duration,
     /// No earlier than the node sent the greeting, so that deadlines err on the safe side.
     greeted_at: Duration,
@@ -47,7 +52,7 @@ pub(super) struct Connection<S> {
 
 #[derive(Debug)]
 enum Phase {
-    AwaitingGreeting(Option<AccessKey>),
+    AwaitingGreeting(Keys),
     AwaitingProofReply,
     Open,
 }
@@ -61,11 +66,12 @@ pub(super) struct Awaited {
 }
 
 impl<S: Read + Write> Connection<S> {
-    pub(super) fn new(now: Duration, socket: S, key: Option<AccessKey>) -> Self {
+    pub(super) fn new(now: Duration, socket: S, keys: Keys) -> Self {
         Self {
             socket,
-            phase: Phase::AwaitingGreeting(key),
+            phase: Phase::AwaitingGreeting(keys),
             signer: None,
+            encryption: None,
             opened_at: now,
             greeted_at: now,
             progress_at: now,
@@ -101,6 +107,9 @@ impl<S: Read + Write> Connection<S> {
         if let Some(signer) = &mut self.signer {
             signer.sign(&mut self.output);
         }
+        if let Some(encryption) = &mut self.encryption {
+            encryption.requests.encrypt(&mut self.output);
+        }
         if self.awaited.is_empty() {
             self.progress_at = now;
         }
@@ -119,7 +128,7 @@ impl<S: Read + Write> Connection<S> {
         let received = self.receive(now);
         let mut input = std::mem::take(&mut self.input);
         let mut parsed = 0;
-        while let Some(bytes) = self.parse(now, &input[parsed..], &mut on_reply)? {
+        while let Some(bytes) = self.parse(now, &mut input[parsed..], &mut on_reply)? {
             parsed += bytes;
         }
         input.drain(..parsed);
@@ -171,22 +180,29 @@ impl<S: Read + Write> Connection<S> {
     fn parse(
         &mut self,
         now: Duration,
-        input: &[u8],
+        input: &mut [u8],
         on_reply: &mut impl FnMut(Ticket, Result<Reply<'_>, Status>),
     ) -> Result<Option<usize>, Fault> {
         const MALFORMED: Fault = Fault::Io(ErrorKind::InvalidData);
-        if let Phase::AwaitingGreeting(key) = &mut self.phase {
+        if let Phase::AwaitingGreeting(keys) = &mut self.phase {
             let Some(bytes) = input.first_chunk() else { return Ok(None) };
-            let (greeting, key) =
-                (Greeting::decode(bytes).ok_or(Fault::Io(ErrorKind::Unsupported))?, key.take());
-            return self.on_greeting(now, greeting, key).map(|()| Some(GREETING_BYTES));
+            let greeting = Greeting::decode(bytes).ok_or(Fault::Io(ErrorKind::Unsupported))?;
+            let keys = std::mem::take(keys);
+            return self.on_greeting(now, greeting, &keys).map(|()| Some(GREETING_BYTES));
         }
-        let Some((length, rest)) = input.split_first_chunk() else { return Ok(None) };
+        let Some(length) = input.first_chunk() else { return Ok(None) };
         let length = u32::from_le_bytes(*length) as usize;
         if REPLY_BYTES_MAX < length {
             return Err(MALFORMED);
         }
-        let Some(body) = rest.get(..length) else { return Ok(None) };
+        // The reply to the opening is plaintext.
+        let encryption = self.encryption.as_mut().filter(|_| matches!(self.phase, Phase::Open));
+        let head_bytes = LENGTH_BYTES + if encryption.is_some() { TAG_BYTES } else { 0 };
+        let Some(message) = input.get_mut(..head_bytes + length) else { return Ok(None) };
+        if encryption.is_some_and(|encryption| !encryption.replies.decrypt(message)) {
+            return Err(MALFORMED);
+        }
+        let body = &message[head_bytes..];
         let (id, reply) = stream::decode_reply(body).ok_or(MALFORMED)?;
         match (self.awaited.pop_front_if(|request| request.id == id), reply) {
             (Some(request), reply) => on_reply(request.ticket, reply),
@@ -194,20 +210,25 @@ impl<S: Read + Write> Connection<S> {
             (None, Ok(_)) if self.is_open() => return Err(MALFORMED),
             (None, Ok(_)) => self.phase = Phase::Open,
         }
-        Ok(Some(LENGTH_BYTES + length))
+        Ok(Some(message.len()))
     }
 
-    fn on_greeting(
-        &mut self,
-        now: Duration,
-        greeting: Greeting,
-        key: Option<AccessKey>,
-    ) -> Result<(), Fault> {
+    fn on_greeting(&mut self, now: Duration, greeting: Greeting, keys: &Keys) -> Result<(), Fault> {
         (self.greeted_at, self.value_bytes_max) = (now, greeting.value_bytes_max as usize);
-        self.phase = match (greeting.status, key) {
+        let asks_for_key = greeting.status == Refusal::ClientKeyRequired.status();
+        self.phase = match (greeting.status, keys.preferred()) {
+            (Status::Success, _) if keys.encrypts => {
+                return Err(Fault::Refused(Refusal::EncryptionUnavailable.status()));
+            }
             (Status::Success, _) => Phase::Open,
-            (status, Some(key)) if status == Refusal::ClientKeyRequired.status() => {
-                self.output.extend(self.signer.insert(Signer::new(key, greeting.nonce)).proof());
+            (_, Some(key)) if asks_for_key && keys.encrypts => {
+                let (encryption, opening) = Encryption::open(key, &greeting, &cipher::random());
+                self.encryption = Some(Box::new(encryption));
+                self.output.extend(opening);
+                Phase::AwaitingProofReply
+            }
+            (_, Some(key)) if asks_for_key => {
+                self.output.extend(self.signer.insert(Signer::new(key.clone(), greeting.nonce)).proof());
                 Phase::AwaitingProofReply
             }
             (status, _) => return Err(Fault::Refused(status)),

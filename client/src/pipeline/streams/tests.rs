@@ -328,7 +328,7 @@ fn a_pause_of_the_caller_during_the_handshake_is_no_failure() {
 fn requests_are_signed_with_the_client_key() {
     for (key, end) in [(KEY, "Stored(7)"), (b"fedcba9876543210", "Other(52)"), (b"", "Other(49)")] {
         let mut world = World::new(&[Node::NeedsKey], None);
-        world.streams.key = AccessKey::client(key).ok();
+        world.streams.keys.client = AccessKey::client(key).ok();
         let text = world.set(60_000).set(60_000).text();
         assert_eq!(text.matches(end).count(), 2, "{text}");
     }

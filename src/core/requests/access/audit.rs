@@ -22,6 +22,8 @@ pub(super) enum Incident {
     Echo(&'static str),
     Replay,
     Stale,
+    Undecryptable,
+    PlaintextFrame,
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +44,8 @@ impl Audit {
             Incident::Refused(command, _) => ("access-refused", command),
             Incident::Echo(command) => ("echoed-reply", Some(command)),
             Incident::Replay | Incident::Stale => ("replayed-request", None),
+            Incident::Undecryptable => ("decryption-failed", None),
+            Incident::PlaintextFrame => ("plaintext-frame", None),
         };
         let suppressed = {
             let mut buckets = self.0.lock();
@@ -60,6 +64,12 @@ impl Audit {
             }
             Incident::Echo(command) => {
                 format!("dropped {command} from {source}: it is an echo of this node's error reply")
+            }
+            Incident::Undecryptable => {
+                format!("dropped a request from {source}: it has the wrong key or was altered")
+            }
+            Incident::PlaintextFrame => {
+                format!("dropped an unencrypted frame from {source} (peer-encryption=require)")
             }
             Incident::Replay => format!("dropped a replayed or duplicated request from {source}"),
             Incident::Stale => format!(

@@ -1,4 +1,4 @@
-//! Client access control: an allow-list, return-routability cookies (DTLS, QUIC) and per-request MACs.
+//! Client access control: an allow-list, return-routability cookies (DTLS, QUIC), and per-request MACs or encryption.
 //!
 //! [`Access::admit`] runs at the front end, before a datagram is decoded. Members trust each other, so a forwarded request is
 //! not checked again. [`violet_client::wire::access`] has the wire format.
@@ -9,9 +9,10 @@ mod audit;
 mod budget;
 mod cookies;
 mod echoes;
+mod encrypted;
 mod replay;
 
-use crate::config::{AdminCommands, Config, Consistency, Networks, Switch};
+use crate::config::{AdminCommands, ClientEncryption, Config, Consistency, Networks, Switch};
 use crate::ids::OwnAddress;
 use crate::inject::Bugs;
 use crate::metrics::Metric;
@@ -25,18 +26,29 @@ use replay::{Freshness, ReplayWindows};
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use violet_client::wire::access::{Proof, RefusalReply, Sealed};
+use violet_client::wire::encryption::{HELLO_COMMAND, Hello, KeyKind};
 use violet_client::wire::{self, Accept, Rejected, batch};
-use violet_client::{AccessKey, Format, MessageId, Operation, Refusal};
+use violet_client::{AccessKey, Format, Keys, MessageId, Operation, Refusal};
 
 /// How far a client datagram is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
     /// Its source address may be forged. The reply must pass through this node, which limits its size.
     Unverified,
+    /// Its sender has a key that permits only reads.
+    Reader,
     /// It passed all checks that are configured.
     Client,
     /// Its sender has the cluster key.
     Operator,
+}
+
+/// What the seal of a datagram has proven.
+#[derive(Clone, Copy)]
+enum Proven {
+    Nothing,
+    Address,
+    Key(Trust),
 }
 
 /// The keys that a node accepts: of each kind the current one, and a second during rotation.
@@ -44,6 +56,8 @@ pub(crate) enum Trust {
 pub struct AccessKeys {
     /// Empty if clients need no key.
     pub client: Vec<AccessKey>,
+    /// The read-only keys and the backup keys.
+    pub readers: Vec<AccessKey>,
     /// Derived from the cluster keys.
     pub cluster: Vec<AccessKey>,
     /// Authenticates cookies. It must be new at every start.
@@ -55,6 +69,7 @@ pub struct AccessKeys {
 pub struct Access {
     /// Whether datagrams must pass [`Self::admit`].
     is_restricted: bool,
+    requires_encryption: bool,
     admin_commands: AdminCommands,
     is_strict: bool,
     allowed: Networks,
@@ -79,6 +94,7 @@ impl Access {
         let verifies = config.verify_source == Switch::On;
         Self {
             is_restricted: !admits_anyone || verifies || config.admin_commands == AdminCommands::Key,
+            requires_encryption: config.client_encryption == ClientEncryption::Require,
             admin_commands: config.admin_commands,
             is_strict: config.consistency == Consistency::Strict,
             allowed: config.allow_clients.clone(),
@@ -95,7 +111,7 @@ impl Access {
     }
 
     #[inline]
-    fn injected(&self) -> Bugs {
+    pub(crate) fn injected(&self) -> Bugs {
         if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
     }
 
@@ -105,22 +121,50 @@ impl Access {
         self.is_restricted
     }
 
-    /// The key with which this node queries other members.
-    #[must_use]
-    pub fn cluster_key(&self) -> &AccessKey {
-        &self.keys.cluster[0]
+    /// Whether plaintext requests are refused.
+    pub(crate) fn requires_encryption(&self) -> bool {
+        self.requires_encryption
     }
 
-    /// The keys that may sign the requests of a client stream; none if those need no MAC.
-    pub(crate) fn stream_keys(&self) -> impl Iterator<Item = &AccessKey> {
-        let AccessKeys { client, cluster, .. } = &self.keys;
-        client.iter().chain(cluster).filter(|_| !client.is_empty())
+    /// The keys with which this node queries other members, which have its settings.
+    pub(crate) fn own_keys(&self) -> Keys {
+        let mut keys = Keys::default();
+        (keys.cluster, keys.encrypts) = (self.keys.cluster.first().cloned(), self.requires_encryption);
+        keys
     }
 
-    /// Counts and logs a stream with a wrong MAC.
-    pub(crate) fn refuse_stream(&self, now: Instant, from: SocketAddr, outbox: &mut Outbox) {
+    /// The keys that may open a client stream; none if streams need no key.
+    pub(crate) fn stream_keys(&self) -> impl Iterator<Item = (&AccessKey, Trust)> {
+        let keys = self.keys_of(KeyKind::Client).chain(self.keys_of(KeyKind::Cluster));
+        keys.filter(|_| !self.keys.client.is_empty())
+    }
+
+    /// Counts and logs a refused stream.
+    pub(crate) fn refuse_stream(
+        &self,
+        now: Instant,
+        from: SocketAddr,
+        refusal: Refusal,
+        outbox: &mut Outbox,
+    ) {
         outbox.count(Metric::StreamsRefused);
-        self.audit.log(now, Incident::Refused(None, Refusal::WrongClientKey), from, outbox);
+        self.audit.log(now, Incident::Refused(None, refusal), from, outbox);
+    }
+
+    /// Counts and logs a write with a read-only key. The caller answers it.
+    #[cold]
+    pub(crate) fn note_read_only(&self, now: Instant, from: SocketAddr, outbox: &mut Outbox) {
+        outbox.count(Metric::RefusedPrivilege);
+        self.audit.log(now, Incident::Refused(None, Refusal::ReadOnly), from, outbox);
+    }
+
+    /// Logs a member's frame that `peer-encryption=require` has refused.
+    pub(crate) fn log_plaintext_frame(&self, now: Instant, from: SocketAddr, outbox: &mut Outbox) {
+        self.audit.log(now, Incident::PlaintextFrame, from, outbox);
+    }
+
+    fn allows(&self, client: SocketAddr) -> bool {
+        self.allowed.is_empty() || self.allowed.contains(client.ip())
     }
 
     /// Checks a datagram and removes its seal. Returns `None` if it was refused or dropped.
@@ -132,25 +176,29 @@ impl Access {
     ) -> Option<(Datagram<'a>, Trust)> {
         let sealed = Sealed::decode(datagram.bytes);
         let request = Datagram { bytes: sealed.map_or(datagram.bytes, |sealed| sealed.request), ..*datagram };
-        let proof = match &sealed {
-            Some(sealed) => self.verify(now, &request, sealed, outbox)?,
-            None => None,
+        let proven = match &sealed {
+            Some(sealed) if !self.requires_encryption => self.verify(now, &request, sealed, outbox)?,
+            _ => Proven::Nothing,
         };
-        let refusal = match proof {
-            Some(Proof::ClusterKey) => None,
-            _ if !self.allowed.is_empty() && !self.allowed.contains(request.from.ip()) => {
-                Some(Refusal::SourceNotAllowed)
+        let refusal = match proven {
+            _ if self.requires_encryption => Some(Refusal::EncryptionRequired),
+            Proven::Key(Trust::Operator) => None,
+            _ if !self.allows(request.from) => Some(Refusal::SourceNotAllowed),
+            Proven::Nothing | Proven::Address if !self.keys.client.is_empty() => {
+                Some(self.key_for(request.bytes))
             }
-            None | Some(Proof::Address) if !self.keys.client.is_empty() => Some(self.key_for(request.bytes)),
             _ => None,
         };
         if let Some(refusal) = refusal {
             self.refuse(now, &request, refusal, outbox);
             return None;
         }
-        let trust = match (&self.budget, proof) {
-            (Some(budget), None) => return self.admit_unverified(now, budget, request, outbox),
-            (_, Some(Proof::ClusterKey)) => Trust::Operator,
+        let trust = match (&self.budget, proven) {
+            (Some(budget), Proven::Nothing) => return self.admit_unverified(now, budget, request, outbox),
+            (_, Proven::Key(trust)) => {
+                outbox.count(Metric::ClientUnencrypted);
+                trust
+            }
             _ => Trust::Client,
         };
         if let Some(budget) = &self.budget {
@@ -168,47 +216,64 @@ impl Access {
         }
     }
 
-    /// Returns what a seal proves, if anything, or `None` if the request was refused or dropped.
+    /// Returns what a seal proves, or `None` if the request was refused or dropped.
     fn verify(
         &self,
         now: Instant,
         request: &Datagram<'_>,
         sealed: &Sealed<'_>,
         outbox: &mut Outbox,
-    ) -> Option<Option<Proof>> {
+    ) -> Option<Proven> {
         let seal = sealed.seal;
         let issued_at = self.cookies.issued_at(now, request.from.ip(), &seal.cookie);
-        let (keys, wrong, required) = match seal.proof {
-            Proof::ClusterKey => (&self.keys.cluster, Refusal::WrongClusterKey, Refusal::ClusterKeyRequired),
-            Proof::ClientKey if !self.keys.client.is_empty() => {
-                (&self.keys.client, Refusal::WrongClientKey, Refusal::ClientKeyRequired)
+        let (kind, required) = match seal.proof {
+            Proof::ClusterKey => (KeyKind::Cluster, Refusal::ClusterKeyRequired),
+            Proof::ClientKey if !self.keys.client.is_empty() => (KeyKind::Client, Refusal::ClientKeyRequired),
+            Proof::ClientKey | Proof::Address => {
+                return Some(issued_at.map_or(Proven::Nothing, |_| Proven::Address));
             }
-            Proof::ClientKey | Proof::Address => return Some(issued_at.map(|_| Proof::Address)),
         };
-        if !keys.iter().any(|key| sealed.is_signed_with(key)) {
-            self.refuse(now, request, wrong, outbox);
+        let Some((_, trust)) = self.keys_of(kind).find(|(key, _)| sealed.is_signed_with(key)) else {
+            self.refuse(now, request, kind.mismatch(), outbox);
             return None;
-        }
-        let is_timely = |issued_at: &Instant| {
-            let sent_at = *issued_at + Duration::from_millis(seal.age_ms.into());
-            request.received_at.since(sent_at) <= self.delay_max || inject!(self, withheld_requests_execute)
         };
-        let freshness =
-            issued_at.filter(is_timely).map(|issued_at| self.windows.check(now, issued_at, seal.counter));
-        if freshness == Some(Freshness::New) || inject!(self, replayed_requests_execute) {
-            return Some(Some(seal.proof));
+        let timely = issued_at.filter(|issued_at| self.is_timely(*issued_at, seal.age_ms, request));
+        let freshness = timely.map(|issued_at| self.windows.check(now, issued_at, seal.counter));
+        if self.is_fresh(now, freshness, request.from, outbox) {
+            return Some(Proven::Key(trust));
         }
-        outbox.count(Metric::DroppedReplayed);
         // A duplicate gets no reply, because its sender may be waiting for that of the original.
-        if freshness == Some(Freshness::Seen) {
-            self.audit.log(now, Incident::Replay, request.from, outbox);
-        } else {
-            self.audit.log(now, Incident::Stale, request.from, outbox);
-            if let Some((format, id, _)) = self.identify(request.bytes) {
-                self.send_refusal(now, (request.to, request.from), (format, id), required, outbox);
-            }
+        if let Some((format, id, _)) =
+            self.identify(request.bytes).filter(|_| freshness != Some(Freshness::Seen))
+        {
+            self.send_refusal(now, (request.to, request.from), (format, id), required, outbox);
         }
         None
+    }
+
+    /// Whether a request arrived soon after it was sent, which was `age_ms` after its cookie was issued.
+    fn is_timely(&self, issued_at: Instant, age_ms: u32, request: &Datagram<'_>) -> bool {
+        let sent_at = issued_at + Duration::from_millis(age_ms.into());
+        request.received_at.since(sent_at) <= self.delay_max || inject!(self, withheld_requests_execute)
+    }
+
+    /// Whether an authentic request may run. Counts and logs it otherwise.
+    fn is_fresh(
+        &self,
+        now: Instant,
+        freshness: Option<Freshness>,
+        from: SocketAddr,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let incident = match freshness {
+            Some(Freshness::New) => return true,
+            _ if inject!(self, replayed_requests_execute) => return true,
+            Some(Freshness::Seen) => Incident::Replay,
+            Some(Freshness::Unknown) | None => Incident::Stale,
+        };
+        outbox.count(Metric::DroppedReplayed);
+        self.audit.log(now, incident, from, outbox);
+        false
     }
 
     fn admit_unverified<'a>(
@@ -265,6 +330,7 @@ impl Access {
                 Refusal::CommandDisabled
             }
             AdminCommands::Key if trust != Trust::Operator => Refusal::ClusterKeyRequired,
+            AdminCommands::Open if trust == Trust::Reader => Refusal::ReadOnly,
             AdminCommands::Key | AdminCommands::Open => {
                 outbox.count(Metric::AdminCommands);
                 self.audit.log(now, Incident::Command(command), request.from, outbox);
@@ -315,14 +381,21 @@ impl Access {
     /// Counts, logs and answers a refusal.
     #[cold]
     fn refuse(&self, now: Instant, request: &Datagram<'_>, refusal: Refusal, outbox: &mut Outbox) {
+        let identity = self.identify(request.bytes);
+        if let Some((format, id, Some(Operation::Unknown(HELLO_COMMAND)))) = identity
+            && let Some(hello) = Hello::decode(format, request.bytes)
+        {
+            return self.answer_hello(now, request, (format, id), hello, outbox);
+        }
+        outbox.count_many(Metric::RefusedPrivilege, (refusal == Refusal::ReadOnly).into());
         outbox.count(match refusal {
+            Refusal::EncryptionRequired => Metric::RefusedPlaintext,
             Refusal::SourceUnverified => Metric::RefusedUnverified,
             Refusal::ClientKeyRequired => Metric::RefusedNoKey,
             Refusal::SourceNotAllowed => Metric::RefusedNotAllowed,
             Refusal::WrongClientKey | Refusal::WrongClusterKey => Metric::RefusedWrongKey,
             _ => Metric::RefusedAdmin,
         });
-        let identity = self.identify(request.bytes);
         let operation = identity.and_then(|(_, _, operation)| operation);
         let command = operation.as_ref().and_then(admin_command_name);
         // These two are the first step of every well-behaved client.
@@ -344,8 +417,14 @@ impl Access {
         refusal: Refusal,
         outbox: &mut Outbox,
     ) {
-        let is_final =
-            matches!(refusal, Refusal::WrongClientKey | Refusal::WrongClusterKey | Refusal::CommandDisabled);
+        let is_final = matches!(
+            refusal,
+            Refusal::WrongClientKey
+                | Refusal::WrongClusterKey
+                | Refusal::CommandDisabled
+                | Refusal::ReadOnly
+                | Refusal::EncryptionUnavailable
+        );
         let cookie = (!is_final).then(|| self.cookies.issue(now, client.ip()));
         outbox.reply(asked, client, |out| RefusalReply { id, refusal, cookie }.encode(format, out));
     }

@@ -1,8 +1,10 @@
 //! Anti-replay windows (RFC 6479), one per cookie in use, in a set-associative table with LRU eviction.
 //!
 //! Invariant: a counter is accepted at most once per cookie, also after its window was evicted. A set remembers the newest
-//! cookie that it evicted, and accepts no unknown cookie that is as old.
+//! cookie that it evicted, and accepts no unknown cookie that is as old. A window may hold an encrypted [`Session`], which
+//! is therefore never opened twice.
 
+use super::encrypted::Session;
 use crate::time::Instant;
 use parking_lot::Mutex;
 
@@ -11,6 +13,8 @@ const SETS: usize = 256;
 const WAYS: usize = 16;
 /// Workers and the network may reorder datagrams by up to 64 × (this − 1).
 const WORDS: usize = 16;
+/// The low bits of its cookie's time identify a window. They repeat after 78 hours, long after the cookie has expired.
+const ID_BITS: u32 = 48;
 
 /// The verdict on a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,7 @@ struct Window {
     /// The highest counter divided by 64.
     top: u32,
     seen: [u64; WORDS],
+    session: Option<Box<Session>>,
 }
 
 #[derive(Debug, Default)]
@@ -49,10 +54,39 @@ impl Default for ReplayWindows {
 impl ReplayWindows {
     /// Records a counter of the cookie that was issued at this time.
     pub(super) fn check(&self, now: Instant, issued_at: Instant, counter: u32) -> Freshness {
-        let hash = issued_at.as_nanos().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let mut set = self.0[hash as usize % SETS].lock();
+        let mut set = self.set(id_of(issued_at)).lock();
         set.window(now, issued_at).map_or(Freshness::Unknown, |window| window.check(counter))
     }
+
+    /// Like [`Self::check`] for an authentic encrypted request. A cookie belongs to the first session that uses it.
+    pub(super) fn check_in_session(
+        &self,
+        now: Instant,
+        issued_at: Instant,
+        counter: u32,
+        session: &Session,
+    ) -> Freshness {
+        let mut set = self.set(id_of(issued_at)).lock();
+        let Some(window) = set.window(now, issued_at) else { return Freshness::Unknown };
+        let owner = window.session.get_or_insert_with(|| Box::new(*session));
+        if owner.is_same(session) { window.check(counter) } else { Freshness::Unknown }
+    }
+
+    /// Reads or updates the session of the newest window with this ID.
+    pub(super) fn with_session<T>(&self, id: u64, then: impl FnOnce(&mut Session) -> T) -> Option<T> {
+        let mut set = self.set(id).lock();
+        let windows = set.windows.iter_mut().filter(|window| id_of(window.issued_at) == id);
+        windows.max_by_key(|window| window.issued_at)?.session.as_deref_mut().map(then)
+    }
+
+    fn set(&self, id: u64) -> &Mutex<Set> {
+        &self.0[(id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % SETS]
+    }
+}
+
+/// The ID of the window of the cookie that was issued at this time.
+pub(super) fn id_of(issued_at: Instant) -> u64 {
+    issued_at.as_nanos() % (1 << ID_BITS)
 }
 
 impl Set {
@@ -68,7 +102,7 @@ impl Set {
             let idlest = (0..WAYS).min_by_key(|index| self.windows[*index].used_at)?;
             self.evicted_until = self.evicted_until.max(self.windows.swap_remove(idlest).issued_at);
         }
-        self.windows.push(Window { issued_at, used_at: now, top: 0, seen: [0; WORDS] });
+        self.windows.push(Window { issued_at, used_at: now, top: 0, seen: [0; WORDS], session: None });
         self.windows.last_mut()
     }
 }

@@ -7,12 +7,13 @@ use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
+use crate::requests::access::Trust;
 use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
 use crate::time::Instant;
 use violet_client::wire::batch::pieces::{self, Overflow};
-use violet_client::{Status, wire};
+use violet_client::{Refusal, Status, wire};
 
 impl Requests {
     /// Runs a read with a [limited ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.
@@ -35,7 +36,13 @@ impl Requests {
     }
 
     #[inline(never)]
-    pub(super) fn on_batch(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, sender: &Client) {
+    pub(super) fn on_batch(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        trust: Trust,
+        sender: &Client,
+    ) {
         let (shared, received_at) = (&*self.shared, datagram.received_at);
         turn.outbox.take_up(received_at).count(Metric::RequestsOther);
         let requests = match wire::batch::requests(sender.format, datagram.bytes) {
@@ -84,7 +91,14 @@ impl Requests {
         }
         turn.outbox.count_many(Metric::BatchedRequests, count.into());
         for op in &ops {
-            shared.note_received(turn, op, &sender.reply_to, received_at);
+            shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), received_at);
+        }
+        if trust == Trust::Reader && !inject!(shared.access, readers_write_in_batches) {
+            for write in ops.iter().filter(|op| op.client.mutates) {
+                shared.access.note_read_only(turn.now, datagram.from, turn.outbox);
+                refused.push((write.client, Refusal::ReadOnly.status()));
+            }
+            ops.retain(|op| !op.client.mutates);
         }
         let batch = Batch::new(token, *sender, Overflow::of(sender.format, datagram.bytes), count.into());
         self.protocol.submit(turn, &ops, received_at, Some(batch));

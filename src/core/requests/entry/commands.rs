@@ -8,6 +8,7 @@ use crate::outbox::Datagram;
 use crate::requests::access::{Trust, admin_command_name};
 use crate::requests::op::Client;
 use crate::requests::shared::placement_queries::list_members;
+use violet_client::wire::encryption::{HELLO_COMMAND, Hello};
 use violet_client::wire::scan;
 use violet_client::{Operation, Response, Status};
 
@@ -57,6 +58,16 @@ impl Requests {
             Operation::GetMembershipList => shared.answer_text(turn, client, &list_members(turn.view)),
             Operation::GetPlacement { offset } => shared.answer_placement(turn, client, offset),
             Operation::Unknown(scan::COMMAND) => self.scanner().on_query(turn, client, datagram.bytes),
+            Operation::Unknown(HELLO_COMMAND) => match Hello::decode(client.format, datagram.bytes) {
+                Some(hello) => shared.access.answer_hello(
+                    turn.now,
+                    datagram,
+                    (client.format, client.id),
+                    hello,
+                    turn.outbox,
+                ),
+                None => shared.answer_status(turn, client, Status::Malformed),
+            },
             // Those with a key are operations, so only `Unknown` is left.
             _ => shared.answer_status(turn, client, Status::UnknownCommand),
         }

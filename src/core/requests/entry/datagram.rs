@@ -7,8 +7,9 @@ use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::requests::access::Trust;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
-use violet_client::Status;
 use violet_client::wire::batch::pieces;
+use violet_client::wire::encryption::EncryptedRequest;
+use violet_client::{Refusal, Status};
 
 impl Requests {
     /// Handles a client datagram. Returns a request that concerns the whole node, which the caller must answer.
@@ -17,10 +18,13 @@ impl Requests {
             turn.outbox.count(Metric::DroppedOld);
             return None;
         }
-        if ReplyTo::from_wire(datagram.from).is_internal() {
+        if !matches!(ReplyTo::from_wire(datagram.from), ReplyTo::Datagram(_)) {
             // Another member's reply to this source address would end up in another client's batch.
             turn.outbox.count(Metric::DroppedAddress);
             return None;
+        }
+        if EncryptedRequest::claims(datagram.bytes) {
+            return self.on_encrypted(turn, datagram);
         }
         let admitted;
         let mut trust = Trust::Client;
@@ -30,25 +34,42 @@ impl Requests {
         } else {
             datagram
         };
-        self.on_admitted(turn, datagram, trust)
+        self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from))
+    }
+
+    #[inline(never)]
+    fn on_encrypted(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) -> Option<NodeRequest> {
+        let Turn { now, view, suspect_after, .. } = *turn;
+        turn.outbox.with_plaintext_buffer(|outbox, buffer| {
+            let (request, trust, to) = self.shared.access.admit_encrypted(now, datagram, buffer, outbox)?;
+            self.on_admitted(&mut Turn { now, view, suspect_after, outbox }, &request, trust, to)
+        })
     }
 
     #[inline(always)]
-    fn on_admitted(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>, trust: Trust) -> Option<NodeRequest> {
+    fn on_admitted(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        trust: Trust,
+        to: ReplyTo,
+    ) -> Option<NodeRequest> {
         let shared = &*self.shared;
         let needs_proxy = match shared.settings.reply_mode {
-            // Only this node knows the size limit of the reply.
-            _ if trust == Trust::Unverified => true,
+            // Only this node knows the size limit or the key of the reply.
+            _ if trust == Trust::Unverified || matches!(to, ReplyTo::Encrypted(_)) => true,
             ReplyMode::Direct => false,
             ReplyMode::Proxy => true,
             ReplyMode::Auto => shared.clients.needs_proxy(turn.now, datagram.from),
         };
-        let to = ReplyTo::Datagram(datagram.from);
         let route = ReplyRoute { to, asked: datagram.to, front_end: None, needs_proxy, fast_path: 0 };
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
             Decoded::Op(op) => {
-                shared.note_received(turn, op, &op.client.reply_to, datagram.received_at);
-                if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
+                shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), datagram.received_at);
+                if trust == Trust::Reader && op.client.mutates {
+                    shared.access.note_read_only(turn.now, datagram.from, turn.outbox);
+                    shared.answer_status(turn, &op.client, Refusal::ReadOnly.status());
+                } else if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);
                 } else if pieces::batch_id_of(op.client.id).is_some() && !op.client.mutates {
@@ -57,7 +78,7 @@ impl Requests {
                     self.protocol.submit(turn, std::slice::from_ref(op), datagram.received_at, None);
                 }
             }
-            Decoded::Batch(client) => self.on_batch(turn, datagram, client),
+            Decoded::Batch(client) => self.on_batch(turn, datagram, trust, client),
             Decoded::Command(client, command) => {
                 return self.on_command(turn, datagram, trust, client, command);
             }

@@ -7,10 +7,12 @@ use crate::ids::{MemberId, OwnAddress, Token};
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 use violet_client::wire::batch::{self, REQUESTS_MAX};
+use violet_client::wire::encryption::REPLY_OVERHEAD_BYTES;
 use violet_client::{Format, MessageId};
 
-/// Batch slots are encoded with ports 1 to `REQUESTS_MAX`, and connections with the next.
+/// Batch slots are encoded with ports 1 to `REQUESTS_MAX`, and connections and encrypted clients with the next two.
 const CONNECTION_PORT: u16 = REQUESTS_MAX as u16 + 1;
+const ENCRYPTED_PORT: u16 = CONNECTION_PORT + 1;
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +48,8 @@ pub(crate) struct ReplyRoute {
 pub enum ReplyTo {
     /// A UDP socket.
     Datagram(SocketAddr),
+    /// A UDP socket of a client that encrypts: the ID of its session at the front end, and in the low 16 bits its port.
+    Encrypted(u64),
     /// One entry of the reply to a batch.
     BatchSlot {
         /// The batch.
@@ -97,7 +101,13 @@ impl Client {
             Format::Raw => 19,
             Format::Protobuf => 48,
         };
-        Some(batch::reply_datagram_bytes(self.id)? - envelope_bytes_max)
+        Some(self.reply_bytes_max()? - envelope_bytes_max)
+    }
+
+    /// The longest reply datagram before encryption, if the request's ID sets a limit.
+    pub(crate) fn reply_bytes_max(&self) -> Option<usize> {
+        let is_encrypted = matches!(self.reply_to, ReplyTo::Encrypted(_));
+        Some(batch::reply_datagram_bytes(self.id)? - if is_encrypted { REPLY_OVERHEAD_BYTES } else { 0 })
     }
 }
 
@@ -113,7 +123,7 @@ impl ReplyTo {
     /// Whether it lies inside the front end's process.
     #[inline]
     pub(crate) fn is_internal(self) -> bool {
-        !matches!(self, Self::Datagram(_))
+        !matches!(self, Self::Datagram(_) | Self::Encrypted(_))
     }
 
     /// Its index in a batch, or 0.
@@ -135,6 +145,7 @@ impl ReplyTo {
             Self::Datagram(address) => return address,
             Self::BatchSlot { batch, place } => (batch, u16::from(place) + 1),
             Self::Connection(id) => (id, CONNECTION_PORT),
+            Self::Encrypted(id) => (id, ENCRYPTED_PORT),
             Self::Discard => (0, 1),
         };
         SocketAddr::from((Ipv6Addr::from_bits(0x100 << 112 | u128::from(id)), port))
@@ -149,6 +160,7 @@ impl ReplyTo {
         };
         match address.port() {
             CONNECTION_PORT => Self::Connection(id),
+            ENCRYPTED_PORT => Self::Encrypted(id),
             port @ 1..CONNECTION_PORT if id != 0 => Self::BatchSlot { batch: id, place: port as u8 - 1 },
             _ => Self::Discard,
         }
@@ -159,6 +171,7 @@ impl fmt::Display for ReplyTo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Datagram(address) => address.fmt(f),
+            Self::Encrypted(_) => f.write_str("a client that encrypts"),
             Self::BatchSlot { .. } => f.write_str("a batch"),
             Self::Connection(_) => f.write_str("a memcached client"),
             Self::Discard => f.write_str("this node"),

@@ -119,6 +119,7 @@ impl Shared {
                 turn.outbox.reply(asked, address, write);
                 self.access.limit_last_reply(turn.now, turn.outbox);
             }
+            ReplyTo::Encrypted(to) => self.access.reply_encrypted(to, asked, turn.outbox, write),
             ReplyTo::BatchSlot { batch, place } => {
                 self.gather(turn, batch, |batch| _ = batch.take(place.into(), write))
             }

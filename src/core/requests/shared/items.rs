@@ -98,7 +98,9 @@ impl Shared {
     pub(crate) fn item_bytes_max(&self, client: &Client) -> usize {
         match client.reply_to {
             ReplyTo::Connection(_) => self.settings.item_bytes_max,
-            ReplyTo::Datagram(_) | ReplyTo::BatchSlot { .. } | ReplyTo::Discard => item::VALUE_BYTES_MAX,
+            ReplyTo::Datagram(_) | ReplyTo::Encrypted(_) | ReplyTo::BatchSlot { .. } | ReplyTo::Discard => {
+                item::VALUE_BYTES_MAX
+            }
         }
     }
 

@@ -55,7 +55,7 @@ impl Shared {
             {
                 own.take(place.into(), |out| wire::encode_response(client.format, response, out));
             }
-            (_, ReplyTo::Datagram(_)) => self.route_reply(turn, client, response),
+            (_, ReplyTo::Datagram(_) | ReplyTo::Encrypted(_)) => self.route_reply(turn, client, response),
             _ => self.add_entry(turn, replies, client, response),
         }
     }
@@ -70,7 +70,7 @@ impl Shared {
         let gains = match client.reply_to {
             ReplyTo::BatchSlot { .. } => true,
             ReplyTo::Connection(_) => client.front_end.is_some(),
-            ReplyTo::Datagram(_) | ReplyTo::Discard => false,
+            ReplyTo::Datagram(_) | ReplyTo::Encrypted(_) | ReplyTo::Discard => false,
         };
         if !gains || response.value.is_some_and(|value| ENTRY_BYTES_MAX < value.bytes.len()) {
             return self.route_reply(turn, client, response);
@@ -152,7 +152,9 @@ impl Shared {
                     turn.outbox.reply_to_connection(id, |out| out.extend_from_slice(entry.datagram));
                 }
             }
-            ReplyTo::Datagram(_) | ReplyTo::Discard => turn.outbox.count(Metric::PeerUnexpected),
+            ReplyTo::Datagram(_) | ReplyTo::Encrypted(_) | ReplyTo::Discard => {
+                turn.outbox.count(Metric::PeerUnexpected)
+            }
         }
     }
 }

@@ -20,7 +20,7 @@ impl Shared {
         };
         // It is a single read, whose reply is wrapped only if it must be split.
         match batch::replies(replies).find_map(|(_, reply)| reply) {
-            Some(reply) if Some(reply.len()) <= batch::reply_datagram_bytes(id) => {
+            Some(reply) if Some(reply.len()) <= Client { id, ..*client }.reply_bytes_max() => {
                 self.deliver(turn, &client.reply_to, client.asked, |out| out.extend_from_slice(reply));
             }
             Some(_) => self.send_batch_reply(turn, &Client { id, ..*client }, ended),

@@ -1,0 +1,230 @@
+//! The layout of encrypted frames.
+//!
+//! ```text
+//! magic(4) 0x80+version(1) length(2) tag(16) number(16) ciphertext of: envelope(40) receiver's start(4) body
+//! ```
+//!
+//! The associated data is the receiver's ID, which is not sent, and the first three fields. [`super::cipher`] derives the key and the
+//! nonce from `number`.
+//!
+//! Invariant: a frame names the start of the receiver that its sender knew. A restart empties the replay window, so only this tells a
+//! recorded frame from a new one.
+
+use super::{
+    ENCRYPTION_SINCE, ENVELOPE_BYTES, Envelope, FrameKey, LENGTH_FROM, SEALED_FROM, TAG_FROM, VERSION_AT,
+    is_whole,
+};
+use crate::config::PeerEncryption;
+use crate::ids::{Generation, MemberId};
+
+/// What encryption adds to a frame. With IPv4 and UDP headers, even a full gossip datagram then has only 1,280 bytes.
+pub const ENCRYPTION_BYTES: usize = NUMBER_BYTES + size_of::<StartMark>();
+const NUMBER_BYTES: usize = size_of::<u128>();
+const CIPHERTEXT_FROM: usize = SEALED_FROM + NUMBER_BYTES;
+/// Set in the version of an encrypted frame.
+const ENCRYPTED: u8 = 0x80;
+
+/// The low bits of a generation, which repeat after 49 days.
+type StartMark = [u8; 4];
+
+fn mark_of(generation: Generation) -> StartMark {
+    // Only an unknown generation has the mark 0.
+    (generation as u32).max((generation != 0).into()).to_le_bytes()
+}
+
+/// Whether a frame claims to be encrypted.
+#[must_use]
+#[inline]
+pub fn is_encrypted(frame: &[u8]) -> bool {
+    frame.get(VERSION_AT).is_some_and(|version| version & ENCRYPTED != 0)
+}
+
+/// An authentic encrypted frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decrypted<'a> {
+    /// Its sender.
+    pub envelope: Envelope,
+    /// Its message.
+    pub body: &'a [u8],
+    receiver: StartMark,
+}
+
+impl Decrypted<'_> {
+    /// Whether it was made for this start of its receiver.
+    #[must_use]
+    pub fn is_for(&self, generation: Generation) -> bool {
+        self.receiver == mark_of(generation)
+    }
+}
+
+impl FrameKey {
+    /// Whether to encrypt for a member with this newest version; 0 = unknown.
+    #[must_use]
+    #[inline]
+    pub fn encrypts_for(&self, newest: u8) -> bool {
+        self.policy.encrypts_for(newest)
+    }
+
+    /// Whether unencrypted frames are refused.
+    #[must_use]
+    #[inline]
+    pub fn requires_encryption(&self) -> bool {
+        self.policy.mode() == PeerEncryption::Require
+    }
+
+    /// Appends an encrypted frame, like [`Self::seal`]. The receiver's generation is 0 if it is unknown.
+    #[inline]
+    pub fn encrypt(
+        &self,
+        receiver: (MemberId, u8, Generation),
+        envelope: &Envelope,
+        out: &mut Vec<u8>,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let start = self.begin_encrypted(receiver, envelope, out);
+        body(out);
+        self.end_encrypted(receiver.0, &mut out[start..]);
+    }
+
+    fn begin_encrypted(
+        &self,
+        (_, newest, generation): (MemberId, u8, Generation),
+        envelope: &Envelope,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let start = out.len();
+        out.extend_from_slice(&self.magic);
+        out.push(ENCRYPTED | self.versions.for_member(newest).max(ENCRYPTION_SINCE));
+        out.extend_from_slice(&[0; CIPHERTEXT_FROM - LENGTH_FROM]);
+        envelope.encode(out);
+        out.extend_from_slice(&mark_of(generation));
+        start
+    }
+
+    fn end_encrypted(&self, receiver: MemberId, frame: &mut [u8]) {
+        let length = u16::try_from(frame.len()).unwrap_or(0);
+        frame[LENGTH_FROM..TAG_FROM].copy_from_slice(&length.to_le_bytes());
+        let (head, plaintext) = frame.split_at_mut(CIPHERTEXT_FROM);
+        let (number, tag) =
+            self.cipher.encrypt(self.founding.get(), &associated_data(receiver, head), plaintext);
+        head[TAG_FROM..SEALED_FROM].copy_from_slice(&tag);
+        head[SEALED_FROM..].copy_from_slice(&number.to_le_bytes());
+    }
+
+    /// Decrypts a frame into `buffer`; `None` if it is not authentic, or is for another member.
+    #[must_use]
+    pub fn decrypt<'a>(
+        &self,
+        receiver: MemberId,
+        frame: &[u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Option<Decrypted<'a>> {
+        let is_valid = is_whole(frame, ENVELOPE_BYTES + ENCRYPTION_BYTES)
+            && self.claims(frame)
+            && (ENCRYPTION_SINCE..=self.versions.newest).contains(&(frame[VERSION_AT] ^ ENCRYPTED));
+        let (tag, rest) = frame.get(TAG_FROM..).filter(|_| is_valid)?.split_first_chunk()?;
+        let (number, ciphertext) = rest.split_first_chunk()?;
+        let key = (self.founding.get(), u128::from_le_bytes(*number));
+        self.cipher
+            .decrypt(key, &associated_data(receiver, frame), (tag, ciphertext), buffer)
+            .then_some(())?;
+        let (envelope, rest) = Envelope::decode(buffer)?;
+        let (receiver, body) = rest.split_first_chunk()?;
+        Some(Decrypted { envelope, body, receiver: *receiver })
+    }
+}
+
+fn associated_data(receiver: MemberId, frame: &[u8]) -> [u8; 8 + TAG_FROM] {
+    let mut data = [0; 8 + TAG_FROM];
+    data[..8].copy_from_slice(&receiver.0.to_le_bytes());
+    data[8..].copy_from_slice(&frame[..TAG_FROM]);
+    data
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::greeting::Accord;
+    use crate::peer::{FrameVersions, claimed_start, frames};
+
+    const TO: MemberId = MemberId(9);
+
+    fn accord(key: u8) -> Accord {
+        Accord::new([key; 32], Vec::new()).encrypting(PeerEncryption::Send, 77 << 100)
+    }
+
+    fn envelope() -> Envelope {
+        Envelope { sender: MemberId(1), generation: 2, sequence: 3, newest: 7, ..Envelope::default() }
+    }
+
+    fn frame(key: &FrameKey, generation: Generation) -> Vec<u8> {
+        let mut frame = Vec::new();
+        key.encrypt((TO, 0, generation), &envelope(), &mut frame, |out| out.extend_from_slice(b"body"));
+        frame
+    }
+
+    fn opens(key: &FrameKey, receiver: MemberId, frame: &[u8]) -> bool {
+        key.decrypt(receiver, frame, &mut Vec::new()).is_some() || key.open(receiver, frame).is_some()
+    }
+
+    #[test]
+    fn a_frame_decrypts_only_unchanged_at_its_receiver_and_on_its_lane() {
+        let (key, mut buffer) = (FrameKey::peer(&accord(1)), Vec::new());
+        let sent = frame(&key, 5);
+        assert_eq!(
+            (sent.len(), frames(&[&sent[..], &sent].concat()).count()),
+            (ENVELOPE_BYTES + ENCRYPTION_BYTES + 4, 2)
+        );
+        assert!(is_encrypted(&sent) && !sent.windows(4).any(|part| part == b"body"));
+        assert_eq!(
+            key.decrypt(TO, &sent, &mut buffer).map(|it| (it.envelope, it.body)),
+            Some((envelope(), &b"body"[..]))
+        );
+        let other_lane = [&crate::peer::GOSSIP_MAGIC[..], &sent[4..]].concat();
+        assert!(
+            !opens(&key, envelope().sender, &sent) && !opens(&FrameKey::gossip(&accord(1)), TO, &other_lane)
+        );
+        assert!(!opens(&FrameKey::peer(&accord(2)), TO, &sent));
+        assert!(!opens(
+            &FrameKey::peer(&accord(1).speaking(FrameVersions { oldest: 1, newest: 6 })),
+            TO,
+            &sent
+        ));
+        for bit in 0..sent.len() * 8 {
+            let mut damaged = sent.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(!opens(&key, TO, &damaged) && !opens(&key, TO, &sent[..bit / 8]), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_frame_names_one_start_of_its_receiver() {
+        let key = FrameKey::peer(&accord(1));
+        let is_for =
+            |named, actual| key.decrypt(TO, &frame(&key, named), &mut Vec::new()).unwrap().is_for(actual);
+        assert_eq!(
+            [is_for(5, 5), is_for(5, 6), is_for(0, 5), is_for(0, 1 << 32)],
+            [true, false, false, false]
+        );
+        assert_eq!(claimed_start(&frame(&key, 5)), claimed_start(&frame(&key, 6)));
+    }
+
+    #[test]
+    fn a_second_key_decrypts_frames_and_encrypts_none() {
+        let keys = [accord(1), accord(2), accord(1).accepting([2; 32])].map(|accord| FrameKey::peer(&accord));
+        let sent = keys.each_ref().map(|key| frame(key, 5));
+        // Each frame gets a new receiver, because all these senders have the same frame numbers.
+        let opened_by =
+            |accord: Accord| sent.each_ref().map(|frame| opens(&FrameKey::peer(&accord), TO, frame));
+        assert_eq!(opened_by(accord(1).accepting([2; 32])), [true; 3]);
+        assert_eq!((opened_by(accord(1)), opened_by(accord(2))), ([true, false, true], [false, true, false]));
+    }
+
+    /// Later releases must decrypt these bytes.
+    #[test]
+    fn the_format_is_stable() {
+        let hex: String =
+            frame(&FrameKey::peer(&accord(1)), 5).iter().map(|byte| format!("{byte:02x}")).collect();
+        expect_test::expect![""].assert_eq(&hex);
+    }
+}

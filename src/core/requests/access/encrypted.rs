@@ -1,0 +1,170 @@
+//! The node's side of [client encryption](violet_client::wire::encryption): hellos, sessions, requests and replies.
+//!
+//! The reply to an encrypted request goes to [`ReplyTo::Encrypted`], which names the session. Other members cannot resolve that
+//! name, so they return the reply to the front end.
+//!
+//! Invariant: such a reply is encrypted under the session of its request, or dropped.
+
+use super::audit::Incident;
+use super::replay::{Freshness, id_of};
+use super::{Access, Trust};
+use crate::ids::OwnAddress;
+use crate::metrics::Metric;
+use crate::outbox::{Datagram, Outbox};
+use crate::requests::op::ReplyTo;
+use crate::time::Instant;
+use std::net::SocketAddr;
+use violet_client::wire::access::RefusalReply;
+use violet_client::wire::cipher::Cipher;
+use violet_client::wire::encryption::{EncryptedRequest, Hello, KeyKind, Prefix, encrypt_reply};
+use violet_client::{AccessKey, Format, MessageId, Refusal};
+
+/// One client's keys under one cookie. They are expanded for each datagram, which takes a sixth of the memory.
+#[derive(Clone, Copy)]
+pub(super) struct Session {
+    prefix: Prefix,
+    trust: Trust,
+    /// Its port is that of the first request. The client may use several sockets.
+    client: SocketAddr,
+    request_key: [u8; 32],
+    reply_key: [u8; 32],
+    replies: u32,
+}
+
+impl Session {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        (self.prefix, self.trust) == (other.prefix, other.trust)
+    }
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").field("client", &self.client).finish_non_exhaustive()
+    }
+}
+
+impl Access {
+    /// Answers a hello with a cookie, or says why its key cannot be used.
+    #[cold]
+    pub(crate) fn answer_hello(
+        &self,
+        now: Instant,
+        request: &Datagram<'_>,
+        (format, id): (Format, MessageId),
+        hello: Hello,
+        outbox: &mut Outbox,
+    ) {
+        let refusal = if self.keys_of(hello.kind).any(|(key, _)| key.id() == hello.key) {
+            outbox.count(Metric::Answered);
+            Refusal::EncryptionRequired
+        } else {
+            let is_keyless = hello.kind == KeyKind::Client && self.keys.client.is_empty();
+            let refusal = if is_keyless { Refusal::EncryptionUnavailable } else { hello.kind.mismatch() };
+            outbox.count(Metric::RefusedWrongKey);
+            self.audit.log(now, Incident::Refused(None, refusal), request.from, outbox);
+            refusal
+        };
+        self.send_refusal(now, (request.to, request.from), (format, id), refusal, outbox);
+    }
+
+    /// Decrypts a datagram into `buffer` and checks it. Returns `None` if it was refused or dropped.
+    pub(crate) fn admit_encrypted<'a>(
+        &self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        buffer: &'a mut Vec<u8>,
+        outbox: &mut Outbox,
+    ) -> Option<(Datagram<'a>, Trust, ReplyTo)> {
+        let Datagram { from, to, received_at, bytes } = *datagram;
+        let Some(encrypted) = EncryptedRequest::decode(bytes) else {
+            outbox.count(Metric::DroppedTooShort);
+            return None;
+        };
+        let issued_at = self.cookies.issued_at(now, from.ip(), encrypted.prefix.cookie());
+        let Some(session) = self.decrypt(issued_at, from, &encrypted, buffer) else {
+            outbox.count(Metric::RefusedWrongKey);
+            self.audit.log(now, Incident::Undecryptable, from, outbox);
+            outbox.reply(to, from, |out| encrypted.prefix.encode_reset(out));
+            return None;
+        };
+        let request = Datagram { from, to, received_at, bytes: buffer };
+        let timely = issued_at.filter(|issued_at| self.is_timely(*issued_at, encrypted.age_ms, &request));
+        let counter = encrypted.ciphertext.counter;
+        let freshness =
+            timely.map(|issued_at| self.windows.check_in_session(now, issued_at, counter, &session));
+        if !self.is_fresh(now, freshness, from, outbox) {
+            if let Some((format, id, _)) =
+                self.identify(request.bytes).filter(|_| freshness != Some(Freshness::Seen))
+            {
+                let cookie = Some(self.cookies.issue(now, from.ip()));
+                outbox.reply(to, from, |out| {
+                    encrypted.prefix.encode_reset(out);
+                    RefusalReply { id, refusal: Refusal::EncryptionRequired, cookie }.encode(format, out);
+                });
+            }
+            return None;
+        }
+        if session.trust != Trust::Operator && !self.allows(from) {
+            self.refuse(now, &request, Refusal::SourceNotAllowed, outbox);
+            return None;
+        }
+        outbox.count(Metric::ClientEncrypted);
+        let reply_to = ReplyTo::Encrypted(issued_at.map_or(0, id_of) << u16::BITS | u64::from(from.port()));
+        Some((request, session.trust, reply_to))
+    }
+
+    /// Decrypts a request, and returns its session. That may be a new one.
+    fn decrypt(
+        &self,
+        issued_at: Option<Instant>,
+        client: SocketAddr,
+        &EncryptedRequest { prefix, ciphertext, .. }: &EncryptedRequest<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Option<Session> {
+        let mut decrypts = |key: &[u8; 32]| ciphertext.decrypt(&Cipher::new(key), buffer).is_some();
+        let known =
+            issued_at.and_then(|issued_at| self.windows.with_session(id_of(issued_at), |session| *session));
+        if let Some(session) = known.filter(|session| session.prefix == prefix) {
+            return decrypts(&session.request_key).then_some(session);
+        }
+        self.keys_of(prefix.kind()).find_map(|(key, trust)| {
+            let request_key = Some(prefix.request_key(key)).filter(&mut decrypts)?;
+            Some(Session { prefix, trust, client, request_key, reply_key: prefix.reply_key(key), replies: 0 })
+        })
+    }
+
+    /// Encrypts and sends the reply that `write` appends. If its session was evicted, the client's retry opens another.
+    #[inline(never)]
+    pub(crate) fn reply_encrypted(
+        &self,
+        to: u64,
+        asked: OwnAddress,
+        outbox: &mut Outbox,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let next = self.windows.with_session(to >> u16::BITS, |session| {
+            session.replies = session.replies.checked_add(1)?;
+            Some(*session)
+        });
+        let Some(Session { prefix, mut client, reply_key, replies, .. }) = next.flatten() else {
+            return outbox.count(Metric::RepliesWithheld);
+        };
+        client.set_port(to as u16);
+        if inject!(self, replies_are_not_encrypted) {
+            return outbox.reply(asked, client, write);
+        }
+        outbox.reply(asked, client, |out| {
+            encrypt_reply(&Cipher::new(&reply_key), &prefix.session(), replies, out, write)
+        });
+    }
+
+    /// The accepted keys of a kind, and what each permits.
+    pub(super) fn keys_of(&self, kind: KeyKind) -> impl Iterator<Item = (&AccessKey, Trust)> {
+        let keys = &self.keys;
+        let all =
+            [(&keys.client, Trust::Client), (&keys.readers, Trust::Reader), (&keys.cluster, Trust::Operator)];
+        all.into_iter()
+            .filter(move |(_, trust)| (*trust == Trust::Operator) == (kind == KeyKind::Cluster))
+            .flat_map(|(keys, trust)| keys.iter().map(move |key| (key, trust)))
+    }
+}
