@@ -62,10 +62,14 @@ NEXTEST ?= $(shell command -v cargo-nextest)
 RUNNER = $(if $(NEXTEST),$(TEST_CARGO) nextest run $(subst --profile,--cargo-profile,$(TEST_BUILD)),$(TESTS) --no-fail-fast)
 # The packages whose tests never wait. With nextest they run in the computing lane.
 COMPUTING = package(/^violet-(sim|core|store|link|results)$$/)
+# Encryption in the Python client needs this package, which `make test` installs.
+CRYPTOGRAPHY = $(DIR)/cryptography
+WITH_CRYPTOGRAPHY = PYTHONPATH=$(abspath $(CRYPTOGRAPHY))$${PYTHONPATH:+:$$PYTHONPATH}
 # The TOOL of each ignored test named `..._needs_TOOL` that cannot run here. In a container even root may be refused namespaces.
 MISSING_TOOLS = $(shell has() { command -v $$1 >/dev/null; }; \
   is_root() { [ $$(id -u) = 0 ] && has ip && unshare --net --mount sh -c ': </dev/net/tun' 2>/dev/null; }; \
   has chromium || has chromium-browser || has google-chrome || echo chromium; \
+  $(WITH_CRYPTOGRAPHY) python3 -B -c 'import cryptography.hazmat.primitives.ciphers.aead' 2>/dev/null || echo cryptography; \
   has curl || echo curl; \
   has java && has javac && has jar || echo java; \
   printf '%s\n' 6.18 $$(uname -r) | sort -V -C || echo linux_6_18; \
@@ -77,7 +81,7 @@ MISSING_TOOLS = $(shell has() { command -v $$1 >/dev/null; }; \
   is_root && has nsenter && has /usr/sbin/sshd || echo sshd;)
 RUNNABLE = --include-ignored $(addprefix --skip _needs_,$(MISSING_TOOLS))
 # Runs tests, including the ignored ones whose tools are here: $(call run_tests,CARGO'S TARGET FLAGS).
-run_tests = $(RUNNER) $(1) -- $(RUNNABLE) --skip _long_run
+run_tests = $(WITH_CRYPTOGRAPHY) $(RUNNER) $(1) -- $(RUNNABLE) --skip _long_run
 with_valgrind = if command -v valgrind >/dev/null; then $(1); else echo 'instructions: skipped, because there is no valgrind'; fi
 FLAME_CHECK = $(TEST_BIN)/violet-testclient flame check --violet $(TEST_BIN)/violet --seconds 4 $(FLAME_RUN)
 # For what has time: it runs while nobody else wants to.
@@ -134,10 +138,15 @@ test-conformance:
 	$(call stage,conformance and faults,$(TEST_BIN)/violet cluster --nodes 5 --port $(TEST_PORT) --dir $(DIR)/test -- \
 	  $(TEST_BIN)/violet-testclient check --suspend --destructive --kill-mode kill9 --capacity-mib 600)
 
-test-rust:
+test-rust: $(CRYPTOGRAPHY)/installed
 	@for tool in $(MISSING_TOOLS); do echo "skipped: the tests that need $$tool"; done
 	$(call stage,tests,$(call run_tests,--tests $(if $(NEXTEST),-E 'not $(COMPUTING)')))
 	$(call stage,examples in the documentation,$(TESTS) --doc)
+
+$(CRYPTOGRAPHY)/installed:
+	python3 -m venv $(@D)-pip
+	$(@D)-pip/bin/pip install --quiet --disable-pip-version-check --upgrade --target $(@D) cryptography==51.0.1
+	@touch $@
 
 # Single parts of the above.
 test-simulator:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: MIT OR Apache-2.0
-"""A client of Violet in one file. It needs Python 3.8 or later and nothing else.
+"""A client of Violet in one file. It needs Python 3.8 or later, and `cryptography` only for `encrypt=True`.
 
     import violet
 
@@ -164,7 +164,7 @@ _STREAM_BYTES_PER_SECOND = 1 << 20
 
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
-_IS_ALIVE, _GET_PLACEMENT, _SCAN = 6, 0x28, 0x2C
+_IS_ALIVE, _GET_PLACEMENT, _SCAN, _HELLO = 6, 0x28, 0x2C, 0x2D
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
 
@@ -214,6 +214,12 @@ _SPLIT_MAGIC = b"\xf5VBtch"
 _READ_MAGIC = b"\xf5VRead"
 _SEAL_MAGIC = b"\xf5VAuth\x06"
 _SEAL_BYTES = 49
+# What encryption adds to a request, in place of a seal.
+_ENCRYPTION_BYTES = 65
+_TAG_BYTES = 16
+# The byte after the magic number: an encrypted request under a client key, or its reset; and an encrypted reply.
+_CLIENT_KIND, _REPLY_KIND = b"\x03", b"\x05"
+_COUNTER_MAX = 0xFFFF_FFFF
 _COOKIE_BYTES = 16
 # Seconds for which a cookie is used: half the time for which a node accepts it.
 _COOKIE_USED_FOR = 60.0
@@ -221,6 +227,7 @@ _COOKIE_USED_FOR = 60.0
 _CHALLENGES_MAX = 3
 _CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX = 16, 4_096
 _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED = 0x30, 0x31
+_READ_ONLY, _ENCRYPTION_REQUIRED, _CANNOT_ENCRYPT = 0x37, 0x38, 0x39
 # The status codes of access control.
 _REFUSALS = {
     _SOURCE_UNVERIFIED: "the source address is not verified (verify-source)",
@@ -230,6 +237,9 @@ _REFUSALS = {
     0x34: "wrong client key",
     0x35: "wrong cluster key",
     0x36: "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
+    _READ_ONLY: "the key is read-only",
+    _ENCRYPTION_REQUIRED: "encryption is required (client-encryption=require); pass encrypt=True, or --encrypt",
+    _CANNOT_ENCRYPT: "the node cannot encrypt: it has no client-key-file, or runs a release without encryption",
 }
 
 _EXPLANATIONS = {
@@ -486,6 +496,7 @@ class _BaseClient:
         deadline: Optional[float] = None,
         datagram_bytes: Optional[int] = None,
         routing: bool = True,
+        encrypt: bool = False,
     ) -> None:
         self._is_adaptive = waits is None
         self._waits = WAITS if waits is None else tuple(waits)
@@ -499,6 +510,7 @@ class _BaseClient:
         self._deadline = deadline or math.inf
         self._datagram_bytes = int(datagram_bytes or 0)
         self._client_key = _client_key(client_key_file, client_key)
+        self._secret = _Secret(self._client_key) if encrypt else None
         self._hosts = _find_hosts(servers)
         # A lookup replaces this list, and never changes it in place.
         self._servers = _in_one_family(_servers_of(self._hosts))
@@ -540,6 +552,8 @@ class _BaseClient:
             try:
                 channel = self._idle.pop()
             except IndexError:
+                if self._secret is not None:
+                    return _EncryptedChannel(self._servers[0].family, self._secret)
                 return _Channel(self._servers[0].family, self._client_key)
             if channel.process == os.getpid() and channel.family == self._servers[0].family:
                 return channel
@@ -602,6 +616,8 @@ class Client(_BaseClient):
     Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
     hard limit on each call, in seconds. `datagram_bytes` limits datagrams, replies included (512 to 59,000); the
     default is 1,232, which needs no IP fragments, and 8,192 on loopback.
+
+    `encrypt=True` encrypts all requests and replies under the client key, and never falls back to plaintext.
 
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 250 bytes, and a value up to 1 MiB.
 
@@ -1024,6 +1040,9 @@ class _Server(NamedTuple):
 class _Channel:
     """A socket with its session and its cookies. One call uses it at a time, so no counter is shared."""
 
+    # The most that `send` adds to a datagram.
+    overhead_bytes = _SEAL_BYTES
+
     def __init__(self, family: int, client_key: Optional[bytes]) -> None:
         self.process = os.getpid()
         self.family = family
@@ -1060,14 +1079,26 @@ class _Channel:
         if server.family != self.family:
             # A name has moved to the other family. The next call opens a socket for it.
             raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
+        self.socket.sendto(self.encode(datagram, server, now), server.address)
+
+    def encode(self, datagram: bytes, server: _Server, now: float) -> bytes:
         grant = self.grants.get(server.address)
         if grant is not None and now - grant.received_at < _COOKIE_USED_FOR:
             grant.counter += 1
             datagram = _seal(grant.key, grant.counter, int((now - grant.received_at) * 1000), grant.cookie, datagram)
-        self.socket.sendto(datagram, server.address)
+        return datagram
+
+    def decode(self, datagram: bytes, sender: Any) -> Optional["_Reply"]:
+        if len(datagram) == _ID_BYTES + 1 and datagram.startswith(_SEAL_MAGIC):
+            # "Unknown command" from a node without access control.
+            self.grants.pop(sender, None)
+            return None
+        return _decode_reply(datagram, _sender_name(sender))
 
     def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
         """Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend."""
+        if refusal.status == _READ_ONLY:
+            return False
         key = self.client_key if refusal.status == _CLIENT_KEY_REQUIRED else None
         cookie = refusal.value or b""
         if len(cookie) != _COOKIE_BYTES or (key is None and refusal.status != _SOURCE_UNVERIFIED):
@@ -1086,6 +1117,87 @@ class _Grant:
     def __init__(self, cookie: bytes, key: Optional[bytes], received_at: float) -> None:
         self.cookie, self.key, self.received_at = cookie, key, received_at
         self.counter = 0
+
+
+class _EncryptedChannel(_Channel):
+    """A channel that sends only hellos and ciphertext. Its grants are the current encrypted sessions."""
+
+    overhead_bytes = _ENCRYPTION_BYTES
+
+    def __init__(self, family: int, secret: "_Secret") -> None:
+        super().__init__(family, None)
+        self.secret = secret
+        # By session ID, oldest first: the last two sessions of each node, whose replies are accepted.
+        self.sessions: Dict[bytes, _EncryptedSession] = {}
+
+    def current(self, address: Any, now: float) -> Optional["_EncryptedSession"]:
+        session = self.grants.get(address)
+        return session if isinstance(session, _EncryptedSession) and session.is_usable(now) else None
+
+    def encode(self, datagram: bytes, server: _Server, now: float) -> bytes:
+        session = self.current(server.address, now)
+        if session is None:
+            # The hello has the request's ID, so its refusal makes the call resend the request.
+            return _envelope(datagram[2 : 2 + _ID_BYTES], _payload(_HELLO, None, _CLIENT_KIND + self.secret.key_id))
+        return session.encrypt(datagram, now)
+
+    def decode(self, datagram: bytes, sender: Any) -> Optional["_Reply"]:
+        """Returns an authentic reply, or a refusal. Those are the only plaintext that is accepted."""
+        if datagram.startswith(_SEAL_MAGIC):
+            kind, session, code = datagram[7:8], self.sessions.get(datagram[8:16]), datagram[16:17]
+            if session is not None and kind == _REPLY_KIND:
+                plaintext = session.decrypt(datagram)
+                return None if plaintext is None else _decode_reply(plaintext, _sender_name(sender))
+            # The code 0x2a marks a reflected request. Any other marks a reset, which a refusal may follow.
+            if session is None or kind != _CLIENT_KIND or code in (b"", b"\x2a"):
+                return None
+            if self.grants.get(session.address) is session:
+                del self.grants[session.address]
+            datagram = datagram[17:] if code[0] == _ENCRYPTION_REQUIRED else b""
+        reply = _decode_reply(datagram, _sender_name(sender))
+        if reply is not None and reply.status in (Status.UNKNOWN_COMMAND, _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED):
+            # An older node answers a hello like this.
+            return None if self.current(sender, time.monotonic()) else reply._replace(status=_CANNOT_ENCRYPT)
+        return reply if reply is not None and reply.status in _REFUSALS else None
+
+    def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
+        cookie = refusal.value or b""
+        if refusal.status != _ENCRYPTION_REQUIRED or len(cookie) != _COOKIE_BYTES:
+            return False
+        if self.current(server.address, now) is None:
+            earlier = [old for old in self.sessions.values() if old.address == server.address]
+            # A node that has left would otherwise keep its sessions for ever.
+            expired = [old for old in self.sessions.values() if old.received_at + 3 * _COOKIE_USED_FOR < now]
+            for old in earlier[:-1] + expired:
+                self.sessions.pop(old.id, None)
+            session = _EncryptedSession(self.secret, cookie, server.address, now)
+            self.sessions[session.id] = session
+            self.grants[server.address] = session
+        return True
+
+
+class _EncryptedSession(_Grant):
+    """The keys for one cookie. They derive from new random bytes too, so a replayed cookie repeats no key."""
+
+    def __init__(self, secret: "_Secret", cookie: bytes, address: Any, now: float) -> None:
+        super().__init__(cookie, None, now)
+        unique = os.urandom(16)
+        self.id, self.address = unique[:8], address
+        self.prefix = _SEAL_MAGIC + _CLIENT_KIND + self.id + b"\x2a" + unique[8:] + cookie
+        self.requests, self.replies = _Cipher(secret, b"request" + self.prefix), _Cipher(secret, b"reply" + self.prefix)
+
+    def is_usable(self, now: float) -> bool:
+        is_current = now - self.received_at < _COOKIE_USED_FOR and self.counter < _COUNTER_MAX
+        return is_current and not self.requests.is_inherited()
+
+    def encrypt(self, request: bytes, now: float) -> bytes:
+        # The counter steps first, so an interrupt can skip a nonce but not repeat one.
+        self.counter += 1
+        header = self.prefix + struct.pack(">II", self.counter, max(int((now - self.received_at) * 1000), 0))
+        return header + self.requests.encrypt(self.counter, header, request)
+
+    def decrypt(self, reply: bytes) -> Optional[bytes]:
+        return self.replies.decrypt(int.from_bytes(reply[17:21], "big"), reply[:21], reply[21:])
 
 
 class _Session:
@@ -1254,7 +1366,7 @@ class _Call:
             last[request.key] = request
         if len(writes) == len(requests):
             self.reply_bytes = _REPLY_OVERHEAD_BYTES
-        room = (self.packet_bytes or math.inf) - _SEAL_BYTES - _ITEM_OVERHEAD_BYTES
+        room = (self.packet_bytes or math.inf) - self.channel.overhead_bytes - _ITEM_OVERHEAD_BYTES
         for request in writes:
             if request.command == _ITEM:
                 request.is_streamed = room < len(request.value or b"")
@@ -1415,7 +1527,8 @@ class _Call:
         if not self.queue or not self.is_batchable(first, now) or now < self.client._batches_from:
             return selected
         # The seal is always allowed for, because a refused batch is resent as it is.
-        room = self.datagram_bytes(first.server()) - _SEAL_BYTES - _BATCH_OVERHEAD_BYTES - 2 - len(first.datagram)
+        room = self.datagram_bytes(first.server()) - self.channel.overhead_bytes
+        room -= _BATCH_OVERHEAD_BYTES + 2 + len(first.datagram)
         count_max = self.batch_requests_max()
         while self.queue and len(selected) < count_max:
             request = self.queue[0]
@@ -1546,11 +1659,7 @@ class _Call:
                 raise
             # A timeout, or Windows reports an ICMP error.
             return False
-        if len(datagram) == _ID_BYTES + 1 and datagram.startswith(_SEAL_MAGIC):
-            # "Unknown command" from a node without access control.
-            self.channel.grants.pop(sender, None)
-            return True
-        reply = _decode_reply(datagram, _sender_name(sender))
+        reply = self.channel.decode(datagram, sender)
         if reply is None:
             return True
         flight, request = self.flights.get(reply.id), self.pending.get(reply.id)
@@ -1597,6 +1706,9 @@ class _Call:
         if flight.challenges < _CHALLENGES_MAX and self.channel.accept(refusal, server, time.monotonic()):
             flight.challenges += 1
             self.send(flight, server)
+        elif refusal.status == _ENCRYPTION_REQUIRED and self.client._secret is not None:
+            # Duplicates of a challenge must not fail the request. Its timer is still running.
+            return
         elif self.client._router is not None and server not in self.servers:
             # Only the refusal of a listed server is final.
             self.unresponsive.add(server.address)
@@ -1696,8 +1808,9 @@ class _Call:
             request.turn, request.timeouts = request.turn + 1, 0
             # Servers other than Violet may have cached the overload reply under the old ID. They have only
             # these three commands; any other keeps its ID, because a new one could execute it twice. So does a write
-            # that another server may have executed.
-            if not (self.has_batch_reply or request.may_have_executed) and request.command in (_PUT, _GET, _REMOVE):
+            # that another server may have executed, and an encrypted request, whose reply came from Violet.
+            keeps_id = self.has_batch_reply or request.may_have_executed or self.client._secret is not None
+            if not keeps_id and request.command in (_PUT, _GET, _REMOVE):
                 self.identify(request, os.urandom(_ID_BYTES) if request.is_write else self.read_id())
             self.requeue([request], is_alone=True)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
@@ -1855,7 +1968,7 @@ class _ReadCall(_Call):
     def launch_group(self, count_max: int) -> None:
         servers, start = self.client._turns(), self.next_place
         limit = self.datagram_bytes(servers[0])
-        room = limit - _SEAL_BYTES - _BATCH_OVERHEAD_BYTES
+        room = limit - self.channel.overhead_bytes - _BATCH_OVERHEAD_BYTES
         ids, entries = _read_entries(self.read_id()[:-1], self.keys[start : start + count_max], room)
         self.next_place += len(ids)
         id, places = _limited_id(_SPLIT_MAGIC, limit), dict(zip(ids, range(start, self.next_place)))
@@ -1946,8 +2059,12 @@ class _ReadCall(_Call):
 class _Stream:
     """A non-blocking TCP connection to one node: its handshake, framing and signatures."""
 
-    def __init__(self, server: _Server, client_key: Optional[bytes], now: float) -> None:
-        self.server, self.client_key = server, client_key
+    def __init__(self, server: _Server, client_key: Optional[bytes], secret: Optional["_Secret"], now: float) -> None:
+        self.server, self.client_key, self.secret = server, client_key, secret
+        # With a secret, the greeting yields a key per direction. The nonces are `frames` and `decrypted`.
+        self.request_cipher: Optional[_Cipher] = None
+        self.reply_cipher: Optional[_Cipher] = None
+        self.decrypted = 0
         self.input, self.output = bytearray(), bytearray(_STREAM_MAGIC)
         # Unanswered requests, oldest first, and the bytes of their commands.
         self.requests: Deque[_Request] = collections.deque()
@@ -1994,7 +2111,10 @@ class _Stream:
 
     def push_frame(self, body: bytes) -> None:
         mac = bytes(16)
-        if self.client_key is not None:
+        if self.request_cipher is not None:
+            encrypted = self.request_cipher.encrypt(self.frames, struct.pack("<I", len(body)), body)
+            body, mac = encrypted[:-_TAG_BYTES], encrypted[-_TAG_BYTES:]
+        elif self.client_key is not None:
             signed = _STREAM_MAGIC + self.nonce + struct.pack("<Q", self.frames) + body
             mac = hmac.digest(self.client_key, signed, "sha256")[:16]
         self.frames += 1
@@ -2027,6 +2147,8 @@ class _Stream:
             length = int.from_bytes(self.input[:4], "little")
             if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX:
                 raise OSError(errno.EPROTO, "malformed reply")
+            if self.reply_cipher is not None and self.is_ready and not self.decrypt(self.reply_cipher, length):
+                return
             if len(self.input) < 4 + length:
                 return
             id, code, value = struct.unpack_from("<16sB%ds" % (length - _ID_BYTES - 1), self.input, 4)
@@ -2036,6 +2158,9 @@ class _Stream:
                 request = self.requests.popleft()
                 self.request_bytes -= len(request.value or b"")
                 yield request, _Reply(id, status, value, None, self.server.name)
+            elif status == Status.MALFORMED and self.secret is not None and not self.is_ready:
+                # An older node takes the opening for a request of excessive length.
+                raise Refused(self.server.name, _CANNOT_ENCRYPT)
             elif status != Status.SUCCESS:
                 raise Refused(self.server.name, status)
             elif self.is_ready:
@@ -2043,13 +2168,38 @@ class _Stream:
             else:
                 self.is_ready = True
 
+    def decrypt(self, cipher: "_Cipher", length: int) -> bool:
+        """Replaces the tag and ciphertext of the first reply with its plaintext. Returns False if it is incomplete."""
+        start = 4 + _TAG_BYTES
+        if len(self.input) < start + length:
+            return False
+        encrypted = bytes(self.input[start : start + length] + self.input[4:start])
+        plaintext = cipher.decrypt(self.decrypted, bytes(self.input[:4]), encrypted)
+        if plaintext is None:
+            raise OSError(errno.EPROTO, "a reply failed authentication")
+        self.decrypted += 1
+        self.input[4 : start + length] = plaintext
+        return True
+
+    def push_opening(self, secret: "_Secret", greeting: bytes) -> None:
+        unique, length = os.urandom(16), b"\xff" * 4
+        self.request_cipher = _Cipher(secret, b"stream request" + greeting + unique)
+        self.reply_cipher = _Cipher(secret, b"stream reply" + greeting + unique)
+        self.frames = 1
+        self.output += length + self.request_cipher.encrypt(0, length, b"") + unique
+
     def on_greeting(self) -> None:
-        magic, code, self.value_bytes_max, nonce = _GREETING.unpack_from(self.input)
+        greeting = bytes(self.input[: _GREETING.size])
+        magic, code, self.value_bytes_max, nonce = _GREETING.unpack(greeting)
         if magic != _STREAM_MAGIC:
             raise OSError(errno.EPROTO, "malformed greeting")
         del self.input[: _GREETING.size]
         self.nonce, self.greeted_at = nonce, time.monotonic()
-        if code == Status.SUCCESS:
+        if self.secret is not None and code == _CLIENT_KEY_REQUIRED:
+            self.push_opening(self.secret, greeting)
+        elif self.secret is not None and code == Status.SUCCESS:
+            raise Refused(self.server.name, _CANNOT_ENCRYPT)
+        elif code == Status.SUCCESS:
             self.client_key, self.is_ready = None, True
         elif code == _CLIENT_KEY_REQUIRED and self.client_key is not None:
             self.push_frame(b"")
@@ -2140,7 +2290,7 @@ class _Streams:
             if server.address not in self.tried and len(self.open) < _STREAMS_MAX:
                 self.tried.add(server.address)
                 try:
-                    return self.open.append(_Stream(server, self.client._client_key, now))
+                    return self.open.append(_Stream(server, self.client._client_key, self.client._secret, now))
                 except OSError as error:
                     self.on_failure(server, str(error), now)
         if not self.open:
@@ -2848,6 +2998,58 @@ def _seal(key: Optional[bytes], counter: int, age_ms: int, cookie: bytes, reques
     return header + mac + request
 
 
+# Encryption
+
+
+class _Secret:
+    """Derives keys from the client key with HKDF-SHA-256."""
+
+    def __init__(self, client_key: Optional[bytes]) -> None:
+        if client_key is None:
+            raise ClientKeyError("encryption needs a client key")
+        try:
+            from cryptography.exceptions import InvalidTag
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+        except ImportError as error:
+            advice = "pip install cryptography, or install violet-client[encryption]"
+            raise ImportError("encryption needs the cryptography package; " + advice) from error
+        self.aes_gcm, self.invalid_tag = AESGCM, InvalidTag
+        self.extracted = hmac.digest(b"violet client encryption 1", client_key, "sha256")
+        self.key_id = self.derive(b"key id")[:8]
+
+    def derive(self, info: bytes) -> bytes:
+        return hmac.digest(self.extracted, info + b"\x01", "sha256")
+
+
+# Its length differs in a forked process even if that has the PID of an ancestor, by reuse or in a new namespace.
+_FORKS: List[None] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
+
+
+class _Cipher:
+    """An AES-256-GCM key. Only the process that derived it encrypts with it, because a fork copies the counters."""
+
+    def __init__(self, secret: _Secret, info: bytes) -> None:
+        self.process = os.getpid(), len(_FORKS)
+        self.aes_gcm, self.invalid_tag = secret.aes_gcm(secret.derive(info)), secret.invalid_tag
+
+    def is_inherited(self) -> bool:
+        return self.process != (os.getpid(), len(_FORKS))
+
+    def encrypt(self, nonce: int, associated: bytes, plaintext: bytes) -> bytes:
+        """Returns the ciphertext, followed by the tag."""
+        if self.is_inherited():
+            raise VioletError("the process forked during an encrypted call, which only the parent can continue")
+        return self.aes_gcm.encrypt(nonce.to_bytes(12, "big"), plaintext, associated)
+
+    def decrypt(self, nonce: int, associated: bytes, encrypted: bytes) -> Optional[bytes]:
+        try:
+            return self.aes_gcm.decrypt(nonce.to_bytes(12, "big"), encrypted, associated)
+        except self.invalid_tag:
+            return None
+
+
 # Datagrams: ../proto/violet.proto describes them.
 
 
@@ -3120,6 +3322,9 @@ def _main() -> int:
     key_file = os.environ.get("VIOLET_CLIENT_KEY_FILE") or None
     key_help = "the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]"
     parser.add_argument("--client-key-file", default=key_file, metavar="FILE", help=key_help)
+    encrypt = os.environ.get("VIOLET_ENCRYPT", "").lower() not in ("", "0", "f", "false", "n", "no", "off")
+    encrypt_help = "encrypt requests and replies under the client key [VIOLET_ENCRYPT]"
+    parser.add_argument("--encrypt", action="store_true", default=encrypt, help=encrypt_help)
     parser.add_argument("--deadline-ms", type=int, metavar="N", help="hard time limit of the call, in milliseconds")
     parser.add_argument("command", choices=["get", "put", "remove"])
     parser.add_argument("key")
@@ -3140,15 +3345,16 @@ def _main() -> int:
     # The bytes as they were given, also those that are no text.
     key = os.fsencode(arguments.key)
     try:
-        with Client(arguments.servers, client_key_file=arguments.client_key_file, deadline=deadline) as client:
+        key_file, encrypt = arguments.client_key_file, arguments.encrypt
+        with Client(arguments.servers, client_key_file=key_file, deadline=deadline, encrypt=encrypt) as client:
             if arguments.command == "put":
                 given = arguments.value
                 client.put(key, sys.stdin.buffer.read() if given is None else os.fsencode(given))
                 return 0
             found = client.remove(key) if arguments.command == "remove" else client.get(key)
-    except VioletError as error:
+    except (VioletError, ImportError) as error:
         print("violet.py: %s" % error, file=sys.stderr)
-        return 2 if isinstance(error, ValueError) else 4 if isinstance(error, Refused) else 3
+        return 2 if isinstance(error, (ValueError, ImportError)) else 4 if isinstance(error, Refused) else 3
     if found is None or found is False:
         print("violet.py: no such key", file=sys.stderr)
         return 1

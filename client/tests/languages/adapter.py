@@ -1,6 +1,6 @@
 """Lets the conformance driver call the Python clients: a request per input line, and a reply per output line.
 
-Usage: adapter.py blocking|async SERVERS [deadline_ms=N] [datagram_bytes=N] [key_file=PATH]
+Usage: adapter.py blocking|async SERVERS [deadline_ms=N] [datagram_bytes=N] [key_file=PATH] [encrypt=true]
 """
 
 import asyncio
@@ -87,6 +87,7 @@ async def main(flavour, servers, *settings):
         deadline=seconds(options.get("deadline_ms", "none")),
         datagram_bytes=int(options["datagram_bytes"]) if "datagram_bytes" in options else None,
         client_key_file=options.get("key_file"),
+        encrypt=options.get("encrypt") == "true",
     )
     for line in sys.stdin:
         try:
