@@ -2226,6 +2226,7 @@ class _Streams:
         self.paused_until = -math.inf
         self.fall_back_at = math.inf
         self.has_met_old_node = False
+        self.old_node = ""
         self.failure = ""
         idle, call.channel.stream = call.channel.stream, None
         if idle is not None:
@@ -2305,10 +2306,13 @@ class _Streams:
         if any(stream.is_ready for stream in self.open):
             return
         self.client._streams_from = now + _STREAM_RETRY_INTERVAL
-        error = NoStream(
+        error: VioletError = NoStream(
             "a value of over %d bytes needs a stream, but the nodes close TCP connections without a greeting; "
             "upgrade them" % ITEM_VALUE_BYTES_MAX
         )
+        if self.client._secret is not None:
+            # A release without streams has no encryption either.
+            error = Refused(self.old_node, _CANNOT_ENCRYPT)
         if self.has_met_old_node and self.unchecked_bytes:
             return self.call.abandon(error)
         for request in list(self.waiting):
@@ -2406,6 +2410,7 @@ class _Streams:
         self.retry(stream.requests)
         if stream.is_connected and not stream.nonce:
             self.has_met_old_node, self.failure = True, "TCP stream to %s: no greeting" % stream.server.name
+            self.old_node = stream.server.name
             return
         self.on_failure(stream.server, str(error), now)
         if isinstance(error, Refused) and error.status in _REFUSALS:
