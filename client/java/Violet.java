@@ -66,7 +66,10 @@ import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.zip.CRC32;
+import javax.crypto.AEADBadTagException;
+import javax.crypto.Cipher;
 import javax.crypto.Mac;
+import javax.crypto.spec.GCMParameterSpec;
 import javax.crypto.spec.SecretKeySpec;
 
 /**
@@ -139,6 +142,7 @@ public final class Violet implements AutoCloseable {
     static final int BATCH = 0x29;
     static final int ITEM = 0x2b;
     static final int SCAN = 0x2c;
+    static final int HELLO = 0x2d;
     private static final int CONTEXT_BYTES_MAX = 1_000;
     private static final int ID_BYTES = 16;
     private static final int DATAGRAM_BYTES_MAX = 65_507;
@@ -203,6 +207,9 @@ public final class Violet implements AutoCloseable {
     private static final int CLIENT_KEY_BYTES_MAX = 4_096;
     private static final int SOURCE_UNVERIFIED = 0x30;
     private static final int CLIENT_KEY_REQUIRED = 0x31;
+    private static final int READ_ONLY_KEY = 0x37;
+    private static final int ENCRYPTION_REQUIRED = 0x38;
+    private static final int CANNOT_ENCRYPT = 0x39;
     /** The status codes of access control. */
     private static final Map<Integer, String> REFUSALS = Map.of(
         SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
@@ -211,7 +218,10 @@ public final class Violet implements AutoCloseable {
         0x33, "the source address is not in allow-clients",
         0x34, "wrong client key",
         0x35, "wrong cluster key",
-        0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)");
+        0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
+        READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
+        ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
+        CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
 
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final Cleaner CLEANER = Cleaner.create();
@@ -228,6 +238,10 @@ public final class Violet implements AutoCloseable {
     private final long deadlineMs;
     private final int datagramBytes;
     private final byte[] clientKey;
+    /** Null unless the client encrypts. */
+    private final Secret secret;
+    /** What a seal or encryption adds to a request. */
+    private final int protectionBytes;
     private final Router router;
     private final Async async = new Async(new EventLoop());
     private final Set<Engine> engines = ConcurrentHashMap.newKeySet();
@@ -243,6 +257,8 @@ public final class Violet implements AutoCloseable {
     private final AtomicLong batchesFromMs = new AtomicLong();
     /** Tests lower it. */
     long resendAgeMsMax = RESEND_AGE_MS_MAX;
+    /** An encryption session ends after this many datagrams, so its counter never wraps. Tests lower it. */
+    int sessionDatagramsMax = Integer.MAX_VALUE;
     private volatile boolean isClosed;
 
     /**
@@ -261,7 +277,11 @@ public final class Violet implements AutoCloseable {
         this(servers, new Options().waits(waits));
     }
 
-    /** As {@link #Violet(String, Duration...)}, with more options. */
+    /**
+     * As {@link #Violet(String, Duration...)}, with more options.
+     *
+     * @throws ClientKeyException if the options ask for encryption and have no client key
+     */
     public Violet(String servers, Options options) {
         this(options, Servers.find(servers, options.resolver, Violet::warn));
     }
@@ -281,6 +301,12 @@ public final class Violet implements AutoCloseable {
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
         clientKey = options.clientKey;
+        if (options.isEncrypting && clientKey == null) {
+            throw new ClientKeyException(
+                "encryption needs a client key; use Options.clientKeyFile or --client-key-file", null);
+        }
+        secret = options.isEncrypting ? new Secret(clientKey) : null;
+        protectionBytes = options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : SEAL_BYTES;
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -1138,6 +1164,7 @@ public final class Violet implements AutoCloseable {
         private long deadlineMs = NEVER;
         private int datagramBytes;
         private byte[] clientKey;
+        private boolean isEncrypting;
         /** Tests replace it. */
         Resolver resolver = InetAddress::getAllByName;
 
@@ -1194,6 +1221,15 @@ public final class Violet implements AutoCloseable {
         /** As {@link #clientKeyFile}, from the contents of the file. */
         public Options clientKey(byte[] contents) {
             return clientKey(contents, "");
+        }
+
+        /**
+         * Whether requests and replies are encrypted, which needs the client key. Off by default. There is no fallback
+         * to plaintext: a node that cannot encrypt causes a {@link RefusedException} with code 0x39.
+         */
+        public Options encrypt(boolean isOn) {
+            isEncrypting = isOn;
+            return this;
         }
 
         /** A UTF-8 byte order mark and trailing whitespace are no part of a key. */
@@ -1348,7 +1384,7 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The client key cannot be read, or is too short or too long. */
+    /** The client key cannot be read, is too short or too long, or is missing although encryption is on. */
     public static final class ClientKeyException extends VioletException {
         private static final long serialVersionUID = 1;
 
@@ -1424,6 +1460,11 @@ public final class Violet implements AutoCloseable {
         RefusedException(Reply reply, String cause) {
             super(reply.server + " answered: " + Status.name(reply.status) + "; " + cause, null);
             code = reply.status;
+        }
+
+        RefusedException(int code, String cause) {
+            super(REFUSALS.get(code) + "; " + cause, null);
+            this.code = code;
         }
 
         /** The number of the error; {@link Status} has names for those that Violet sends. */
@@ -1610,6 +1651,17 @@ public final class Violet implements AutoCloseable {
         byte[] bytes = new byte[length];
         buffer.get(bytes);
         return bytes;
+    }
+
+    private static byte[] randomBytes(int length) {
+        byte[] bytes = new byte[length];
+        RANDOM.nextBytes(bytes);
+        return bytes;
+    }
+
+    /** Whether an encrypting client believes this status in plaintext. */
+    private static boolean isPlaintextRefusal(int status) {
+        return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
     }
 
     private static <T> T first(Collection<T> ordered) {
@@ -1823,10 +1875,13 @@ public final class Violet implements AutoCloseable {
         final ByteBuffer buffer = ByteBuffer.allocate(DATAGRAM_BYTES_MAX);
         final Map<SocketAddress, Grant> grants = new HashMap<>();
         final int windowBytes;
+        /** Null unless the client encrypts. It then replaces the grants. */
+        final Encryption encryption;
         private final Mac clientKey;
 
-        Channel(Selector selector, Mac clientKey) throws IOException {
+        Channel(Selector selector, Mac clientKey, Encryption encryption) throws IOException {
             this.clientKey = clientKey;
+            this.encryption = encryption;
             socket.configureBlocking(false).register(selector, SelectionKey.OP_READ);
             socket.bind(null);
             try {
@@ -1853,10 +1908,12 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** Sends a datagram, sealed if the server has issued a cookie. */
+        /** Sends a datagram. Without encryption, it is sealed if the server has issued a cookie. */
         void send(byte[] datagram, Server server, long now) throws IOException {
             Grant grant = grants.get(server.address);
-            if (grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS) {
+            if (encryption != null) {
+                datagram = encryption.protect(datagram, server.address, now);
+            } else if (grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS) {
                 int ageMs = (int) (now - grant.receivedAtMs);
                 datagram = Wire.seal(grant.key, ++grant.counter, ageMs, grant.cookie, datagram);
             }
@@ -1870,6 +1927,13 @@ public final class Violet implements AutoCloseable {
 
         /** Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend. */
         boolean accept(Reply refusal, Server server, long now) {
+            if (encryption != null) {
+                return encryption.accept(refusal, server.address, now);
+            }
+            if (refusal.status == READ_ONLY_KEY) {
+                // The cookie stays valid for reads.
+                return false;
+            }
             Mac key = refusal.status == CLIENT_KEY_REQUIRED ? clientKey : null;
             if (refusal.value.length != COOKIE_BYTES || key == null && refusal.status != SOURCE_UNVERIFIED) {
                 grants.remove(server.address);
@@ -1896,6 +1960,219 @@ public final class Violet implements AutoCloseable {
             this.cookie = cookie;
             this.key = key;
             this.receivedAtMs = receivedAtMs;
+        }
+    }
+
+    /** The root of all encryption keys: HKDF-SHA-256 (RFC 5869) of the client key. It is immutable. */
+    static final class Secret {
+        /** Names the client key in a hello without revealing it. */
+        final byte[] keyId;
+        private final byte[] extracted;
+
+        Secret(byte[] clientKey) {
+            extracted = Wire.mac(utf8("violet client encryption 1")).doFinal(clientKey);
+            keyId = Arrays.copyOf(derive("key id", new byte[0]), Long.BYTES);
+            // Loading the cipher takes longer than a first timeout, so it must not happen during a call.
+            new Gcm(new byte[extracted.length]).encrypt(0, new byte[0], new byte[0]);
+        }
+
+        byte[] derive(String label, byte[] context) {
+            Mac mac = Wire.mac(extracted);
+            mac.update(utf8(label));
+            mac.update(context);
+            return mac.doFinal(new byte[] {1});
+        }
+    }
+
+    /** AES-256-GCM under one key, for one thread at a time. The tag follows the ciphertext. */
+    static final class Gcm {
+        static final int TAG_BYTES = 16;
+        private static final int NONCE_BYTES = 12;
+
+        private final SecretKeySpec key;
+        private final Cipher cipher;
+
+        Gcm(byte[] key) {
+            this.key = new SecretKeySpec(key, "AES");
+            try {
+                cipher = Cipher.getInstance("AES/GCM/NoPadding");
+            } catch (GeneralSecurityException error) {
+                throw unusable(error);
+            }
+        }
+
+        /** The caller must never repeat a nonce. */
+        byte[] encrypt(long nonce, byte[] associated, byte[] plaintext) {
+            return apply(Cipher.ENCRYPT_MODE, nonce, associated, plaintext);
+        }
+
+        /** Returns null unless the message is authentic. */
+        byte[] decrypt(long nonce, byte[] associated, byte[] message) {
+            return apply(Cipher.DECRYPT_MODE, nonce, associated, message);
+        }
+
+        private byte[] apply(int mode, long nonce, byte[] associated, byte[] input) {
+            byte[] nonceBytes = ByteBuffer.allocate(NONCE_BYTES).putInt(0).putLong(nonce).array();
+            try {
+                cipher.init(mode, key, new GCMParameterSpec(Byte.SIZE * TAG_BYTES, nonceBytes));
+                cipher.updateAAD(associated);
+                return cipher.doFinal(input);
+            } catch (AEADBadTagException forged) {
+                return null;
+            } catch (GeneralSecurityException error) {
+                throw unusable(error);
+            }
+        }
+
+        private static VioletException unusable(GeneralSecurityException error) {
+            return new VioletException("cannot use AES-256-GCM: " + error.getMessage(), error);
+        }
+    }
+
+    /**
+     * The encryption sessions of one UDP socket, one per node. A key and nonce never repeat: each session has keys
+     * from new random bytes, even if its cookie is a replay, and only the socket's thread advances its counter.
+     */
+    static final class Encryption {
+        static final int REQUEST_OVERHEAD_BYTES = CipherSession.REQUEST_HEAD_BYTES + Gcm.TAG_BYTES;
+
+        private final Secret secret;
+        private final int datagramsMax;
+        private final Map<SocketAddress, CipherSession> current = new HashMap<>();
+        /** By ID: the current sessions, and for late replies the last one of each node that has ended. */
+        private final Map<Long, CipherSession> known = new HashMap<>();
+
+        Encryption(Secret secret, int datagramsMax) {
+            this.secret = secret;
+            this.datagramsMax = datagramsMax;
+        }
+
+        /** Returns the encrypted request. Without a session it returns a hello, which has only the request's ID. */
+        byte[] protect(byte[] request, SocketAddress node, long now) {
+            if (hasSession(node, now)) {
+                return current.get(node).encrypt(request, now);
+            }
+            byte[] value = ByteBuffer.allocate(1 + Long.BYTES).put(CipherSession.CLIENT_KIND).put(secret.keyId).array();
+            // The ID follows the tag and length of the envelope's first field.
+            return Wire.envelope(Arrays.copyOfRange(request, 2, 2 + ID_BYTES), Wire.payload(HELLO, null, value));
+        }
+
+        /** Also ends a session that is used up. */
+        boolean hasSession(SocketAddress node, long now) {
+            CipherSession session = current.get(node);
+            if (session != null && (COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
+                end(session);
+            }
+            return current.containsKey(node);
+        }
+
+        /** Opens a session with the cookie of a refusal, unless there is one. Returns whether to resend. */
+        boolean accept(Reply refusal, SocketAddress node, long now) {
+            if (refusal.status != ENCRYPTION_REQUIRED || refusal.value.length != COOKIE_BYTES) {
+                return false;
+            }
+            if (!hasSession(node, now)) {
+                known.values().removeIf(old -> 2 * COOKIE_USED_FOR_MS < now - old.openedAtMs);
+                current.values().removeIf(old -> !known.containsKey(old.id));
+                CipherSession session = new CipherSession(secret, randomBytes(16), refusal.value, node, now);
+                current.put(node, session);
+                known.put(session.id, session);
+            }
+            return true;
+        }
+
+        private void end(CipherSession session) {
+            if (current.remove(session.node, session)) {
+                known.values().removeIf(old -> old != session && old.node.equals(session.node));
+            }
+        }
+
+        /** Reads an authentic reply or a plaintext refusal; null for anything else. It also handles resets. */
+        Reply receive(byte[] datagram, String server) {
+            if (datagram.length <= ID_BYTES || !startsWith(datagram, SEAL_MAGIC)) {
+                return refusal(datagram, server);
+            }
+            int kind = datagram[SEAL_MAGIC.length];
+            int code = datagram[ID_BYTES];
+            CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(SEAL_MAGIC.length + 1));
+            if (session != null && kind == CipherSession.REPLY_KIND) {
+                byte[] reply = session.decrypt(datagram);
+                return reply == null ? null : Wire.reply(reply, reply.length, server);
+            }
+            // With the command of a request, it is no reset but a reflection.
+            if (session == null || kind != CipherSession.CLIENT_KIND || code == CipherSession.COMMAND) {
+                return null;
+            }
+            end(session);
+            byte[] rest = Arrays.copyOfRange(datagram, ID_BYTES + 1, datagram.length);
+            return code == ENCRYPTION_REQUIRED ? refusal(rest, server) : null;
+        }
+
+        private static Reply refusal(byte[] plaintext, String server) {
+            Reply reply = Wire.reply(plaintext, plaintext.length, server);
+            if (reply == null || isPlaintextRefusal(reply.status)) {
+                return reply;
+            }
+            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || REFUSALS.containsKey(reply.status);
+            reply.status = CANNOT_ENCRYPT;
+            return reply.isFromOldNode ? reply : null;
+        }
+    }
+
+    /** The keys and counters for the datagrams between one socket and one node. */
+    static final class CipherSession {
+        static final byte CLIENT_KIND = 3;
+        static final byte REPLY_KIND = 5;
+        static final byte COMMAND = 0x2a;
+        private static final int PREFIX_BYTES = 41;
+        static final int REQUEST_HEAD_BYTES = PREFIX_BYTES + 2 * Integer.BYTES;
+        private static final int REPLY_HEAD_BYTES = ID_BYTES + 1 + Integer.BYTES;
+        /** A reply that this many others have overtaken may be dropped. */
+        private static final int REPLAY_WINDOW = 1_024;
+
+        final long id;
+        final SocketAddress node;
+        final long openedAtMs;
+        int sent;
+        private final byte[] prefix;
+        private final Gcm requests;
+        private final Gcm replies;
+        /** The highest accepted reply counter for each remainder modulo the window; unsigned. */
+        private final int[] received = new int[REPLAY_WINDOW];
+
+        /** The 16 random bytes must be new. */
+        CipherSession(Secret secret, byte[] random, byte[] cookie, SocketAddress node, long openedAtMs) {
+            this.node = node;
+            this.openedAtMs = openedAtMs;
+            id = ByteBuffer.wrap(random).getLong();
+            prefix = ByteBuffer.allocate(PREFIX_BYTES).put(SEAL_MAGIC).put(CLIENT_KIND).putLong(id).put(COMMAND)
+                .put(random, Long.BYTES, Long.BYTES).put(cookie).array();
+            requests = new Gcm(secret.derive("request", prefix));
+            replies = new Gcm(secret.derive("reply", prefix));
+        }
+
+        byte[] encrypt(byte[] request, long now) {
+            int ageMs = (int) (now - openedAtMs);
+            byte[] head = ByteBuffer.allocate(REQUEST_HEAD_BYTES).put(prefix).putInt(++sent).putInt(ageMs).array();
+            byte[] body = requests.encrypt(sent, head, request);
+            return ByteBuffer.allocate(head.length + body.length).put(head).put(body).array();
+        }
+
+        /** Returns null unless the reply is authentic and new. */
+        byte[] decrypt(byte[] datagram) {
+            if (datagram.length < REPLY_HEAD_BYTES + Gcm.TAG_BYTES) {
+                return null;
+            }
+            ByteBuffer input = ByteBuffer.wrap(datagram);
+            int counter = input.getInt(REPLY_HEAD_BYTES - Integer.BYTES);
+            int slot = Integer.remainderUnsigned(counter, REPLAY_WINDOW);
+            if (Integer.compareUnsigned(counter, received[slot]) <= 0) {
+                return null;
+            }
+            byte[] head = take(input, REPLY_HEAD_BYTES);
+            byte[] reply = replies.decrypt(Integer.toUnsignedLong(counter), head, take(input, input.remaining()));
+            received[slot] = reply == null ? received[slot] : counter;
+            return reply;
         }
     }
 
@@ -2113,6 +2390,8 @@ public final class Violet implements AutoCloseable {
         final String server;
         /** It answers an item command, so the value starts with metadata. */
         boolean isItem;
+        /** It is the plaintext with which an older release answers a hello. */
+        boolean isFromOldNode;
 
         Reply(byte[] id, String server) {
             this.id = id;
@@ -2358,7 +2637,7 @@ public final class Violet implements AutoCloseable {
                 identify(request, newId());
             }
             boolean needsFragments = isLimited && command.code == ITEM
-                && datagramBytesMax < SEAL_BYTES + ENVELOPE_BYTES_MAX + command.field.length;
+                && datagramBytesMax < protectionBytes + ENVELOPE_BYTES_MAX + command.field.length;
             if (ITEM_VALUE_BYTES_MAX < command.valueBytes() || needsFragments && streamsFromMs <= nowMs()) {
                 streams.add(request);
             } else {
@@ -2469,7 +2748,8 @@ public final class Violet implements AutoCloseable {
             request.scheduleStartMs = NEVER;
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
-            if (!hasBatchReply && request.command.code <= REMOVE && !request.mayHaveExecuted) {
+            boolean isViolet = hasBatchReply || secret != null;
+            if (!isViolet && request.command.code <= REMOVE && !request.mayHaveExecuted) {
                 identify(request, newId());
             }
             datagrams.requeue(List.of(request), true);
@@ -2698,7 +2978,8 @@ public final class Violet implements AutoCloseable {
 
         Datagrams(Engine engine) throws IOException {
             this.engine = engine;
-            channel = new Channel(engine.selector, engine.mac);
+            Encryption encryption = secret == null ? null : new Encryption(secret, sessionDatagramsMax);
+            channel = new Channel(engine.selector, engine.mac, encryption);
         }
 
         void resetWindow() {
@@ -2776,7 +3057,7 @@ public final class Violet implements AutoCloseable {
         private List<Request> select(Deque<Request> lane, long now) {
             List<Request> selected = new ArrayList<>();
             // The seal is always allowed for, because a refused batch is resent as it is.
-            int room = engine.datagramBytesMax - SEAL_BYTES - ENVELOPE_BYTES_MAX - (2 + PIECES_KEY.length);
+            int room = engine.datagramBytesMax - protectionBytes - ENVELOPE_BYTES_MAX - (2 + PIECES_KEY.length);
             int replyRoom = Math.min(BATCH_BYTES_MAX, windowBytes);
             boolean fits = true;
             while (fits && !lane.isEmpty() && selected.size() < BATCH_REQUESTS_MAX) {
@@ -2893,12 +3174,14 @@ public final class Violet implements AutoCloseable {
                 }
                 byte[] bytes = channel.buffer.array();
                 int length = channel.buffer.position();
-                if (length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
+                if (secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
                     // "Unknown command" from a node without access control.
                     channel.grants.remove(sender);
                     continue;
                 }
-                Reply reply = Wire.reply(bytes, length, Servers.joined(sender.getAddress(), sender.getPort()));
+                String server = Servers.joined(sender.getAddress(), sender.getPort());
+                Reply reply = secret == null ? Wire.reply(bytes, length, server)
+                    : channel.encryption.receive(Arrays.copyOf(bytes, length), server);
                 if (reply != null) {
                     onReply(reply, sender);
                 }
@@ -2942,10 +3225,17 @@ public final class Violet implements AutoCloseable {
             for (Server asked : first.servers) {
                 server = asked.address.equals(sender) ? asked : server;
             }
+            if (refusal.isFromOldNode && channel.encryption.hasSession(server.address, nowMs())) {
+                // No hello awaits this answer.
+                return;
+            }
             // Each timeout sent up to two more copies, whose refusals may all arrive now.
             if (flight.challenges < CHALLENGES_MAX + 2 * first.timeouts && channel.accept(refusal, server, nowMs())) {
                 flight.challenges++;
                 send(flight, server);
+            } else if (secret != null && refusal.status == ENCRYPTION_REQUIRED) {
+                // These may be duplicates while the reply is on its way, so the retry schedule decides.
+                engine.sendError = new ProtocolException(server.name + " did not accept an encryption session");
             } else {
                 flight.remaining().forEach(request -> engine.onAnswer(request, refusal));
             }
@@ -3166,6 +3456,8 @@ public final class Violet implements AutoCloseable {
         boolean isSlow;
         /** A server has streams, but was full or lost the connection. */
         boolean isWorthRetrying;
+        /** The last stream that broke was closed without a greeting, as older releases do. */
+        boolean hasMetOldNode;
         String failure = "no greeting arrived in time";
     }
 
@@ -3277,11 +3569,14 @@ public final class Violet implements AutoCloseable {
         private void fallBack(Request request) {
             detach(request);
             request.streamFailure = "no TCP stream could be opened (" + request.transfer.failure + ")";
+            boolean cannotEncrypt = secret != null && request.transfer.hasMetOldNode;
             request.transfer = null;
             int bytes = request.command.valueBytes();
             if (ITEM_VALUE_BYTES_MAX < bytes) {
-                engine.fail(request, new VioletException("the value has " + bytes + " bytes; more than "
-                    + ITEM_VALUE_BYTES_MAX + " need a stream, but " + request.streamFailure, null));
+                String why = "the value has " + bytes + " bytes; more than " + ITEM_VALUE_BYTES_MAX
+                    + " need a stream, but " + request.streamFailure;
+                engine.fail(request,
+                    cannotEncrypt ? new RefusedException(CANNOT_ENCRYPT, why) : new VioletException(why, null));
                 return;
             }
             streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
@@ -3384,6 +3679,10 @@ public final class Violet implements AutoCloseable {
         private void onGreeting(Stream stream, int status) throws IOException {
             if (status == Status.OVERLOAD) {
                 throw new ProtocolException("it has too many streams, or is stopping");
+            } else if (status == CLIENT_KEY_REQUIRED && secret != null) {
+                stream.encrypt(secret);
+            } else if (status == Status.SUCCESS && secret != null) {
+                onHandshakeEnd(stream, CANNOT_ENCRYPT);
             } else if (status == CLIENT_KEY_REQUIRED && engine.mac != null) {
                 stream.prove(engine.mac);
             } else {
@@ -3391,7 +3690,10 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void onHandshakeEnd(Stream stream, int status) {
+        private void onHandshakeEnd(Stream stream, int status) throws ProtocolException {
+            if (secret != null && status != Status.SUCCESS && !isPlaintextRefusal(status)) {
+                throw new ProtocolException("it sent a plaintext result");
+            }
             if (status != Status.SUCCESS) {
                 close(stream);
                 stream.requests().forEach(one -> engine.fail(one, new RefusedException(stream.server.name, status)));
@@ -3409,7 +3711,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void onReply(Stream stream, Reply reply) {
+        private void onReply(Stream stream, Reply reply) throws ProtocolException {
             Request request = engine.pending.get(engine.requestId(reply));
             if (stream.phase == Phase.PROVING) {
                 onHandshakeEnd(stream, reply.status);
@@ -3444,6 +3746,7 @@ public final class Violet implements AutoCloseable {
             for (Request request : stream.requests()) {
                 detach(request);
                 request.transfer.failure = stream.server.name + ": " + why;
+                request.transfer.hasMetOldNode = isOld;
                 request.transfer.isWorthRetrying |= stream.greetedAtMs != NEVER;
                 dispatch(request);
             }
@@ -3489,10 +3792,56 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The steps of opening a stream. Only a node with a client key asks for the proof. */
+    /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
     private enum Phase { CONNECTING, GREETING, PROVING, READY }
 
-    /** One TCP connection, with its framing and signatures. */
+    /** The keys of an encrypted stream. A message's number in its direction is its nonce. */
+    static final class StreamCipher {
+        private static final int OPENING_LENGTH = -1;
+
+        /** The client's first message. */
+        final byte[] opening;
+        private final Gcm requests;
+        private final Gcm replies;
+        private long sent;
+        private long received;
+
+        /** The random bytes must be new. */
+        StreamCipher(Secret secret, byte[] greeting, byte[] random) {
+            byte[] context = ByteBuffer.allocate(greeting.length + random.length).put(greeting).put(random).array();
+            requests = new Gcm(secret.derive("stream request", context));
+            replies = new Gcm(secret.derive("stream reply", context));
+            byte[] length = lengthField(OPENING_LENGTH);
+            opening = ByteBuffer.allocate(Stream.HEAD_BYTES + random.length)
+                .put(length).put(requests.encrypt(sent++, length, new byte[0])).put(random).array();
+        }
+
+        /** Encrypts a request frame in place, and fills in its tag. */
+        ByteBuffer encrypt(byte[] frame) {
+            byte[] body = Arrays.copyOfRange(frame, Stream.HEAD_BYTES, frame.length);
+            byte[] encrypted = requests.encrypt(sent++, lengthField(body.length), body);
+            return ByteBuffer.wrap(frame).position(Integer.BYTES)
+                .put(encrypted, body.length, Gcm.TAG_BYTES).put(encrypted, 0, body.length).flip();
+        }
+
+        /** Decrypts a reply from its tag on. */
+        ByteBuffer decrypt(byte[] message) throws ProtocolException {
+            int length = message.length - Gcm.TAG_BYTES;
+            byte[] tagLast = ByteBuffer.allocate(message.length)
+                .put(message, Gcm.TAG_BYTES, length).put(message, 0, Gcm.TAG_BYTES).array();
+            byte[] reply = replies.decrypt(received++, lengthField(length), tagLast);
+            if (reply == null) {
+                throw new ProtocolException("it sent a reply that does not decrypt");
+            }
+            return littleEndian(reply);
+        }
+
+        private static byte[] lengthField(int length) {
+            return littleEndian(new byte[Integer.BYTES]).putInt(length).array();
+        }
+    }
+
+    /** One TCP connection, with its framing and its signatures or encryption. */
     private static final class Stream {
         private static final byte[] MAGIC = {'V', 'l', 't', 'S'};
         private static final int NONCE_BYTES = 16;
@@ -3526,9 +3875,11 @@ public final class Violet implements AutoCloseable {
         private ByteBuffer output = ByteBuffer.wrap(MAGIC);
         /** Has the exact size of what comes next: the greeting, a length or a reply. */
         private ByteBuffer input = littleEndian(new byte[GREETING_BYTES]);
-        private byte[] nonce;
+        private byte[] greeting;
         private Mac mac;
         private long signed;
+        /** Null unless the client encrypts. */
+        private StreamCipher cipher;
 
         Stream(Server server, Selector selector) throws IOException {
             this.server = server;
@@ -3600,26 +3951,28 @@ public final class Violet implements AutoCloseable {
                 return null;
             }
             ByteBuffer message = input.flip();
+            // The reply to the opening is the last plaintext.
+            boolean isEncrypted = cipher != null && phase == Phase.READY;
             if (message.capacity() != Integer.BYTES) {
                 input = littleEndian(new byte[Integer.BYTES]);
-                return message;
+                return isEncrypted ? cipher.decrypt(message.array()) : message;
             }
             int length = message.getInt();
             if (length <= ID_BYTES || REPLY_BYTES_MAX < length) {
                 throw new ProtocolException("it sent a malformed reply");
             }
-            input = littleEndian(new byte[length]);
+            input = littleEndian(new byte[(isEncrypted ? Gcm.TAG_BYTES : 0) + length]);
             return null;
         }
 
         /** Returns the greeting's status. */
-        int acceptGreeting(ByteBuffer greeting) throws IOException {
-            if (!Arrays.equals(take(greeting, MAGIC.length), MAGIC)) {
+        int acceptGreeting(ByteBuffer message) throws IOException {
+            if (!Arrays.equals(take(message, MAGIC.length), MAGIC)) {
                 throw new ProtocolException("another program has this TCP port");
             }
-            int status = greeting.get() & 0xff;
-            valueBytesMax = Integer.toUnsignedLong(greeting.getInt());
-            nonce = take(greeting, NONCE_BYTES);
+            int status = message.get() & 0xff;
+            valueBytesMax = Integer.toUnsignedLong(message.getInt());
+            greeting = message.array();
             greetedAtMs = nowMs();
             return status;
         }
@@ -3630,6 +3983,12 @@ public final class Violet implements AutoCloseable {
             output = sign(new byte[HEAD_BYTES]);
         }
 
+        void encrypt(Secret secret) {
+            cipher = new StreamCipher(secret, greeting, randomBytes(NONCE_BYTES));
+            phase = Phase.PROVING;
+            output = ByteBuffer.wrap(cipher.opening);
+        }
+
         /** Makes a request the output, which must be empty. */
         void send(Request request, long startByMs) {
             unsent.remove(request);
@@ -3637,13 +3996,13 @@ public final class Violet implements AutoCloseable {
             int length = ID_BYTES + Integer.BYTES + request.command.field.length;
             ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
             frame.put(request.id.array()).putInt((int) (startByMs - greetedAtMs)).put(request.command.field);
-            output = sign(frame.array());
+            output = cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array());
         }
 
         private ByteBuffer sign(byte[] frame) {
             if (mac != null) {
                 mac.update(MAGIC);
-                mac.update(nonce);
+                mac.update(greeting, GREETING_BYTES - NONCE_BYTES, NONCE_BYTES);
                 mac.update(littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
                 mac.update(frame, HEAD_BYTES, frame.length - HEAD_BYTES);
                 System.arraycopy(mac.doFinal(), 0, frame, Integer.BYTES, MAC_BYTES);
@@ -4674,6 +5033,7 @@ public final class Violet implements AutoCloseable {
             "Usage: java Violet.java [OPTIONS] get KEY | put KEY [VALUE] | remove KEY",
             "  --servers LIST          a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]",
             "  --client-key-file FILE  the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]",
+            "  --encrypt               encrypt requests and replies with that key",
             "  --deadline-ms N         hard time limit of the call, in milliseconds",
             "Without a VALUE, put reads standard input.",
             "Exit codes: 0 done, 1 no such key, 2 bad argument or file, 3 no answer, 4 refused.");
@@ -4682,6 +5042,7 @@ public final class Violet implements AutoCloseable {
             "--servers", System.getenv().getOrDefault("VIOLET_SERVERS", ""),
             "--client-key-file", System.getenv().getOrDefault("VIOLET_CLIENT_KEY_FILE", "")));
         private final List<String> words = new ArrayList<>();
+        private boolean isEncrypting;
 
         static int run(String[] arguments) {
             try {
@@ -4734,6 +5095,9 @@ public final class Violet implements AutoCloseable {
                 } else if (argument.equals("--")) {
                     words.addAll(arguments);
                     arguments.clear();
+                } else if (flag[0].equals("--encrypt")) {
+                    require(flag.length == 1, "--encrypt takes no value");
+                    isEncrypting = true;
                 } else if (argument.startsWith("--")) {
                     require(flag[0].matches("--(servers|client-key-file|deadline-ms)"), "unknown option " + flag[0]);
                     require(flag.length == 2 || !arguments.isEmpty(), flag[0] + " needs a value");
@@ -4746,7 +5110,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private Options options() {
-            Options options = new Options();
+            Options options = new Options().encrypt(isEncrypting);
             if (!flags.get("--client-key-file").isEmpty()) {
                 options.clientKeyFile(Path.of(flags.get("--client-key-file")));
             }

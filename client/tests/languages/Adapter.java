@@ -19,7 +19,7 @@ import java.util.stream.Collectors;
 /**
  * Connects the Java client to the conformance driver: each line of input is a call, and each line of output its result.
  *
- * <pre>java Adapter blocking|async SERVERS [deadline_ms=N] [datagram_bytes=N] [key_file=PATH]</pre>
+ * <pre>java Adapter blocking|async SERVERS [deadline_ms=N] [datagram_bytes=N] [key_file=PATH] [encrypt=true]</pre>
  */
 final class Adapter {
     private static final String SEPARATOR = " ; ";
@@ -52,6 +52,8 @@ final class Adapter {
                 return options.datagramBytes(Integer.parseInt(option[1]));
             case "key_file":
                 return options.clientKeyFile(Path.of(option[1]));
+            case "encrypt":
+                return options.encrypt(Boolean.parseBoolean(option[1]));
             default:
                 throw new AssertionError("unknown option " + option[0]);
         }
