@@ -8,6 +8,7 @@ mod choices;
 mod items;
 mod load;
 mod networks;
+mod ports;
 mod setting;
 mod strict;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub use choices::{
 pub use items::ItemConflict;
 pub use load::ConfigError;
 pub use networks::Networks;
+pub use ports::PortConflict;
 pub use setting::{Setting, UnknownSetting};
 pub use strict::StrictConflict;
 pub use value::{Label, Limits, OrAuto, SettingValue};
@@ -130,10 +132,10 @@ settings! {
     protocol "protocol": Protocol, "layout", "auto", ANY,
         "Client wire formats to accept: raw (2015 and 2016), protobuf (since 2017) or auto (both).";
     memcached "memcached": Option<SocketAddr>, "address", "", ANY,
-        "TCP address for memcached clients (text, binary and meta protocols); empty disables it. It has no authentication, \
-         so it conflicts with client-key-file. Implies format=2. The nodes of violet cluster take consecutive ports.";
+        "TCP address for memcached clients (text, binary and meta protocols); empty disables it. With client-key-file it \
+         needs memcached-auth-file or client certificates. Implies format=2. The nodes of violet cluster take consecutive ports.";
     memcached_connections "memcached-connections": usize, "connections", "1024", range(1, 65_536),
-        "Maximum memcached connections; further ones are closed. Each reserves 4 KiB of memory-mib.";
+        "Maximum memcached connections; further ones are closed. Each reserves 4 KiB of memory-mib, or 14 KiB with TLS.";
     memcached_flush "memcached-flush": Switch, "switch", "off", ANY,
         "Allow flush_all, which erases all keys of the cluster, even with when-full=refuse. It always needs admin-commands=open.";
     memcached_order "memcached-order": MemcachedOrder, "order", "barriers", ANY,
@@ -141,11 +143,13 @@ settings! {
          (barriers); only consecutive reads (full); or all with different keys (per-key). Strict mode implies full and \
          refuses the others.";
     memcached_tls "memcached-tls": TlsMode, "mode", "off", ANY,
-        "TLS on the memcached port: off, accept (TLS or plaintext) or require. Needs tls-cert-file.";
+        "TLS on the memcached port: off, accept (TLS or plaintext, for a rollout) or require. Needs tls-cert-file.";
     memcached_auth_file "memcached-auth-file": Option<PathBuf>, "file", "", ANY,
-        "File with one USER:PASSWORD per line, with which memcached clients must log in.";
+        "File with one USER:PASSWORD per line, with which memcached clients must log in (SASL PLAIN, or the text login \
+         of memcached -Y). It is reloaded when it changes.";
     memcached_read_only_auth_file "memcached-read-only-auth-file": Option<PathBuf>, "file", "", ANY,
-        "File with further USER:PASSWORD lines, for memcached clients that cannot write. Needs memcached-auth-file.";
+        "File with further USER:PASSWORD lines, for memcached clients that may only read. It is reloaded when it changes. \
+         Needs memcached-auth-file.";
     format "format": RecordFormat, "format", "auto", ANY,
         "Record format; items (long keys, expiry, conditions, counters) need 2. With auto, a new cluster has items and an \
          upgraded one keeps its format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
@@ -296,13 +300,14 @@ settings! {
     metrics_token_file "metrics-token-file": Option<PathBuf>, "file", "", ANY,
         "File with a second token, which can read metrics and statistics but cannot start a profile. Needs admin-token-file.";
     admin_tls "admin-tls": TlsMode, "mode", "off", ANY,
-        "TLS on the admin port: off, accept (TLS or plaintext) or require. Needs tls-cert-file.";
+        "TLS on the admin port: off, accept (TLS or plaintext, for a rollout) or require. Needs tls-cert-file.";
     tls_cert_file "tls-cert-file": Option<PathBuf>, "file", "", ANY,
         "PEM file with the certificate chain of the memcached and admin ports. It is reloaded when it changes.";
     tls_key_file "tls-key-file": Option<PathBuf>, "file", "", ANY,
-        "PEM file with the private key of tls-cert-file.";
+        "PEM file with the unencrypted private key of tls-cert-file. It is reloaded when it changes.";
     tls_client_ca_file "tls-client-ca-file": Option<PathBuf>, "file", "", ANY,
-        "PEM file with the CAs that must have issued a TLS client's certificate. If empty, clients need none.";
+        "PEM file with the CAs that must have issued a TLS client's certificate. If empty, clients need none. Health \
+         checks are exempt. It is reloaded when it changes.";
     legacy_metrics "legacy-metrics": Switch, "switch", "on", ANY,
         "Also expose each counter in /metrics under its legacy name, without labels or the _total suffix.";
 }

@@ -7,10 +7,6 @@ use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum ItemConflict {
-    #[error(
-        "memcached: its clients cannot authenticate, so the port would bypass client-key-file; remove one of the two"
-    )]
-    ClientKey,
     #[error("when-full: evict drops keys without agreement, which consistency=strict does not allow")]
     StrictEviction,
     #[error("when-full: evict applies to memory only; use values=memory")]
@@ -30,7 +26,6 @@ impl Config {
         let (evicts, is_strict) =
             (self.when_full == WhenFull::Evict, self.consistency == Consistency::Strict);
         let conflicts = [
-            (self.memcached.is_some() && self.client_key_file.is_some(), ItemConflict::ClientKey),
             (evicts && is_strict, ItemConflict::StrictEviction),
             (evicts && self.values == Values::Disk, ItemConflict::EvictionFromDisk),
             (self.memcached_flush == Switch::On && is_strict, ItemConflict::StrictFlush),
@@ -81,10 +76,6 @@ mod tests {
         };
         let (evict, strict) = (("when-full", "evict"), ("consistency", "strict"));
         assert_eq!(check(&[("memcached", "127.0.0.1:1"), evict]), None);
-        assert_eq!(
-            check(&[("memcached", "127.0.0.1:1"), ("client-key-file", "key")]),
-            Some(ItemConflict::ClientKey)
-        );
         assert_eq!(check(&[evict, strict]), Some(ItemConflict::StrictEviction));
         assert_eq!(check(&[evict, ("values", "disk")]), Some(ItemConflict::EvictionFromDisk));
         assert_eq!(check(&[("memcached-flush", "on"), strict]), Some(ItemConflict::StrictFlush));

@@ -77,6 +77,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "accepted-key-file",
             "admin",
             "admin-token-file",
+            "metrics-token-file",
             "log",
             "log-level",
             "log-requests",
@@ -115,7 +116,18 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "partitions-log2",
         ],
     ),
-    ("Memcached port", &["memcached", "memcached-connections", "memcached-flush", "memcached-order"]),
+    (
+        "Memcached port",
+        &[
+            "memcached",
+            "memcached-connections",
+            "memcached-flush",
+            "memcached-order",
+            "memcached-auth-file",
+            "memcached-read-only-auth-file",
+        ],
+    ),
+    ("TLS", &["memcached-tls", "admin-tls", "tls-cert-file", "tls-key-file", "tls-client-ca-file"]),
     (
         "Limits",
         &[

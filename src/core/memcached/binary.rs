@@ -4,7 +4,9 @@ use super::output::OUTPUT_BYTES_MAX;
 use super::statistics::Topic;
 use super::text::oversized_removal;
 use super::transaction::Plan;
-use super::{Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, server_error};
+use super::{
+    Action, Options, Outcome, Parsed, READ_ONLY, State, Step, VERSION, expiry_of, flush_refusal, server_error,
+};
 use crate::replica::tokens::ItemToken;
 use violet_client::wire::item::{CONFLICT, Command, NAME_BYTES_MAX, Verb, number_of};
 use violet_client::{Status, Value};
@@ -12,7 +14,7 @@ use violet_client::{Status, Value};
 /// The first byte of a request.
 pub(super) const REQUEST: u8 = 0x80;
 const RESPONSE: u8 = 0x81;
-const HEADER_BYTES: usize = 24;
+pub(super) const HEADER_BYTES: usize = 24;
 /// As the expiry of a counter: do not create it.
 const NO_CREATION: u32 = u32::MAX;
 
@@ -64,7 +66,7 @@ fn kind_of(opcode: u8) -> (Kind, bool) {
 }
 
 /// A big-endian number.
-fn number(bytes: &[u8]) -> u64 {
+pub(super) fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
@@ -76,11 +78,7 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
     let (key_bytes, extra_bytes, body_bytes) =
         (number(&header[2..4]) as usize, usize::from(header[4]), number(&header[8..12]) as usize);
     let ((kind, is_quiet), token) = (kind_of(header[1]), number(&header[16..]));
-    let style = Style {
-        opcode: header[1],
-        opaque: [header[12], header[13], header[14], header[15]],
-        has_token: token != 0,
-    };
+    let style = Style::of(header);
     let (value_at, end) = (HEADER_BYTES + extra_bytes + key_bytes, HEADER_BYTES + body_bytes);
     let step = |action| Step::new(action, super::Style::Binary(style), end);
     let refuse = |status, next| Step { consumed: HEADER_BYTES, next, ..step(Action::Answer(status)) };
@@ -138,7 +136,14 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
 }
 
 impl Style {
-    fn push(self, header: (u16, u64), parts @ [.., value]: [&[u8]; 3], out: &mut Vec<u8>) {
+    /// That of the request with this header.
+    #[inline]
+    pub(super) fn of(header: &[u8; HEADER_BYTES]) -> Self {
+        let opaque = [header[12], header[13], header[14], header[15]];
+        Self { opcode: header[1], opaque, has_token: number(&header[16..]) != 0 }
+    }
+
+    pub(super) fn push(self, header: (u16, u64), parts @ [.., value]: [&[u8]; 3], out: &mut Vec<u8>) {
         self.push_until_value(header, parts, out);
         out.extend_from_slice(value);
     }
@@ -214,6 +219,7 @@ pub(super) fn format(
         (_, Status::Malformed) => (4, "Invalid arguments"),
         (_, Status::UnknownCommand) => (0x81, "Unknown command"),
         (_, Status::OutOfSpace) => (0x82, "Out of memory"),
+        (_, READ_ONLY) => (0x20, server_error(READ_ONLY)),
         _ if *status == flush_refusal() => (0x20, "flush_all not allowed"),
         _ => (0x84, server_error(*status)),
     };

@@ -3,7 +3,9 @@
 //! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
 
 mod compound;
+mod login;
 
+use super::login::Login;
 use super::native::Stream;
 use super::order::Access;
 use super::output::Buffers;
@@ -11,7 +13,8 @@ use super::pipeline::Pipeline;
 use super::progress::Progress;
 use super::transaction::{Plan, Transaction};
 use super::{
-    Action, Options, Outcome, Room, State, Step, Tally, flush_refusal, parse, statistics, ttl_ms_of,
+    Action, Options, Outcome, READ_ONLY, Room, State, Step, Tally, flush_refusal, parse, read_only,
+    statistics, ttl_ms_of,
 };
 use crate::cluster::Turn;
 use crate::config::MemcachedOrder;
@@ -55,6 +58,10 @@ pub struct Connection {
     stream: Option<Box<Stream>>,
     /// Otherwise this selects the protocol.
     first_byte: Option<u8>,
+    /// Set until a client that must log in has done so.
+    login: Option<Box<Login>>,
+    login_failure: Option<&'static str>,
+    is_read_only: bool,
     state: State,
     input: Vec<u8>,
     /// The length that the input needs for the next step.
@@ -106,7 +113,8 @@ impl Connection {
     /// How many bytes [`Connection::receive`] takes now.
     #[must_use]
     pub fn wanted_bytes(&self, room: Room) -> usize {
-        let usual = if room == Room::Tight { CONNECTION_BYTES / 2 } else { INPUT_BYTES_MAX };
+        let usual =
+            if room == Room::Tight || self.awaits_login() { CONNECTION_BYTES / 2 } else { INPUT_BYTES_MAX };
         let lacks_memory = self.input.capacity() < self.needed && !room.allows(self.needed);
         // A value that waits for an earlier read must not take the room for that read's reply.
         let must_wait =
@@ -126,6 +134,11 @@ impl Connection {
         self.input.extend_from_slice(bytes);
     }
 
+    /// So many bytes have arrived that cannot be decrypted yet. They count as progress.
+    pub fn on_partial_record(&mut self, now: Instant, bytes: usize) {
+        self.progress.on_received(now, bytes);
+    }
+
     /// The client sends nothing more. The complete commands that it has sent still run.
     pub fn end_input(&mut self) {
         self.has_ended = true;
@@ -143,6 +156,9 @@ impl Connection {
         if self.expires_at() <= now {
             (self.state, self.pipeline) = (State::Closed, Pipeline::default());
         }
+        if self.awaits_login() && !self.log_in(outbox) {
+            return;
+        }
         let (input, mut consumed, mut name) = (std::mem::take(&mut self.input), 0, Vec::new());
         self.is_blocked = false;
         context.node.serve(now, outbox, |requests, turn| {
@@ -152,10 +168,15 @@ impl Connection {
             }
             while self.state != State::Closed && self.needed <= input.len() - consumed {
                 let rest = &input[consumed..];
-                let parsed = match &mut self.stream {
+                let mut parsed = match &mut self.stream {
                     Some(stream) => stream.parse(now, rest, context.options),
                     None => parse(self.state, self.first_byte.unwrap_or(0), rest, context.options, &mut name),
                 };
+                if self.is_read_only
+                    && let Ok(step) = &mut parsed
+                {
+                    read_only::restrict(step);
+                }
                 match parsed {
                     Err(needed) => self.needed = needed,
                     Ok(step) if self.start(&step, context, requests, turn, scratch) => {
@@ -283,6 +304,10 @@ impl Connection {
                 text = statistics::run(*topic, context, turn.now);
                 let value = Value { bytes: text.as_bytes(), version: 0 };
                 Outcome { status: Status::Success, reply: Reply { value, ..Reply::default() } }
+            }
+            Action::Answer(READ_ONLY) => {
+                turn.outbox.count(Metric::RefusedPrivilege);
+                READ_ONLY.into()
             }
             Action::Answer(status) => {
                 turn.outbox.count_many(

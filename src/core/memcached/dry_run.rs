@@ -1,8 +1,10 @@
 //! Runs the parsers and formatters without a node, for fuzzing.
 
-use super::{Action, Options, Outcome, State, Style, meta, parse};
+use super::login::{self, Login, Verdict};
+use super::{Action, Options, Outcome, Role, State, Style, Users, meta, parse, read_only};
 use crate::config::Config;
 use crate::time::Instant;
+use std::sync::Arc;
 use violet_client::Status;
 use violet_client::wire::item::{CONFLICT, Reply, key_of};
 
@@ -13,13 +15,60 @@ use violet_client::wire::item::{CONFLICT, Reply, key_of};
 /// If a parser makes no progress, or accepts a name or a value beyond the limits.
 #[must_use]
 pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
+    run_commands(input.first().copied().unwrap_or(0), input, chunk_bytes, Role::ReadWrite)
+}
+
+/// The same for a port with these users. Also returns the role with which the client has logged in.
+///
+/// # Panics
+/// Also if the login exceeds its buffer.
+#[must_use]
+pub fn dry_run_with_login(
+    input: &[u8],
+    chunk_bytes: usize,
+    users: Arc<Users>,
+) -> (Option<Role>, Vec<String>, Vec<u8>) {
+    let (mut login, mut output, mut consumed, mut needed) = (Login::new(users), Vec::new(), 0, 1);
+    for arrived in arrivals(input, chunk_bytes) {
+        while needed <= arrived - consumed {
+            let attempt = match login.step(input[0], &input[consumed..arrived], &mut output) {
+                Ok(attempt) => attempt,
+                Err(bytes) => {
+                    assert!(
+                        arrived - consumed < bytes && bytes <= login::INPUT_BYTES_MAX,
+                        "it needs {bytes} bytes"
+                    );
+                    needed = bytes;
+                    continue;
+                }
+            };
+            assert!(0 < attempt.consumed, "it makes no progress");
+            (consumed, needed) = (consumed + attempt.consumed, 1);
+            if let Verdict::Accepted(role) = attempt.verdict {
+                let (commands, replies) = run_commands(input[0], &input[consumed..], chunk_bytes, role);
+                return (Some(role), commands, [output, replies].concat());
+            }
+            if attempt.is_last {
+                return (None, Vec::new(), output);
+            }
+        }
+    }
+    (None, Vec::new(), output)
+}
+
+/// The length of the input after each chunk.
+fn arrivals(input: &[u8], chunk_bytes: usize) -> impl Iterator<Item = usize> {
+    (0..input.len()).step_by(chunk_bytes).map(move |at| input.len().min(at + chunk_bytes))
+}
+
+fn run_commands(first_byte: u8, input: &[u8], chunk_bytes: usize, role: Role) -> (Vec<String>, Vec<u8>) {
     // A low limit lets short inputs exceed it.
     let options = Options { value_bytes_max: 100, ..Options::new(&Config::default(), Instant::ZERO, 0) };
     let (mut commands, mut output, mut name) = (Vec::new(), Vec::new(), Vec::new());
     let (mut state, mut consumed, mut needed, mut idle_steps) = (State::Command, 0, 1, 0);
-    for arrived in (0..input.len()).step_by(chunk_bytes).map(|at| input.len().min(at + chunk_bytes)) {
+    for arrived in arrivals(input, chunk_bytes) {
         while state != State::Closed && needed <= arrived - consumed {
-            let step = match parse(state, input[0], &input[consumed..arrived], &options, &mut name) {
+            let mut step = match parse(state, first_byte, &input[consumed..arrived], &options, &mut name) {
                 Ok(step) => step,
                 Err(bytes) => {
                     assert!(arrived - consumed < bytes && bytes <= 4_096, "it needs {bytes} bytes");
@@ -27,6 +76,9 @@ pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
                     continue;
                 }
             };
+            if role == Role::ReadOnly {
+                read_only::restrict(&mut step);
+            }
             idle_steps = if step.consumed == 0 { idle_steps + 1 } else { 0 };
             assert!(idle_steps <= 3, "it makes no progress");
             (state, consumed, needed) = (step.next, consumed + step.consumed, 1);

@@ -20,6 +20,8 @@ const OPAQUE_BYTES_MAX: usize = 32;
 pub(super) struct Style {
     pub(super) verb: Verb,
     has_token: bool,
+    /// It is a read that wins the lease of a stale item.
+    pub(super) may_win: bool,
     /// The read has won the item's lease.
     pub(super) has_won: bool,
 }
@@ -76,6 +78,7 @@ pub(super) fn parse<'a>(
             let style = super::Style::Meta(Style {
                 verb: command.verb,
                 has_token: command.token != 0,
+                may_win: command.verb == Verb::Get,
                 has_won: false,
             });
             Step {
@@ -221,7 +224,7 @@ fn verb_of_mode(verb: Verb, mode: &[u8]) -> Option<Verb> {
 
 /// `arguments` are those of the request: the key, for `ms` a length, and the flags.
 pub(super) fn format(
-    Style { verb, has_token, has_won }: Style,
+    Style { verb, has_token, has_won, .. }: Style,
     arguments: &[u8],
     outcome @ Outcome { status, reply }: &Outcome<'_>,
     out: &mut Vec<u8>,

@@ -8,6 +8,7 @@
 mod binary;
 mod connection;
 mod dry_run;
+mod login;
 mod merge;
 mod meta;
 mod native;
@@ -15,21 +16,24 @@ mod order;
 mod output;
 mod pipeline;
 mod progress;
+mod read_only;
 pub mod room;
 mod slot;
 mod statistics;
 mod tally;
 mod text;
 mod transaction;
+mod users;
 mod window;
 
 pub use connection::{Connection, Context};
-pub use dry_run::dry_run;
+pub use dry_run::{dry_run, dry_run_with_login};
 pub use output::Buffers;
 pub use room::Room;
 pub use tally::Tally;
+pub use users::{Role, Users, UsersError};
 
-use crate::config::{Config, MemcachedOrder, WhenFull};
+use crate::config::{Config, MemcachedOrder, TlsMode, WhenFull};
 use crate::replica::tokens::ItemToken;
 use crate::requests::shared::items::Outcome;
 use crate::time::{Duration, Instant};
@@ -46,6 +50,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Two statuses that never leave the port: a member lacks the command, and a transaction has given up.
 const OLD_MEMBER: Status = Status::Other(0x7e);
 const CONTENDED: Status = Status::Other(0x7f);
+/// A third such status: the user may not write.
+const READ_ONLY: Status = Status::Other(0x7d);
 
 /// The settings of all connections.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +65,8 @@ pub struct Options {
     address: Option<SocketAddr>,
     connections_max: usize,
     evicts: bool,
+    has_login: bool,
+    has_tls: bool,
 }
 
 impl Options {
@@ -77,6 +85,8 @@ impl Options {
             address: config.memcached,
             connections_max: config.memcached_connections,
             evicts: config.when_full == WhenFull::Evict,
+            has_login: config.memcached_auth_file.is_some(),
+            has_tls: config.memcached_tls != TlsMode::Off,
         }
     }
 }
@@ -171,8 +181,7 @@ impl Style {
     /// Whether a hit with this token must try to win the item's lease before it is reported.
     #[inline]
     fn claims(self, token: u64) -> bool {
-        matches!(self, Self::Meta(style) if style.verb == Verb::Get)
-            && ItemToken::decode(token).offers_lease()
+        matches!(self, Self::Meta(style) if style.may_win) && ItemToken::decode(token).offers_lease()
     }
 
     /// Appends the reply.
@@ -254,6 +263,7 @@ fn server_error(status: Status) -> &'static str {
         Status::Overload => "timeout; the command may or may not have been executed",
         NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
         OLD_MEMBER => "not executed, because a member runs an older release that lacks one of these flags",
+        READ_ONLY => "this user is read-only",
         CONTENDED => "not executed, because the item keeps changing",
         _ => "the command may have been executed, but its result is unknown",
     }

@@ -125,7 +125,9 @@ impl Report<'_> {
         self.push("flush_enabled", if options.allows_flush { "yes" } else { "no" });
         self.push("binding_protocol", "auto-negotiate");
         self.push("cas_enabled", "yes");
-        for name in ["auth_enabled_sasl", "ssl_enabled", "detail_enabled", "dump_enabled", "lru_crawler"] {
+        self.push("auth_enabled_sasl", if options.has_login { "yes" } else { "no" });
+        self.push("ssl_enabled", if options.has_tls { "yes" } else { "no" });
+        for name in ["detail_enabled", "dump_enabled", "lru_crawler"] {
             self.push(name, "no");
         }
     }
@@ -142,7 +144,7 @@ impl Report<'_> {
         }
     }
 
-    /// The port has no authentication, so it does not list its other clients.
+    /// A client does not learn the addresses of the others.
     fn listener(&mut self) {
         if let Some(address) = self.context.options.address {
             self.push("0:addr", format_args!("tcp:{address}"));

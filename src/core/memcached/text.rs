@@ -4,7 +4,8 @@ use super::output::OUTPUT_BYTES_MAX;
 use super::statistics::Topic;
 use super::transaction::Plan;
 use super::{
-    Action, Options, Outcome, Parsed, State, Step, VERSION, expiry_of, flush_refusal, meta, server_error,
+    Action, Options, Outcome, Parsed, READ_ONLY, State, Step, VERSION, expiry_of, flush_refusal, meta,
+    server_error,
 };
 use crate::replica::tokens::ItemToken;
 use smallvec::SmallVec;
@@ -303,7 +304,8 @@ pub(super) fn push_line(parts: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 pub(super) fn push_error(status: Status, out: &mut Vec<u8>) {
-    push_line(&[b"SERVER_ERROR ", server_error(status).as_bytes()], out);
+    let kind = if status == READ_ONLY { b"CLIENT_ERROR " } else { b"SERVER_ERROR " };
+    push_line(&[kind, server_error(status).as_bytes()], out);
 }
 
 pub(super) fn format(

@@ -5,7 +5,7 @@
 //! docs/internals/storage.md.
 
 use super::{PROCESS_BYTES, RECORDS_SHARE};
-use crate::config::{Config, OrAuto, Values};
+use crate::config::{Config, OrAuto, TlsMode, Values};
 
 const MIB: usize = 1024 * 1024;
 /// The stack, outbox and allocator heap of a worker under load.
@@ -31,6 +31,10 @@ const READERS: usize = 4;
 const READERS_BYTES: usize = 2 * MIB;
 /// The buffers that a memcached connection may always have.
 pub const CONNECTION_BYTES: usize = 4 * 1024;
+/// The keys, the protocol state and the smallest receive buffer of a TLS connection.
+const TLS_CONNECTION_BYTES: usize = 10 * 1024;
+/// The unfinished TLS handshakes of one port: 64 of the largest size.
+const TLS_HANDSHAKES_BYTES: usize = 64 * 40 * 1024;
 /// The default worker count reserves at most this fraction (1/n) of the memory.
 const DEFAULT_WORKERS_SHARE: usize = 16;
 /// The least memory that the reservation must leave for records: two chunks.
@@ -98,7 +102,16 @@ pub(super) fn overhead_bytes(config: &Config) -> usize {
     PROCESS_BYTES
         + reserved_bytes(config)
         + connections
+        + tls_bytes(config)
         + if config.values == Values::Disk { READERS_BYTES } else { 0 }
+}
+
+fn tls_bytes(config: &Config) -> usize {
+    let of_port = |mode, connections| match mode {
+        TlsMode::Off => 0,
+        TlsMode::Accept | TlsMode::Require => connections * TLS_CONNECTION_BYTES + TLS_HANDSHAKES_BYTES,
+    };
+    of_port(config.memcached_tls, config.memcached_connections) + of_port(config.admin_tls, 0)
 }
 
 /// The default worker count: one less than the cores, because the listener needs one, and no more than the memory affords.
@@ -148,6 +161,9 @@ fn reserving_settings(config: &Config) -> String {
     let mut settings = format!("workers={}", config.workers);
     if config.memcached.is_some() {
         settings += &format!(", memcached-connections={}", config.memcached_connections);
+    }
+    if 0 < tls_bytes(config) {
+        settings += ", TLS";
     }
     if config.values == Values::Disk {
         settings += ", values=disk";
