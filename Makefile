@@ -267,7 +267,7 @@ model-check: ## Model-check strict mode's reconfiguration and the logs of backup
 	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
 	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 
-FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup memcached-text memcached-binary
+FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup memcached-text memcached-binary memcached-login credentials
 FUZZ_SECONDS ?= 60
 # Naming the host as --target keeps the instrumentation out of build scripts.
 FUZZ_TRIPLE = $(shell rustc --print host-tuple)

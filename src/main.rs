@@ -20,12 +20,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use violet::admin::access::{self, Token};
+use violet::admin::access;
 use violet::admin::{Admin, Options, profile as profiles};
 use violet::config::{AfterLeave, Config, SETTINGS, Setting};
 use violet::local_cluster;
 use violet::node::{Admission, Node};
 use violet::server::allocator::{self, Allocator};
+use violet::server::credentials::Credentials;
 use violet::server::logging::{log_format, request_log, stderr};
 use violet::server::{Clock, DRAIN_TIME_MAX, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
@@ -155,7 +156,8 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     // Signals that come from now on, and do not end it at once, wait for the loop below.
     let mut signals = Signals::new(heeded(&[SIGINT, SIGTERM, SIGHUP]))?;
-    let options = Options { token: token(config.admin_token_file.as_deref())?, data: config.data.clone() };
+    let credentials = Credentials::load(&config)?;
+    let options = Options::new(&config, &credentials)?;
     let admin = config.admin.map(|address| Admin::bind(address, options)).transpose()?;
     let progress = Startup::begin()?;
     if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {
@@ -175,7 +177,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     };
     progress.enter(Phase::Loading);
     let members = boot.members.clone();
-    let server = Server::start(&config, clock, boot)?;
+    let server = Server::start_with(&config, clock, boot, credentials)?;
     if let Some(admin) = &admin {
         admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());
@@ -206,11 +208,6 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     }
     server.stop();
     Ok(ExitCode::SUCCESS)
-}
-
-/// The token of an admin server, if it has one.
-fn token(file: Option<&Path>) -> Result<Option<Token>, Failure> {
-    file.map(Token::read).transpose().map_err(Failure::TokenSetting)
 }
 
 /// Waits until a seed admits this node or all have been silent for `silence`. The node is not ready while it is
@@ -478,7 +475,10 @@ fn profile_command() -> Command {
 
 fn profile(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let output: PathBuf = given(matches, "output");
-    let token = matches.get_one::<PathBuf>("admin-token-file").map(|file| access::word(file)).transpose()?;
+    let token = matches
+        .get_one::<PathBuf>("admin-token-file")
+        .map(|file| access::word("admin-token-file", file))
+        .transpose()?;
     let (node, seconds) = (given(matches, "node"), given(matches, "seconds"));
     let svg = profiles::fetch(node, seconds, matches.get_flag("system"), token.as_deref())?;
     std::fs::write(&output, svg).map_err(|error| Failure::File(output.clone(), error))?;

@@ -10,6 +10,7 @@ use violet::admin::profile::FetchError;
 use violet::config::ConfigError;
 use violet::local_cluster::ClusterError;
 use violet::server::StartError;
+use violet::server::credentials::CredentialsError;
 use violet::server::data::DataError;
 use violet::server::startup::BootError;
 
@@ -28,6 +29,8 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Data(#[from] DataError),
@@ -43,8 +46,6 @@ pub(crate) enum Failure {
     File(PathBuf, #[source] io::Error),
     #[error("{0}: {1}")]
     Home(PathBuf, #[source] HomeError),
-    #[error("admin-token-file: {0}")]
-    TokenSetting(#[source] TokenError),
     #[error("config: {reason}")]
     ConfigFile { reason: String },
     #[error("{0}: the variable is not UTF-8")]

@@ -3,7 +3,9 @@
 //!
 //! Invariant: no call blocks, and a connection with work left is in the ready list or has a deadline.
 
+use super::client_socket::ClientSocket;
 use super::job::Shared;
+use super::pending::Pending;
 use super::{Clock, drain, job_size};
 use crate::config::Config;
 use crate::memcached::room::{self, Holder};
@@ -15,8 +17,7 @@ use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use mio::net::TcpStream;
 use parking_lot::{Mutex, RwLock};
-use std::io::{ErrorKind, IoSlice, Read, Write};
-use std::net::Shutdown;
+use std::io::{ErrorKind, Read};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -43,11 +44,13 @@ pub(super) struct Connections {
     clock: Clock,
     /// Wakes the listener. It is set when that starts.
     pub(super) shared: OnceLock<Arc<Shared>>,
-    /// Lock order: a connection, then this or `ready`.
+    /// Lock order: a connection, then this or `ready`, then `pending`.
     pub(super) table: RwLock<Vec<Option<Arc<Entry>>>>,
     /// The open memcached connections, and the open client streams.
     pub(super) count: AtomicUsize,
     pub(super) stream_count: AtomicUsize,
+    /// The connections whose TLS handshake or login is in progress.
+    pending: Mutex<Pending>,
     /// Streams that the bulk thread has accepted, until the listener polls them.
     new_streams: Mutex<Vec<TcpStream>>,
     /// The connections that can proceed without an event of their socket.
@@ -77,7 +80,7 @@ pub(super) struct Entry {
     /// The [weight](job_size::of_turn) of its last turn with input, which predicts the next.
     weight: AtomicUsize,
     /// `None` when it is closed.
-    socket: Mutex<Option<(TcpStream, Connection)>>,
+    socket: Mutex<Option<(ClientSocket, Connection)>>,
 }
 
 /// One thread's buffers for serving connections.
@@ -100,7 +103,7 @@ impl Scratch {
 }
 
 impl Entry {
-    pub(super) fn new(id: u64, stream: TcpStream, connection: Connection) -> Self {
+    pub(super) fn new(id: u64, client: ClientSocket, connection: Connection) -> Self {
         Self {
             id,
             is_readable: false.into(),
@@ -109,7 +112,7 @@ impl Entry {
             deadline: u64::MAX.into(),
             held_bytes: 0.into(),
             weight: 1.into(),
-            socket: Mutex::new(Some((stream, connection))),
+            socket: Mutex::new(Some((client, connection))),
         }
     }
 
@@ -121,7 +124,7 @@ impl Entry {
     /// Reads at most once, and returns how many bytes.
     fn read(
         &self,
-        stream: &mut TcpStream,
+        client: &mut ClientSocket,
         connection: &mut Connection,
         room: Room,
         now: Instant,
@@ -131,12 +134,13 @@ impl Entry {
         if wanted == 0 || !self.is_readable.swap(false, SeqCst) {
             return 0;
         }
+        let wanted = client.read_bytes(wanted);
         input.resize(wanted.max(input.len()), 0);
-        match uninterrupted(|| stream.read(&mut input[..wanted])) {
+        match uninterrupted(|| client.stream.read(&mut input[..wanted])) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Ok(0) | Err(_) => connection.end_input(),
             Ok(bytes) => {
-                connection.receive(now, &input[..bytes]);
+                client.deliver(connection, now, &input[..bytes]);
                 self.is_readable.fetch_or(bytes == wanted || self.has_hung_up.load(SeqCst), SeqCst);
                 return bytes;
             }
@@ -160,6 +164,7 @@ impl Connections {
             table: RwLock::default(),
             count: 0.into(),
             stream_count: 0.into(),
+            pending: Mutex::default(),
             new_streams: Mutex::default(),
             ready: Mutex::default(),
             deadline: u64::MAX.into(),
@@ -189,21 +194,21 @@ impl Connections {
     /// Gives a connection one turn: reads, runs the commands and writes their replies. The caller flushes the outbox.
     pub(super) fn serve(&self, entry: &Arc<Entry>, outbox: &mut Outbox, scratch: &mut Scratch) {
         entry.is_queued.store(false, SeqCst);
-        let socket = &mut *entry.socket.lock();
-        let Some((stream, connection)) = socket else { return };
+        let mut socket = entry.socket.lock();
+        let Some((client, connection)) = &mut *socket else { return };
         let (now, connections) = (self.clock.now(), self.count.load(Relaxed));
-        let (mut received, mut sent) = (0, write(stream, connection, now));
+        let (mut received, mut sent) = (0, client.write(connection, now));
         for _ in 0..ROUNDS_PER_TURN_MAX {
             let (room, sends) = (self.room(), outbox.sends().len());
-            received += entry.read(stream, connection, room, now, &mut scratch.input);
+            received += entry.read(client, connection, room, now, &mut scratch.input);
             if room == Room::Ample {
                 connection.borrow_buffer(&mut scratch.lent);
             }
             let context = Context { node: &self.node, options: &self.options, connections, room };
             connection.advance(&context, now, outbox, &mut scratch.lent.value);
-            sent += write(stream, connection, now);
+            sent += client.write(connection, now);
             connection.return_buffer(&mut scratch.lent);
-            self.account(entry, connection.held_bytes());
+            self.account(entry, held_bytes(client, connection));
             // Only the caller can keep the outbox small.
             if sends < outbox.sends().len() || !entry.can_proceed(connection, self.room()) {
                 break;
@@ -213,7 +218,14 @@ impl Connections {
         if 0 < received {
             entry.weight.store(job_size::of_turn(received, sent), Relaxed);
         }
-        self.schedule(entry, socket, now);
+        let excess = if client.is_guarded() { self.review(entry, client, connection, now) } else { None };
+        self.schedule(entry, &mut socket, now);
+        drop(socket);
+        excess.into_iter().for_each(|id| self.displace(id, "too many large handshakes were in progress"));
+    }
+
+    fn entry(&self, id: u64) -> Option<Arc<Entry>> {
+        self.table.read().get(id as usize % (1 << INDEX_BITS))?.clone().filter(|entry| entry.id == id)
     }
 
     /// Passes replies of the node to the connection with this ID. The caller must [send](Self::send) its output.
@@ -224,14 +236,13 @@ impl Connections {
         datagrams: impl Iterator<Item = &'a [u8]>,
         outbox: &Outbox,
     ) -> Option<Arc<Entry>> {
-        let entry =
-            self.table.read().get(id as usize % (1 << INDEX_BITS))?.clone().filter(|entry| entry.id == id)?;
+        let entry = self.entry(id)?;
         let mut socket = entry.socket.lock();
-        let (_, connection) = socket.as_mut()?;
+        let (client, connection) = socket.as_mut()?;
         for datagram in datagrams {
             connection.on_reply(now, datagram, self.room()).count(outbox);
         }
-        self.account(&entry, connection.held_bytes());
+        self.account(&entry, held_bytes(client, connection));
         drop(socket);
         Some(entry)
     }
@@ -242,20 +253,22 @@ impl Connections {
     }
 
     /// Writes the output, then closes the connection or schedules its next turn.
-    fn settle(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
-        let Some((stream, connection)) = socket else { return };
-        write(stream, connection, now);
-        self.account(entry, connection.held_bytes());
+    fn settle(&self, entry: &Arc<Entry>, socket: &mut Option<(ClientSocket, Connection)>, now: Instant) {
+        let Some((client, connection)) = socket else { return };
+        client.write(connection, now);
+        self.account(entry, held_bytes(client, connection));
         self.schedule(entry, socket, now);
     }
 
     /// Closes the connection or schedules its next turn.
-    fn schedule(&self, entry: &Arc<Entry>, socket: &mut Option<(TcpStream, Connection)>, now: Instant) {
-        let Some((stream, connection)) = socket else { return };
-        if connection.is_finished() && !(self.is_draining() && drain::has_unsent(stream)) {
+    fn schedule(&self, entry: &Arc<Entry>, socket: &mut Option<(ClientSocket, Connection)>, now: Instant) {
+        let Some((client, connection)) = socket else { return };
+        if client.has_failed()
+            || (connection.is_finished() && !(self.is_draining() && drain::has_unsent(&client.stream)))
+        {
             return self.close_locked(entry, socket);
         }
-        let mut deadline = connection.deadline();
+        let mut deadline = connection.deadline().min(client.deadline());
         let room = self.room();
         if entry.can_proceed(connection, room) {
             if !entry.is_queued.swap(true, SeqCst) {
@@ -292,10 +305,12 @@ impl Connections {
         self.close_locked(entry, &mut entry.socket.lock());
     }
 
-    fn close_locked(&self, entry: &Entry, socket: &mut Option<(TcpStream, Connection)>) {
-        let Some((stream, connection)) = socket.take() else { return };
-        // The client may be gone already.
-        let _ = stream.shutdown(Shutdown::Write);
+    fn close_locked(&self, entry: &Entry, socket: &mut Option<(ClientSocket, Connection)>) {
+        let Some((client, connection)) = socket.take() else { return };
+        if client.is_guarded() {
+            self.pending.lock().remove(entry.id);
+        }
+        client.close();
         self.account(entry, 0);
         self.table.write()[entry.id as usize % (1 << INDEX_BITS)] = None;
         self.count_of(&connection).fetch_sub(1, Relaxed);
@@ -367,6 +382,49 @@ impl Connections {
     }
 }
 
+/// The limits on [pending](super::pending) connections.
+impl Connections {
+    /// Records a socket whose handshake or login is in progress. Returns a connection that must make room for it.
+    pub(super) fn note_pending(&self, id: u64, client: &ClientSocket) -> Option<u64> {
+        let (from, since) = client.pending()?;
+        self.pending.lock().insert(id, from.ip(), since, client.held_bytes())
+    }
+
+    /// The same after a turn, in which the client may have been admitted or run out of time.
+    #[inline(never)]
+    fn review(
+        &self,
+        entry: &Entry,
+        client: &mut ClientSocket,
+        connection: &mut Connection,
+        now: Instant,
+    ) -> Option<u64> {
+        let was_pending = client.pending().is_some();
+        client.review(connection, now);
+        if was_pending && client.pending().is_none() {
+            self.pending.lock().remove(entry.id);
+            self.account(entry, held_bytes(client, connection));
+        }
+        self.note_pending(entry.id, client)
+    }
+
+    /// Closes a pending connection for the sake of a new one. Returns whether there was any.
+    pub(super) fn displace_pending(&self) -> bool {
+        let id = self.pending.lock().pop();
+        id.inspect(|id| self.displace(*id, "a newer connection needed its place")).is_some()
+    }
+
+    /// Closes a connection, unless it has been admitted since it was chosen.
+    fn displace(&self, id: u64, why: &'static str) {
+        let Some(entry) = self.entry(id) else { return };
+        let socket = &mut *entry.socket.lock();
+        if let Some((client, _)) = socket.as_mut().filter(|(client, _)| client.pending().is_some()) {
+            client.abandon(why);
+            self.close_locked(&entry, socket);
+        }
+    }
+}
+
 /// The interface of the [drain].
 impl Connections {
     /// Asks the listener to drain the port, if nobody has yet. Returns whether the drain has ended.
@@ -398,9 +456,10 @@ impl Connections {
     /// Ends the input of a connection whose socket is empty, if it is idle or `includes_busy`. Closes it when it is done.
     pub(super) fn wind_down(&self, entry: &Arc<Entry>, now: Instant, includes_busy: bool) {
         let socket = &mut *entry.socket.lock();
-        let Some((stream, connection)) = socket else { return };
+        let Some((client, connection)) = socket else { return };
         let may_end = connection.is_idle() || (includes_busy && !connection.is_receiving(now));
-        if may_end && !matches!(uninterrupted(|| stream.peek(&mut [0])), Ok(1..)) {
+        let awaits_record = client.is_receiving() && !(includes_busy && connection.is_stalled(now));
+        if may_end && !awaits_record && !matches!(uninterrupted(|| client.stream.peek(&mut [0])), Ok(1..)) {
             connection.end_input();
         }
         self.settle(entry, socket, now);
@@ -413,23 +472,10 @@ impl std::fmt::Debug for Connections {
     }
 }
 
-/// Writes until the output is empty or the socket full, and returns how many bytes. The output for a client that is gone is discarded.
-fn write(stream: &mut TcpStream, connection: &mut Connection, now: Instant) -> usize {
-    let mut sent = 0;
-    loop {
-        let written = match connection.output_parts() {
-            [[], [], []] => return sent,
-            [only, [], []] => uninterrupted(|| stream.write(only)),
-            parts => uninterrupted(|| stream.write_vectored(&parts.map(IoSlice::new))),
-        };
-        let bytes = match written {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return sent,
-            Ok(0) | Err(_) => connection.output().len(),
-            Ok(bytes) => bytes,
-        };
-        connection.on_sent(now, bytes);
-        sent += bytes;
-    }
+/// What counts against the shared buffers. Pending connections have their own limit, so that they cannot slow the others.
+#[inline]
+fn held_bytes(client: &ClientSocket, connection: &Connection) -> usize {
+    if client.pending().is_some() { 0 } else { connection.held_bytes() + client.held_bytes() }
 }
 
 #[cfg(test)]

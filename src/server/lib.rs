@@ -21,9 +21,11 @@ mod batch;
 mod bulk;
 mod cgroup;
 mod claim;
+mod client_socket;
 mod clock;
 mod connections;
 mod controller;
+pub mod credentials;
 pub mod data;
 mod descriptors;
 mod disk;
@@ -42,6 +44,7 @@ pub mod logging;
 mod moved;
 mod names;
 mod own_addresses;
+mod pending;
 mod portable;
 mod readers;
 mod resources;
@@ -50,6 +53,7 @@ pub mod startup;
 mod tcp_clients;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 mod transport;
 #[cfg(target_os = "linux")]
 mod udp;
@@ -82,6 +86,7 @@ use batch::{Batch, BatchPool, SLOT_BYTES};
 use bulk::{Bulk, Identity, Times};
 use connections::Connections;
 use controller::{Command, Controller, GossipInlet};
+use credentials::{Credentials, CredentialsError};
 use crossbeam_utils::sync::{Parker, Unparker};
 use disk::Disk;
 use floods::Floods;
@@ -146,6 +151,8 @@ pub enum StartError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error(transparent)]
     System(io::Error),
 }
 
@@ -187,7 +194,20 @@ impl Server {
     ///
     /// # Errors
     /// [`StartError`], most often because the port is taken.
-    pub fn start(config: &Config, clock: Clock, mut boot: Boot) -> Result<Self, StartError> {
+    pub fn start(config: &Config, clock: Clock, boot: Boot) -> Result<Self, StartError> {
+        Self::start_with(config, clock, boot, Credentials::load(config)?)
+    }
+
+    /// The same with credentials that were loaded earlier, for the admin server.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub fn start_with(
+        config: &Config,
+        clock: Clock,
+        mut boot: Boot,
+        credentials: Arc<Credentials>,
+    ) -> Result<Self, StartError> {
         // Until the controller's first tick.
         allocator::purge_at_once(true);
         let workers =
@@ -236,6 +256,7 @@ impl Server {
         let reads = (!reader_senders.is_empty()).then(readers::queue);
         let (backup_parker, readers) = (Parker::new(), reads.as_ref().map(|(queue, _)| queue.clone()));
         let connections = Arc::new(Connections::new(Arc::clone(&node), config, clock));
+        credentials.audit.count_in(metrics.sheet());
         let (streams, frames) = bulk::Streams::new();
         let storage = Storage {
             disk: disk_waker,
@@ -254,7 +275,13 @@ impl Server {
         disk.iter().zip(disk_runners).for_each(|(disk, runner)| disk.send_with(runner));
         let parts = Parts {
             storage: storage.clone(),
-            tcp: Some(TcpClients::new(memcached_listener, Arc::clone(&connections), config, boot.seed)),
+            tcp: Some(TcpClients::new(
+                memcached_listener,
+                Arc::clone(&connections),
+                credentials,
+                config,
+                boot.seed,
+            )),
             lanes,
             gossip: gossip_inlet,
             senders,

@@ -295,10 +295,11 @@ pub fn open_access_warning(config: &Config) -> Option<String> {
 /// A warning if any host that can reach the memcached port may use it.
 #[must_use]
 pub fn open_memcached_warning(config: &Config) -> Option<String> {
-    let address = config.memcached.filter(|it| !it.ip().is_loopback() && config.allow_clients.is_empty())?;
+    let admits_anyone = config.allow_clients.is_empty() && !config.authenticates_memcached();
+    let address = config.memcached.filter(|it| !it.ip().is_loopback() && admits_anyone)?;
     Some(format!(
         "warning: the memcached port is open on {address}: any host that reaches it can read and change all keys \
-         (set allow-clients)"
+         (set allow-clients or memcached-auth-file)"
     ))
 }
 

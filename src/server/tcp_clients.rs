@@ -1,11 +1,14 @@
 //! The listener's part of the memcached port and of client streams: it admits connections, and collects those that have work.
 //!
-//! Invariant: a connection beyond its limit or outside `allow-clients` is closed before any command is read.
+//! Invariant: a connection beyond its limit or outside `allow-clients` is closed before any command is read. At the limit,
+//! a new memcached connection takes the place of one that has not completed its handshake or login.
 
 use super::bulk::new_nonce;
+use super::client_socket::ClientSocket;
 use super::connections::{Connections, Entry, INDEX_BITS};
 use super::drain::Drain;
-use crate::config::{Config, Networks};
+use crate::config::{Config, Networks, TlsMode};
+use crate::credentials::Credentials;
 use crate::descriptors::Port;
 use crate::memcached::Connection;
 use crate::metrics::Metric;
@@ -42,6 +45,8 @@ pub(super) struct TcpClients {
     drain: Option<Drain>,
     pub(super) connections: Arc<Connections>,
     allowed: Networks,
+    tls: TlsMode,
+    credentials: Arc<Credentials>,
     connections_max: usize,
     /// The high bits of the last connection's ID. They start at random, so that no ID of an earlier process returns.
     serial: u64,
@@ -56,6 +61,7 @@ impl TcpClients {
     pub(super) fn new(
         listener: Option<TcpListener>,
         connections: Arc<Connections>,
+        credentials: Arc<Credentials>,
         config: &Config,
         seed: u64,
     ) -> Self {
@@ -67,6 +73,8 @@ impl TcpClients {
             drain: None,
             connections,
             allowed,
+            tls: config.memcached_tls,
+            credentials,
             connections_max,
             serial: seed,
             accept_at,
@@ -161,12 +169,28 @@ impl TcpClients {
         from: SocketAddr,
     ) -> Option<()> {
         self.allows(from).then_some(())?;
-        if self.connections_max <= self.connections.count.load(Relaxed) || !Port::Memcached.admits(&stream) {
+        if !self.has_room(&stream) && self.connections.displace_pending() && !Port::Memcached.admits(&stream)
+        {
+            // A duplicate gets the descriptor that has just become free.
+            stream = TcpStream::from_std(SockRef::from(&stream).try_clone().ok()?.into());
+        }
+        if !self.has_room(&stream) {
             // It is closed whether or not it gets the reason.
             let _ = stream.write(b"ERROR Too many open connections\r\n");
             return None;
         }
-        self.insert(registry, stream, |id| Connection::new(id, now))
+        let (socket, users) = (
+            ClientSocket::accepted((stream, from), now, self.tls, &self.credentials),
+            self.credentials.users(),
+        );
+        self.insert(registry, socket, |id| match users {
+            Some(users) => Connection::new(id, now).with_login(users),
+            None => Connection::new(id, now),
+        })
+    }
+
+    fn has_room(&self, stream: &TcpStream) -> bool {
+        self.connections.count.load(Relaxed) < self.connections_max && Port::Memcached.admits(stream)
     }
 
     fn admit_stream(&mut self, now: Instant, registry: &Registry, mut stream: TcpStream) -> Option<()> {
@@ -175,7 +199,7 @@ impl TcpClients {
         let has_room =
             connections.stream_count.load(Relaxed) < STREAMS_MAX && Port::Memcached.admits(&stream);
         if self.allows(from) && has_room && !connections.is_draining() {
-            return self.insert(registry, stream, |id| {
+            return self.insert(registry, ClientSocket::open(stream), |id| {
                 Connection::new(id, now).into_stream(&connections.node, &connections.options, from, nonce)
             });
         }
@@ -194,22 +218,24 @@ impl TcpClients {
     fn insert(
         &mut self,
         registry: &Registry,
-        mut stream: TcpStream,
+        mut socket: ClientSocket,
         open: impl FnOnce(u64) -> Connection,
     ) -> Option<()> {
+        let stream = &mut socket.stream;
         stream.set_nodelay(true).ok()?;
-        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
+        SockRef::from(&*stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
         let table = &mut *self.connections.table.write();
         let index = table.iter().position(Option::is_none).unwrap_or(table.len());
         registry
-            .register(&mut stream, Token(FIRST_TOKEN + 1 + index), Interest::READABLE | Interest::WRITABLE)
+            .register(stream, Token(FIRST_TOKEN + 1 + index), Interest::READABLE | Interest::WRITABLE)
             .ok()?;
         self.serial = self.serial.wrapping_add(1);
         table.resize(table.len().max(index + 1), None);
         let id = self.serial << INDEX_BITS | index as u64;
         let connection = open(id);
         self.connections.count_of(&connection).fetch_add(1, Relaxed);
-        table[index] = Some(Arc::new(Entry::new(id, stream, connection)));
+        self.connections.note_pending(id, &socket);
+        table[index] = Some(Arc::new(Entry::new(id, socket, connection)));
         Some(())
     }
 }

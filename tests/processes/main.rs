@@ -18,6 +18,7 @@ mod page;
 mod profile;
 mod reports;
 mod suspended;
+mod tls;
 mod watching;
 mod whole_partitions;
 mod zero_hop;

@@ -1,15 +1,16 @@
-//! A `poll` loop that accepts admin connections and buffers their requests, as a defence against slow clients.
+//! A `poll` loop that accepts admin connections, runs their TLS handshakes and buffers their requests, as a defence against slow clients.
 //!
 //! Invariant: a handler thread gets a connection only once its request is complete or too long, so an idle or
 //! trickling client blocks no other. The handler returns the connection for a lingering close: closing with unread input
 //! would reset it and discard the response. When a table is full, its oldest connection is closed.
 
+use super::transport::{Tls, Transport};
 use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
 use crate::descriptors::Port;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -30,15 +31,17 @@ pub(super) enum Head {
     Complete(String),
     /// More than is allowed.
     TooLong,
+    /// Plaintext, where TLS is required.
+    Plaintext,
 }
 
 /// A connection that is ready for a handler thread.
-pub(super) type Call = (TcpStream, Head);
+pub(super) type Call = (Transport, Head);
 
 /// A connection that has not sent its whole request.
 #[derive(Debug)]
 struct Connection {
-    stream: TcpStream,
+    transport: Transport,
     deadline: Instant,
     received: Vec<u8>,
 }
@@ -47,6 +50,7 @@ struct Connection {
 #[derive(Debug)]
 pub(super) struct Acceptor {
     listener: TcpListener,
+    tls: Tls,
     wakeups: UnixStream,
     answered: flume::Receiver<TcpStream>,
     waiting: VecDeque<Connection>,
@@ -61,14 +65,14 @@ pub(super) struct Closer {
 }
 
 impl Acceptor {
-    pub(super) fn new(listener: TcpListener) -> io::Result<(Self, Closer)> {
+    pub(super) fn new(listener: TcpListener, tls: Tls) -> io::Result<(Self, Closer)> {
         let (wakeups, waker) = UnixStream::pair()?;
         listener.set_nonblocking(true)?;
         wakeups.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
         let (sender, answered) = flume::bounded(LINGERING_MAX);
         let acceptor =
-            Self { listener, wakeups, answered, waiting: VecDeque::new(), lingering: VecDeque::new() };
+            Self { listener, tls, wakeups, answered, waiting: VecDeque::new(), lingering: VecDeque::new() };
         Ok((acceptor, Closer { wakeups: waker, answered: sender }))
     }
 
@@ -87,13 +91,20 @@ impl Acceptor {
 
     /// Waits for a connection, data, a wake-up or a deadline. Returns `false` if `poll` fails.
     fn await_any(&self) -> bool {
-        let waiting = self.waiting.iter().map(|connection| (&connection.stream, connection.deadline));
-        let connections = waiting.chain(self.lingering.iter().map(|(stream, deadline)| (stream, *deadline)));
-        let deadline = connections.clone().map(|(_, deadline)| deadline).min();
+        let waiting = self.waiting.iter().map(|Connection { transport, deadline, .. }| {
+            (
+                &transport.stream,
+                if transport.has_unsent() { PollFlags::OUT } else { PollFlags::IN },
+                *deadline,
+            )
+        });
+        let connections =
+            waiting.chain(self.lingering.iter().map(|(stream, deadline)| (stream, PollFlags::IN, *deadline)));
+        let deadline = connections.clone().map(|(_, _, deadline)| deadline).min();
         let left = deadline
             .and_then(|deadline| Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok());
         let mut sources: Vec<PollFd<'_>> =
-            connections.map(|(stream, _)| PollFd::new(stream, PollFlags::IN)).collect();
+            connections.map(|(stream, flags, _)| PollFd::new(stream, flags)).collect();
         sources
             .extend([PollFd::new(&self.listener, PollFlags::IN), PollFd::new(&self.wakeups, PollFlags::IN)]);
         matches!(poll(&mut sources, left.as_ref()), Ok(_) | Err(rustix::io::Errno::INTR))
@@ -111,11 +122,14 @@ impl Acceptor {
 
     fn read_requests(&mut self, calls: &flume::Sender<Call>) {
         for mut connection in std::mem::take(&mut self.waiting) {
-            match connection.read() {
+            match connection.read(&self.tls) {
+                Ok(None) if connection.deadline <= Instant::now() => {
+                    connection.transport.abandon(&self.tls, "it took too long")
+                }
                 Ok(None) => self.waiting.push_back(connection),
                 // If the handler queue is full, the connection is closed.
-                Ok(Some(head)) => drop(calls.try_send((connection.stream, head))),
-                // The client disconnected or timed out.
+                Ok(Some(head)) => drop(calls.try_send((connection.transport, head))),
+                // The client disconnected, or its TLS failed.
                 Err(_) => {}
             }
         }
@@ -123,18 +137,24 @@ impl Acceptor {
 
     /// Accepts one connection per round, so that each can be read before it is evicted.
     fn accept(&mut self) {
-        match self.listener.accept().and_then(|(stream, _)| Connection::new(stream)) {
+        match self.listener.accept().and_then(|(stream, from)| Connection::new(stream, from)) {
             // Closing an older connection frees a descriptor for the next one.
-            Ok(connection) if !Port::Admin.admits(&connection.stream) => drop(self.waiting.pop_front()),
+            Ok(connection) if !Port::Admin.admits(&connection.transport.stream) => self.close_oldest(),
             Ok(connection) => {
                 if self.waiting.len() == WAITING_MAX {
-                    self.waiting.pop_front();
+                    self.close_oldest();
                 }
                 self.waiting.push_back(connection);
             }
             Err(error) if is_transient(&error) => {}
             // Out of file descriptors: an immediate retry would fail too.
             Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+        }
+    }
+
+    fn close_oldest(&mut self) {
+        if let Some(oldest) = self.waiting.pop_front() {
+            oldest.transport.abandon(&self.tls, "a newer connection needed its place");
         }
     }
 }
@@ -167,32 +187,33 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 impl Connection {
-    fn new(stream: TcpStream) -> io::Result<Self> {
+    fn new(stream: TcpStream, from: SocketAddr) -> io::Result<Self> {
         stream.set_nonblocking(true)?;
-        Ok(Self { stream, deadline: Instant::now() + CLIENT_TIME_MAX, received: Vec::with_capacity(1024) })
+        Ok(Self {
+            transport: Transport::new(stream, from),
+            deadline: Instant::now() + CLIENT_TIME_MAX,
+            received: Vec::with_capacity(1024),
+        })
     }
 
     /// Reads the available bytes. Returns `None` while the request is incomplete, and an error if it cannot complete.
-    fn read(&mut self) -> io::Result<Option<Head>> {
-        let mut part = [0; 1024];
+    fn read(&mut self, tls: &Tls) -> io::Result<Option<Head>> {
         loop {
-            match self.stream.read(&mut part) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(bytes) => self.received.extend_from_slice(&part[..bytes]),
+            match self.transport.read(tls, &mut self.received) {
+                Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < self.deadline => {
-                    return Ok(None);
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
             let head = match () {
+                () if self.transport.lacks_tls(tls) => Head::Plaintext,
                 () if REQUEST_BYTES_MAX < self.received.len() => Head::TooLong,
                 () if self.received.windows(4).any(|window| window == b"\r\n\r\n") => {
                     Head::Complete(String::from_utf8_lossy(&self.received).into_owned())
                 }
                 () => continue,
             };
-            self.stream.set_nonblocking(false)?;
+            self.transport.stream.set_nonblocking(false)?;
             return Ok(Some(head));
         }
     }
@@ -205,7 +226,8 @@ mod tests {
     #[test]
     fn answered_connections_linger_in_the_acceptor_up_to_a_limit() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (mut acceptor, closer) = Acceptor::new(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
+        let (mut acceptor, closer) =
+            Acceptor::new(TcpListener::bind("127.0.0.1:0").unwrap(), Tls::default()).unwrap();
         let now = Instant::now();
         let mut clients = Vec::new();
         for count in 1..=LINGERING_MAX + 2 {

@@ -4,7 +4,8 @@
 //! request but a health check must carry it. Any host name is then allowed, because other sites lack the token.
 //! Browsers send it as the Basic password, with any user name, and do so automatically, so cross-site Basic requests
 //! are refused too. Health checks are exempt because probes often cannot send headers, and learn one word.
-//! A link from another site may open `/`, which holds no data.
+//! A link from another site may open `/`, which holds no data. The metrics token is accepted in the same way, but only
+//! for the paths of [`is_for_monitoring`].
 
 use super::Response;
 use base64::Engine as _;
@@ -20,8 +21,19 @@ use violet_cli_support::text;
 const TOKEN_BYTES_MAX: usize = 4_096;
 /// Paths that need no token.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+/// Paths that the metrics token may read. They change nothing and show no stored data.
+const MONITORING: [&str; 4] = ["/metrics", "/stats", "/cluster.json", "/"];
 
-/// The hash of the admin token, compared in constant time.
+/// The tokens that the server accepts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tokens {
+    /// Without it, no request needs a token.
+    pub admin: Option<Token>,
+    /// A second token, for monitoring.
+    pub metrics: Option<Token>,
+}
+
+/// The hash of a token, compared in constant time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Token(blake3::Hash);
 
@@ -32,12 +44,12 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// Reads the token in a file.
+    /// Reads the token in the file that this setting names.
     ///
     /// # Errors
     /// As [`word`].
-    pub fn read(path: &Path) -> Result<Self, TokenError> {
-        word(path).map(|word| Self(blake3::hash(word.as_bytes())))
+    pub fn read(setting: &str, path: &Path) -> Result<Self, TokenError> {
+        word(setting, path).map(|word| Self(blake3::hash(word.as_bytes())))
     }
 
     fn is_in(self, head: &str, is_cross_site: bool) -> bool {
@@ -72,7 +84,7 @@ pub enum TokenError {
 ///
 /// # Errors
 /// [`TokenError`] if the file is unreadable or malformed.
-pub fn word(path: &Path) -> Result<String, TokenError> {
+pub fn word(setting: &str, path: &Path) -> Result<String, TokenError> {
     let unreadable = |error| TokenError::Unreadable(path.to_owned(), error);
     let bytes = text::read_bytes(path, TOKEN_BYTES_MAX).map_err(unreadable)?;
     let text = text::decode(bytes).map_err(|why| unreadable(io::Error::other(why)))?;
@@ -86,28 +98,44 @@ pub fn word(path: &Path) -> Result<String, TokenError> {
     }
     if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
         let path = text::shown(&path.display().to_string());
-        eprintln!(
-            "violet: admin-token-file: {path} is world-readable; restrict it if this host has other users"
-        );
+        eprintln!("violet: {setting}: {path} is world-readable; restrict it if this host has other users");
     }
     Ok(word.to_owned())
 }
 
-/// The response to an unauthorized request, or `None` if it is authorized. `host` is the name that the client used.
-pub(super) fn refusal(token: Option<Token>, head: &str, host: Option<&str>, path: &str) -> Option<Response> {
+/// Whether a path is a health check, which needs neither a token nor a client certificate.
+pub(super) fn is_probe(path: &str) -> bool {
+    PROBES.contains(&path)
+}
+
+/// Whether the metrics token may read a path.
+pub(super) fn is_for_monitoring(path: &str) -> bool {
+    MONITORING.contains(&path)
+}
+
+/// Whether a request has only the metrics token, or the response if it has no valid one. `host` is the name that the client used.
+pub(super) fn authenticate(
+    tokens: Tokens,
+    head: &str,
+    host: Option<&str>,
+    path: &str,
+) -> Result<bool, Response> {
     let is_cross_site = field(head, "Sec-Fetch-Site") == Some("cross-site") && !is_link_to_page(head, path);
-    match token {
+    let is_sent = |token: Token| token.is_in(head, is_cross_site);
+    match tokens.admin {
         // Another site can point its own name at loopback (DNS rebinding).
-        None if is_cross_site || host.is_some_and(|host| !is_loopback(host)) => Some(Response::text(
+        None if is_cross_site || host.is_some_and(|host| !is_loopback(host)) => Err(Response::text(
             403,
             "cross-site request refused; open this page through localhost or a loopback address\n",
         )),
-        Some(token) if !PROBES.contains(&path) && !token.is_in(head, is_cross_site) => Some(Response::text(
+        None => Ok(false),
+        Some(token) if is_probe(path) || is_sent(token) => Ok(false),
+        Some(_) if tokens.metrics.is_some_and(is_sent) => Ok(true),
+        Some(_) => Err(Response::text(
             401,
             "missing or wrong token; send the one in admin-token-file as Authorization: Bearer TOKEN, \
              or enter it as the password in a browser\n",
         )),
-        _ => None,
     }
 }
 
@@ -143,7 +171,8 @@ mod tests {
         let path = directory.path().join("token");
         fs::write(&path, text).expect("a file");
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("it is ours");
-        Token::read(&path).map_err(|why| why.to_string().replace(&path.display().to_string(), "FILE"))
+        Token::read("admin-token-file", &path)
+            .map_err(|why| why.to_string().replace(&path.display().to_string(), "FILE"))
     }
 
     #[test]
@@ -160,13 +189,16 @@ mod tests {
         for saved in [&b"s3cret \n"[..], b"\n\ts3cret\n\n", b"\xef\xbb\xbfs3cret\r", &utf16] {
             assert_eq!(read(saved, 0o644), Ok(token), "{saved:?}");
         }
-        let missing = Token::read(Path::new("/no/such/token")).expect_err("missing").to_string();
+        let missing =
+            Token::read("admin-token-file", Path::new("/no/such/token")).expect_err("missing").to_string();
         assert!(missing.starts_with("/no/such/token: No such file"), "{missing}");
     }
 
     fn status(token: Option<Token>, path: &str, fields: &str) -> Option<u16> {
         let head = format!("GET {path} HTTP/1.1\r\n{fields}\r\n\r\n");
-        refusal(token, &head, field(&head, "Host"), path).map(|response| response.status)
+        authenticate(Tokens { admin: token, metrics: None }, &head, field(&head, "Host"), path)
+            .err()
+            .map(|response| response.status)
     }
 
     #[test]

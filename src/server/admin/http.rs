@@ -1,9 +1,9 @@
 //! Parses and authorizes the head of an HTTP request, without I/O.
 
 use super::Response;
-use super::access::{self, Token, field};
+use super::access::{self, Tokens, field};
 
-/// An authorized GET or HEAD request.
+/// An authenticated GET or HEAD request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// The method is HEAD.
@@ -12,14 +12,16 @@ pub struct Request<'a> {
     pub path: &'a str,
     /// The request target after the first `?`.
     pub query: &'a str,
+    /// It has the metrics token, which permits only some paths.
+    pub is_restricted: bool,
 }
 
 impl<'a> Request<'a> {
-    /// Parses the text received from a client. `token` is the one that the server requires, if any.
+    /// Parses the text received from a client.
     ///
     /// # Errors
     /// The response to a request that is malformed, unsupported or unauthorized.
-    pub fn parse(received: &'a str, token: Option<Token>) -> Result<Self, Response> {
+    pub fn parse(received: &'a str, tokens: Tokens) -> Result<Self, Response> {
         // The start of a body may have arrived with the head.
         let head = received.split_once("\r\n\r\n").map_or(received, |(head, _)| head);
         let mut words = head.lines().next().unwrap_or_default().split(' ');
@@ -32,9 +34,9 @@ impl<'a> Request<'a> {
         }
         let (authority, path, query) = split_target(target);
         // The host in an absolute-form target overrides the Host header (RFC 9112, 3.2.2).
-        match access::refusal(token, head, authority.or_else(|| field(head, "Host")), path) {
-            Some(refusal) => Err(Response { is_head, ..refusal }),
-            None => Ok(Self { is_head, path, query }),
+        match access::authenticate(tokens, head, authority.or_else(|| field(head, "Host")), path) {
+            Err(refusal) => Err(Response { is_head, ..refusal }),
+            Ok(is_restricted) => Ok(Self { is_head, path, query, is_restricted }),
         }
     }
 }
@@ -58,7 +60,7 @@ mod tests {
     fn an_absolute_target_gives_the_path_and_overrides_the_host() {
         let parse = |target: &str, host: &str| {
             let head = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n");
-            let request = Request::parse(&head, None).map_err(|response| response.status)?;
+            let request = Request::parse(&head, Tokens::default()).map_err(|response| response.status)?;
             Ok(format!("{} {}", request.path, request.query))
         };
         assert_eq!(parse("http://127.0.0.1:9/profile?hz=9", "other.example"), Ok("/profile hz=9".into()));

@@ -2,7 +2,7 @@
 //!
 //! The `acceptor` buffers each request, a handler thread parses it ([`http`]), checks [`access`] and answers it from
 //! `routes`, and the acceptor closes the connection. The server starts before the node, which may take long to load its
-//! data. There is no keep-alive and no TLS.
+//! data. There is no keep-alive.
 
 mod acceptor;
 pub mod access;
@@ -13,12 +13,17 @@ pub mod profile;
 mod prometheus;
 mod response;
 mod routes;
+mod transport;
 
 pub use response::Response;
+pub use transport::Tls;
 
+use crate::config::{Config, TlsMode};
+use crate::credentials::{Credentials, Incident};
+use crate::metrics::Metric;
 use crate::node::Node;
 use acceptor::{Acceptor, Call, Closer, Head};
-use access::Token;
+use access::{Token, TokenError, Tokens};
 use routes::Routes;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -27,6 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, SystemTime};
+use transport::Transport;
 
 /// Requests that are answered at once. One may be a profile that takes a minute.
 const THREADS: usize = 3;
@@ -45,15 +51,44 @@ pub enum AdminError {
     InUse(SocketAddr),
     #[error("admin: cannot listen on {0}: {1}")]
     Refused(SocketAddr, #[source] io::Error),
+    #[error("{0}: {1}")]
+    Token(&'static str, #[source] TokenError),
+    #[error(
+        "metrics-token-file: this is the admin token, which can start a profile; create a separate token"
+    )]
+    SharedToken,
 }
 
 /// How it is set up.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// What callers have to send.
-    pub token: Option<Token>,
+    pub tokens: Tokens,
+    /// Whether they may or must use TLS.
+    pub tls: Tls,
     /// Where the node keeps its data; the room on that disk is told.
     pub data: Option<PathBuf>,
+}
+
+impl Options {
+    /// Those that the settings ask for.
+    ///
+    /// # Errors
+    /// [`AdminError`] when a token file cannot be used.
+    pub fn new(config: &Config, credentials: &Arc<Credentials>) -> Result<Self, AdminError> {
+        let read = |setting, path: &Option<PathBuf>| {
+            let token = path.as_ref().map(|path| Token::read(setting, path));
+            token.transpose().map_err(|error| AdminError::Token(setting, error))
+        };
+        let admin = read("admin-token-file", &config.admin_token_file)?;
+        let metrics = read("metrics-token-file", &config.metrics_token_file)?;
+        if metrics.is_some() && metrics == admin {
+            return Err(AdminError::SharedToken);
+        }
+        let requires_certificate = config.admin_tls != TlsMode::Off && config.tls_client_ca_file.is_some();
+        let tls = Tls { mode: config.admin_tls, requires_certificate, credentials: Arc::clone(credentials) };
+        Ok(Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone() })
+    }
 }
 
 /// The running admin server.
@@ -94,7 +129,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError`] when the address is neither loopback nor guarded by a token, or cannot be had.
     pub fn bind(address: SocketAddr, options: Options) -> Result<Self, AdminError> {
-        if !address.ip().is_loopback() && options.token.is_none() {
+        if !address.ip().is_loopback() && options.tokens.admin.is_none() {
             return Err(AdminError::NotLoopback(address));
         }
         let refused = |error: io::Error| match error.kind() {
@@ -103,7 +138,7 @@ impl Admin {
         };
         let listener = TcpListener::bind(address).map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
-        let (acceptor, closer) = Acceptor::new(listener).map_err(refused)?;
+        let (acceptor, closer) = Acceptor::new(listener, options.tls.clone()).map_err(refused)?;
         let shared = Arc::new(Shared {
             options,
             routes: OnceLock::new(),
@@ -129,7 +164,7 @@ impl Admin {
     /// Starts to report on this node.
     pub fn serve(&self, node: &Arc<Node>) {
         // There is only one node in a process.
-        let _ = self.shared.routes.set(Routes::new(Arc::clone(node), self.shared.options.data.clone()));
+        let _ = self.shared.routes.set(Routes::new(Arc::clone(node), &self.shared.options));
     }
 
     /// Sets whether the node, which does not exist yet, waits for DNS rather than for its data.
@@ -174,22 +209,35 @@ impl Shared {
         }
     }
 
-    fn serve(&self, (mut stream, head): Call) -> io::Result<()> {
-        stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;
+    fn serve(&self, (mut transport, head): Call) -> io::Result<()> {
+        transport.stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;
         let response = match head {
-            Head::Complete(head) => self.answer(&head),
+            Head::Complete(head) => self.answer(&head, &transport),
             Head::TooLong => Response::text(431, "request too long\n"),
+            Head::Plaintext => {
+                transport.report(&self.options.tls, &Incident::Plaintext);
+                Response::text(400, response::TLS_REQUIRED)
+            }
         };
-        response.write(&mut stream, SystemTime::now())?;
-        self.closer.close(stream)
+        response.write(&mut transport, SystemTime::now())?;
+        self.closer.close(transport.into_stream())
     }
 
-    fn answer(&self, head: &str) -> Response {
-        let request = match http::Request::parse(head, self.options.token) {
+    fn answer(&self, head: &str, transport: &Transport) -> Response {
+        let Options { tokens, tls, .. } = &self.options;
+        let request = match http::Request::parse(head, *tokens) {
             Ok(request) => request,
             Err(refusal) => return refusal,
         };
         let response = match self.routes.get() {
+            _ if transport.lacks_certificate(tls) && !access::is_probe(request.path) => {
+                transport.report(tls, &Incident::NoCertificate);
+                Response::text(403, "a client certificate from a CA in tls-client-ca-file is required\n")
+            }
+            _ if request.is_restricted && !access::is_for_monitoring(request.path) => {
+                tls.credentials.audit.count(Metric::RefusedPrivilege);
+                Response::text(403, "the metrics token may only read /metrics, /stats, /cluster.json and /\n")
+            }
             Some(routes) => routes.answer(&request, self.has_legacy_metrics.load(Ordering::Relaxed)),
             None if request.path == "/healthz" => Response::text(200, "ok\n"),
             None if self.is_resolving.load(Ordering::Relaxed) => {
@@ -204,9 +252,8 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::log::Log;
-    use crate::metrics::{Metric, Metrics};
+    use crate::metrics::Metrics;
     use crate::node::Boot;
     use std::collections::BTreeMap;
     use std::io::{Read, Write};
@@ -335,9 +382,9 @@ mod tests {
     fn a_profile_without_the_right_token_is_refused_with_the_flag() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "s3cret\n").expect("written");
-        let token = Some(access::Token::read(file.path()).expect("a token"));
+        let tokens = Tokens { admin: Token::read("admin-token-file", file.path()).ok(), metrics: None };
         let loopback = "127.0.0.1:0".parse().expect("an address");
-        let admin = Admin::bind(loopback, Options { token, data: None }).expect("it listens");
+        let admin = Admin::bind(loopback, Options { tokens, ..Options::default() }).expect("it listens");
         admin.serve(&node(None));
         let refusal =
             |token| profile::fetch(admin.address(), 1, false, token).expect_err("it is refused").to_string();

@@ -90,6 +90,10 @@ pub enum FetchError {
     TokenRequired(SocketAddr),
     #[error("{0}: the token in --admin-token-file was rejected")]
     TokenRejected(SocketAddr),
+    #[error(
+        "{0}: the port requires TLS, which this command lacks; fetch https://{0}/profile?seconds={1} with curl"
+    )]
+    TlsRequired(SocketAddr, u64),
     #[error("{admin}: {body}")]
     Refused { admin: SocketAddr, body: String },
 }
@@ -277,6 +281,7 @@ pub fn fetch(
     }
     // The body of a 401 response names an HTTP header, but this caller needs the flag.
     Err(match token {
+        _ if body == super::response::TLS_REQUIRED.as_bytes() => FetchError::TlsRequired(admin, seconds),
         _ if !head.starts_with(b"HTTP/1.1 401 ") => {
             FetchError::Refused { admin, body: String::from_utf8_lossy(body).trim().to_owned() }
         }

@@ -53,6 +53,14 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
     text
 }
 
+/// The part of `/metrics` about a certificate that expires at this Unix time.
+pub(super) fn certificate(not_after: u64) -> String {
+    let mut text = String::new();
+    let help = "Unix time at which the certificate in use, from tls-cert-file, expires.";
+    Page(&mut text).gauge("tls_certificate_expiry_timestamp_seconds", help, not_after);
+    text
+}
+
 /// Seconds, exactly.
 fn seconds(nanos: u64) -> String {
     let text = format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000);
@@ -403,7 +411,7 @@ mod tests {
 
     /// Every metric: those of a node with a data directory, and those of strict mode.
     fn scrape(has_legacy_names: bool) -> String {
-        scrape_default_mode(has_legacy_names) + &strict_gauges()
+        scrape_default_mode(has_legacy_names) + &strict_gauges() + &certificate(0)
     }
 
     fn strict_gauges() -> String {

@@ -6,6 +6,9 @@ use std::time::{Duration, SystemTime};
 /// The end of the year 9999, the last time that an HTTP date can express.
 const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
 
+/// The body of the response to plaintext under `admin-tls=require`.
+pub(super) const TLS_REQUIRED: &str = "this port requires TLS; use https\n";
+
 /// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Response {

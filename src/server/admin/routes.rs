@@ -2,8 +2,10 @@
 
 use super::http::Request;
 use super::profile::{Profiles, Refusal};
-use super::{Response, page, prometheus};
+use super::{Options, Response, page, prometheus};
+use crate::credentials::Credentials;
 use crate::node::Node;
+use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -14,25 +16,32 @@ pub(super) struct Routes {
     pub(super) profiles: Profiles,
     overview: page::Overview,
     data: Option<PathBuf>,
+    credentials: Arc<Credentials>,
 }
 
 impl Routes {
-    pub(super) fn new(node: Arc<Node>, data: Option<PathBuf>) -> Self {
-        Self { node, profiles: Profiles::default(), overview: page::Overview::default(), data }
+    pub(super) fn new(node: Arc<Node>, options: &Options) -> Self {
+        let (data, credentials) = (options.data.clone(), Arc::clone(&options.tls.credentials));
+        Self { node, profiles: Profiles::default(), overview: page::Overview::default(), data, credentials }
     }
 
     pub(super) fn answer(&self, request: &Request<'_>, has_legacy_metrics: bool) -> Response {
-        let Request { is_head, path, query } = *request;
+        let Request { is_head, path, query, is_restricted } = *request;
+        let json = |text: String| {
+            let text = if is_restricted { without_key_names(&text) } else { text };
+            Response { kind: "application/json", ..Response::text(200, text) }
+        };
         match path {
             "/metrics" => {
-                let text = prometheus::text(&self.node, self.data.as_deref(), has_legacy_metrics);
+                let mut text = prometheus::text(&self.node, self.data.as_deref(), has_legacy_metrics);
+                text.extend(
+                    self.credentials.identity().map(|it| prometheus::certificate(it.validity.not_after)),
+                );
                 Response { kind: "text/plain; version=0.0.4", ..Response::text(200, text) }
             }
             "/" => Response { kind: "text/html; charset=utf-8", ..Response::text(200, page::HTML) },
-            "/cluster.json" => {
-                Response { kind: "application/json", ..Response::text(200, self.overview.json(&self.node)) }
-            }
-            "/stats" => Response { kind: "application/json", ..Response::text(200, self.node.stats_json()) },
+            "/cluster.json" => json(self.overview.json(&self.node)),
+            "/stats" => json(self.node.stats_json()),
             "/healthz" => Response::text(200, "ok\n"),
             "/readyz" => match self.node.unready() {
                 None => Response::text(200, "ready\n"),
@@ -56,6 +65,37 @@ impl Routes {
                 Response::text(409, "another profile is in progress; retry when it finishes\n")
             }
             Err(Refusal::Failed(why)) => Response::text(500, format!("the profiler failed: {why}\n")),
+        }
+    }
+}
+
+/// Replaces the text of the `unreadable` events, which name a key, in the JSON of a route.
+fn without_key_names(json: &str) -> String {
+    let mut report: Value = serde_json::from_str(json).unwrap_or_default();
+    let events = report.get_mut("events").and_then(Value::as_array_mut).into_iter().flatten();
+    for event in events.filter(|event| event["event"] == "unreadable") {
+        event["text"] = "cannot read a value from the disk; the log names its key".into();
+    }
+    report.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::events::{Event, Level};
+
+    #[test]
+    fn the_metrics_token_sees_no_key_names() {
+        let node = crate::admin::tests::node(None);
+        node.events().keep(1, Event { level: Level::Warn, name: "unreadable", text: "session:17".into() });
+        let routes = Routes::new(node, &Options::default());
+        for path in ["/stats", "/cluster.json"] {
+            let names_key = |is_restricted| {
+                let response =
+                    routes.answer(&Request { is_head: false, path, query: "", is_restricted }, false);
+                String::from_utf8(response.body).unwrap().contains("session:17")
+            };
+            assert_eq!([false, true].map(names_key), [true, false], "{path}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Requests to the admin server, with and without a configured token.
 
 use std::sync::LazyLock;
-use violet::admin::access::Token;
+use violet::admin::access::{Token, Tokens};
 use violet::admin::http::Request;
 
 static TOKEN: LazyLock<Token> = LazyLock::new(|| token("s3cret"));
@@ -10,10 +10,14 @@ static UNKNOWN_TOKEN: LazyLock<Token> = LazyLock::new(|| token("a-token-that-is-
 
 pub fn check(input: &[u8]) -> Option<()> {
     let received = String::from_utf8_lossy(input);
-    if let Ok(request) = Request::parse(&received, Some(*UNKNOWN_TOKEN)) {
-        assert!(["/healthz", "/readyz"].contains(&request.path), "authorized without the token");
+    if let Ok(request) =
+        Request::parse(&received, Tokens { admin: Some(*UNKNOWN_TOKEN), metrics: Some(*TOKEN) })
+    {
+        let is_probe = ["/healthz", "/readyz"].contains(&request.path);
+        assert!(is_probe || request.is_restricted, "authorized without the admin token");
+        assert!(is_probe || Request::parse(&received, admin(*TOKEN)).is_ok(), "authorized without a token");
     }
-    let [open, guarded] = [None, Some(*TOKEN)].map(|token| {
+    let [open, guarded] = [Tokens::default(), admin(*TOKEN)].map(|token| {
         let request = Request::parse(&received, token);
         if let Some(end) = received.find("\r\n\r\n") {
             assert_eq!(request, Request::parse(&received[..end + 4], token), "the body changed the result");
@@ -23,14 +27,18 @@ pub fn check(input: &[u8]) -> Option<()> {
     let request = open.or(guarded).ok()?;
     let method = if request.is_head { "HEAD" } else { "GET" };
     let again = format!("{method} {}?{} HTTP/1.1\r\n\r\n", request.path, request.query);
-    assert_eq!(Request::parse(&again, None), Ok(request));
+    assert_eq!(Request::parse(&again, Tokens::default()), Ok(request));
     Some(())
+}
+
+fn admin(token: Token) -> Tokens {
+    Tokens { admin: Some(token), metrics: None }
 }
 
 fn token(word: &str) -> Token {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(&file, word).expect("a writable file");
-    Token::read(file.path()).expect("a valid token")
+    Token::read("admin-token-file", file.path()).expect("a valid token")
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -23,17 +23,18 @@ pub fn text_seeds() -> Vec<Vec<u8>> {
     .into()
 }
 
+pub fn packet(opcode: u8, extra_bytes: u8, key: &[u8], value: &[u8]) -> Vec<u8> {
+    let body = [&vec![1; extra_bytes.into()], key, value].concat();
+    [
+        &[0x80, opcode, 0, key.len() as u8, extra_bytes, 0, 0, 0][..],
+        &(body.len() as u32).to_be_bytes(),
+        &[0; 12],
+        &body,
+    ]
+    .concat()
+}
+
 pub fn binary_seeds() -> Vec<Vec<u8>> {
-    let packet = |opcode: u8, extra_bytes: u8, key: &[u8], value: &[u8]| {
-        let body = [&vec![1; extra_bytes.into()], key, value].concat();
-        [
-            &[0x80, opcode, 0, key.len() as u8, extra_bytes, 0, 0, 0][..],
-            &(body.len() as u32).to_be_bytes(),
-            &[0; 12],
-            &body,
-        ]
-        .concat()
-    };
     vec![
         [packet(1, 8, b"k", b"value"), packet(0x0d, 0, b"k", b""), packet(0x0a, 0, b"", b"")].concat(),
         [

@@ -4,10 +4,12 @@ mod allocator;
 mod backup;
 mod batch;
 mod bulk;
+mod credentials;
 mod dump;
 mod gossip;
 mod http;
 pub mod log;
+mod login;
 mod memcached;
 mod peer;
 mod state;
@@ -29,7 +31,7 @@ const FIXED_BYTES_MAX: usize = 1 << 20;
 /// Heap that a check may use per input byte. Nested JSON objects expand the most.
 const EXPANSION_MAX: usize = 160;
 
-pub static TARGETS: [Target; 11] = [
+pub static TARGETS: [Target; 13] = [
     Target::new("wire", wire::seeds, wire::check),
     Target::new("batch", batch::seeds, batch::check),
     Target::new("peer", peer::seeds, peer::check),
@@ -44,6 +46,8 @@ pub static TARGETS: [Target; 11] = [
     Target::new("backup", backup::seeds, backup::check),
     Target::new("memcached-text", memcached::text_seeds, memcached::check),
     Target::new("memcached-binary", memcached::binary_seeds, memcached::check),
+    Target::new("memcached-login", login::seeds, login::check),
+    Target::new("credentials", credentials::seeds, credentials::check),
 ];
 
 pub struct Target {

@@ -30,6 +30,9 @@ fn an_open_memcached_port_warns() {
     assert!(warns("0.0.0.0", &[]));
     assert!(!warns("127.0.0.1", &[]));
     assert!(!warns("0.0.0.0", &["--allow-clients=127.0.0.1"]));
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, "app:s3cret").unwrap();
+    assert!(!warns("0.0.0.0", &["--memcached-auth-file", users.path().to_str().unwrap()]));
 }
 
 #[test]

@@ -1,0 +1,135 @@
+//! Reads the validity period of an X.509 certificate (RFC 5280, 4.1), which `rustls` checks only for the other side.
+//!
+//! The result serves warnings and reloads; no client is admitted by it.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+/// A certificate that expires within this time is reported, unless more than a quarter of its lifetime remains.
+const WARNING_SECONDS: u64 = 14 * 24 * 3_600;
+/// The end of the year 9999.
+const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
+
+/// The DER tags on the way to the validity.
+const INTEGER: u8 = 0x02;
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
+const SEQUENCE: u8 = 0x30;
+const VERSION: u8 = 0xa0;
+
+/// The first and the last second of a certificate, in Unix time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    not_before: u64,
+    pub(crate) not_after: u64,
+}
+
+impl Validity {
+    /// That of a DER certificate; `None` if it is malformed.
+    #[must_use]
+    pub fn of(mut certificate: &[u8]) -> Option<Self> {
+        let mut outer = take(&mut certificate, SEQUENCE)?;
+        let mut fields = take(&mut outer, SEQUENCE)?;
+        // Version 1 has no such field.
+        let _ = take(&mut fields, VERSION);
+        // The serial number, the signature algorithm and the issuer.
+        for tag in [INTEGER, SEQUENCE, SEQUENCE] {
+            take(&mut fields, tag)?;
+        }
+        let mut times = take(&mut fields, SEQUENCE)?;
+        Some(Self { not_before: take_time(&mut times)?, not_after: take_time(&mut times)? })
+    }
+
+    /// Whether clients accept the certificate at this Unix time.
+    #[must_use]
+    pub fn contains(&self, now: u64) -> bool {
+        self.not_before <= now && now <= self.not_after
+    }
+
+    /// What an operator must know at this Unix time.
+    #[must_use]
+    pub fn problem(&self, now: u64) -> Option<String> {
+        let lead = WARNING_SECONDS.min(self.not_after.saturating_sub(self.not_before) / 4);
+        if self.not_after < now {
+            Some(format!("the certificate expired at {}", date(self.not_after)))
+        } else if now < self.not_before {
+            Some(format!("the certificate is not valid before {}", date(self.not_before)))
+        } else {
+            (self.not_after - now < lead)
+                .then(|| format!("the certificate expires soon, at {}", date(self.not_after)))
+        }
+    }
+}
+
+/// A Unix time as in RFC 3339.
+pub(crate) fn date(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(UNIX_SECONDS_MAX)))
+        .to_string()
+}
+
+/// Takes the next element if it has this tag, and returns its contents.
+fn take<'a>(input: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
+    let (&[found, first], rest) = input.split_first_chunk()?;
+    let (length, rest) = match first {
+        _ if found != tag => return None,
+        0..=0x7f => (usize::from(first), rest),
+        0x81..=0x83 => {
+            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+            (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
+        }
+        _ => return None,
+    };
+    let (contents, rest) = rest.split_at_checked(length)?;
+    *input = rest;
+    Some(contents)
+}
+
+fn take_time(input: &mut &[u8]) -> Option<u64> {
+    let text = match take(input, UTC_TIME) {
+        Some(short) => [if *short.first()? < b'5' { b"20" } else { b"19" }, short].concat(),
+        None => take(input, GENERALIZED_TIME)?.to_vec(),
+    };
+    let digits = text.strip_suffix(b"Z").filter(|it| it.len() == 14 && it.iter().all(u8::is_ascii_digit))?;
+    let it = std::str::from_utf8(digits).ok()?;
+    if &it[..4] < "1970" {
+        return Some(0);
+    }
+    let iso =
+        format!("{}-{}-{}T{}:{}:{}Z", &it[..4], &it[4..6], &it[6..8], &it[8..10], &it[10..12], &it[12..]);
+    Some(humantime::parse_rfc3339(&iso).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_time_formats_are_read_and_a_truncated_certificate_is_not() {
+        for (from, until, expected) in
+            [(1969, 2049, "1970-01-01 2049-03-04"), (1999, 2050, "1999-01-02 2050-03-04")]
+        {
+            let mut params = rcgen::CertificateParams::default();
+            (params.not_before, params.not_after) =
+                (rcgen::date_time_ymd(from, 1, 2), rcgen::date_time_ymd(until, 3, 4));
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            let (der, validity) = (certificate.der(), Validity::of(certificate.der()).unwrap());
+            assert_eq!(
+                format!("{} {}", &date(validity.not_before)[..10], &date(validity.not_after)[..10]),
+                expected
+            );
+            assert!((0..der.len()).all(|bytes| Validity::of(&der[..bytes]).is_none()));
+        }
+    }
+
+    #[test]
+    fn the_warning_comes_two_weeks_or_a_quarter_of_the_lifetime_ahead() {
+        let problem = |last_day: u64, day: u64| {
+            let validity = Validity { not_before: 86_400, not_after: last_day * 86_400 };
+            validity.problem(day * 86_400).unwrap_or_default()
+        };
+        assert_eq!([problem(91, 1), problem(91, 77), problem(9, 7)], [""; 3]);
+        assert_eq!(problem(91, 78), "the certificate expires soon, at 1970-04-02T00:00:00Z");
+        assert_eq!(problem(9, 8), "the certificate expires soon, at 1970-01-10T00:00:00Z");
+        assert_eq!(problem(9, 10), "the certificate expired at 1970-01-10T00:00:00Z");
+        assert_eq!(problem(9, 0), "the certificate is not valid before 1970-01-02T00:00:00Z");
+    }
+}

@@ -1,0 +1,45 @@
+//! The files of the memcached and admin ports. The first byte selects an auth file or a DER certificate.
+
+use super::tagged;
+use violet::memcached::{Role, Users};
+use violet::server::tls::validity::Validity;
+use violet_cli_support::text;
+
+pub fn check(input: &[u8]) -> Option<()> {
+    let (tag, bytes) = input.split_first()?;
+    if tag % 2 == 0 { check_users(bytes) } else { check_certificate(bytes) }
+}
+
+fn check_users(bytes: &[u8]) -> Option<()> {
+    let (text, mut users) = (text::decode(bytes.to_vec()).ok()?, Users::default());
+    users.add(&text, Role::ReadWrite).ok()?;
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (user, password) = line.split_once(':').expect("an accepted line has a colon");
+        assert_eq!(users.check(user.as_bytes(), password.as_bytes()), Some(Role::ReadWrite));
+        assert_eq!(users.check(user.as_bytes(), b""), None, "an empty password works");
+    }
+    Some(())
+}
+
+fn check_certificate(bytes: &[u8]) -> Option<()> {
+    let validity = Validity::of(bytes)?;
+    for now in [0, 1_800_000_000, u64::MAX] {
+        assert!(
+            validity.contains(now) || validity.problem(now).is_some(),
+            "an invalid certificate is not reported"
+        );
+    }
+    Some(())
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let der = |tag: u8, contents: &[u8]| [&[tag, 0x81, contents.len() as u8], contents].concat();
+    let times = [der(0x17, b"260102030405Z"), der(0x18, b"20510203040506Z")].concat();
+    let fields =
+        [der(0xa0, &[2, 1, 2]), der(2, &[7]), der(0x30, b""), der(0x30, b"issuer"), der(0x30, &times)];
+    vec![
+        tagged(0, "\u{feff}# users\r\napp:s3cret\r\n\r\n report:a b:ä \n".as_bytes()),
+        tagged(0, b"\xff\xfea\0:\0b\0\n\0"),
+        tagged(1, &der(0x30, &der(0x30, &fields.concat()))),
+    ]
+}

@@ -1,0 +1,11 @@
+//! TLS, the memcached login and the metrics token of real processes.
+
+mod admin;
+mod authority;
+mod client;
+mod limits;
+mod login;
+mod memcached;
+mod node;
+mod reload;
+mod startup;
