@@ -125,11 +125,11 @@ def is_listening(port: int) -> bool:
 class Cluster:
     """A `violet cluster` with data and memcached ports."""
 
-    def __init__(self, violet: Path, directory: Path, port: int, nodes: int, setting: str) -> None:
+    def __init__(self, violet: Path, directory: Path, port: int, nodes: int, *settings: str) -> None:
         self.directory = directory
         self.addresses = [f"127.0.0.1:{port + MEMCACHED_OFFSET + node}" for node in range(nodes)]
         self.command = [violet, "cluster", f"--nodes={nodes}", f"--port={port}", "--dir", directory, "--data"]
-        self.command += ["--set", f"memcached={self.addresses[0]}", "--set", setting]
+        self.command += ["--set", f"memcached={self.addresses[0]}", *(f"--set={setting}" for setting in settings)]
 
     def start(self) -> None:
         self.process = Process("the cluster", self.command, self.directory / "cluster.log")
@@ -171,6 +171,23 @@ class Checks:
             self.sessions(cluster)
         with self.cluster("strict", NODES, "consistency=strict") as cluster:
             self.across_nodes("strict mode", cluster.addresses)
+        self.tls()
+
+    def tls(self) -> None:
+        certificate, key, users = (self.directory / name for name in ("tls.pem", "tls.key", "users"))
+        try:
+            require("openssl", lambda: shutil.which("openssl"))
+        except Skipped as reason:
+            self.report("SKIPPED", "TLS", str(reason))
+            return
+        request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=violet"]
+        run(*request, "-addext", "subjectAltName=DNS:localhost", "-keyout", key, "-out", certificate)
+        users.write_text("app:s3cret\n")
+        files = (f"tls-cert-file={certificate}", f"tls-key-file={key}", f"memcached-auth-file={users}")
+        with self.cluster("tls", NODES, "memcached-tls=require", *files) as cluster:
+            arguments = (cluster.addresses[0].replace("127.0.0.1", "localhost"), certificate, "app", "s3cret")
+            self.check("pymemcache, TLS", lambda: run(*python(self.directory, "pymemcache_tls.py"), *arguments))
+            self.check("Dalli, TLS", lambda: run(*dalli("dalli_tls.rb"), *arguments))
 
     def across_nodes(self, mode: str, addresses: list[str]) -> None:
         self.check(f"increments, {mode}", partial(self.python, "increments", *addresses))
@@ -223,12 +240,12 @@ class Checks:
         return run(*python(self.directory, "django_client.py"), *arguments)
 
     @contextlib.contextmanager
-    def cluster(self, name: str, nodes: int, setting: str) -> Iterator[Cluster]:
+    def cluster(self, name: str, nodes: int, *settings: str) -> Iterator[Cluster]:
         """An empty cluster. Its logs remain until the next run."""
         directory = self.directory / name
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
-        cluster = Cluster(self.violet, directory, self.port, nodes, setting)
+        cluster = Cluster(self.violet, directory, self.port, nodes, *settings)
         cluster.start()
         try:
             yield cluster
