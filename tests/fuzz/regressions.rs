@@ -120,5 +120,5 @@ fn a_dump_error_escapes_the_field_name() {
 
 #[test]
 fn an_http_body_contains_no_headers() {
-    assert!(Request::parse("GET / HTTP/1.1\r\n\r\nHost: elsewhere.example\r\n", None).is_ok());
+    assert!(Request::parse("GET / HTTP/1.1\r\n\r\nHost: elsewhere.example\r\n", Default::default()).is_ok());
 }
