@@ -443,11 +443,10 @@ impl Conversation {
         }
         let is_right = peer.receiver == self.own.sender && peer.sender != self.own.sender;
         self.session = match self.side {
-            Side::Answerer if is_right && self.is_over_tls => Session([0; 32]),
             Side::Answerer if is_right => {
                 self.own.receiver = peer.sender;
-                let key = self.key.of(&peer).ok_or(Fault::Forged)?;
-                Session(session(key, &peer, &self.own))
+                let key = if self.is_over_tls { Some(self.key.own()) } else { self.key.of(&peer) };
+                Session(session(key.ok_or(Fault::Forged)?, &peer, &self.own))
             }
             Side::Asker if is_right && peer.sender == self.own.receiver => {
                 Session(session(self.key.own(), &self.own, &peer))
