@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
 use cli::notify::{self, Phase, Startup};
 use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{home, log_command, print_command, recorded, resolve};
+use cli::{home, keygen, log_command, print_command, recorded, resolve};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
@@ -62,6 +62,7 @@ fn main() -> ExitCode {
         Some(("profile", matches)) => profile(matches),
         Some(("log", matches)) => log_command::run(matches),
         Some(("print", matches)) => print_command::run(matches),
+        Some(("keygen", matches)) => keygen::run(matches),
         Some(("sim", matches)) => simulate(matches),
         _ => unreachable!("clap demands one of the subcommands above"),
     };
@@ -80,6 +81,7 @@ fn command_line() -> Command {
         .subcommand(profile_command())
         .subcommand(log_command::command())
         .subcommand(print_command::command())
+        .subcommand(keygen::command())
         .subcommand(command::command())
 }
 

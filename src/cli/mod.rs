@@ -5,6 +5,7 @@ pub mod print;
 
 pub mod failure;
 pub mod home;
+pub mod keygen;
 pub mod log_command;
 pub mod log_dump;
 pub mod notify;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
+mod guessable;
 mod keys;
 
 use super::data;
@@ -13,6 +14,7 @@ use crate::node::disk::new_log;
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
 use crate::time::Instant;
+pub use guessable::is_guessable;
 use keys::Keys;
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
