@@ -11,7 +11,8 @@ type EmbeddedFile = (&'static str, &'static str, fn() -> String);
 
 const CONFIG: &str = include_str!("../packaging/violet.toml");
 /// The commented lines of [`CONFIG`] that `--locked` enables.
-const LOCKED: [&str; 2] = ["admin-commands = \"key\"", "verify-source = \"on\""];
+const LOCKED: [&str; 3] =
+    ["admin-commands = \"key\"", "verify-source = \"on\"", "peer-encryption = \"require\""];
 
 const FILES: [EmbeddedFile; 6] = [
     ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
@@ -33,12 +34,12 @@ pub fn command() -> Command {
     let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
     let locked = Arg::new("locked")
         .long("locked")
-        .help("Require the cluster key for admin commands, and verify client addresses.")
+        .help("Require the cluster key for admin commands and encryption between members, and verify client addresses.")
         .action(ArgAction::SetTrue);
     Page::augment_subcommands(Command::new("print").subcommands(files))
         .mut_subcommands(|file| if file.get_name() == "config" { file.arg(&locked) } else { file })
         .about("Print a configuration file, shell completions or the man page; without arguments, list them")
-        .after_help("Options of config:\n      --locked  Enable access control")
+        .after_help("Options of config:\n      --locked  Enable access control, and require encryption between members")
         .disable_help_subcommand(true)
 }
 

@@ -30,6 +30,8 @@ const OWN_SETTINGS: [&str; 5] = ["listen", "advertise", "servers", "cluster-key-
 
 /// What `--locked` sets, as `violet print config --locked` does.
 const LOCKED_SETTINGS: [(&str, &str); 2] = [("admin-commands", "key"), ("verify-source", "on")];
+/// It sets this too, unless that would split a running cluster; see [`Given::encrypted`].
+const LOCKED_ENCRYPTION: (&str, &str) = ("peer-encryption", "require");
 
 /// Where, in this machine's directory, what was given to the last start is kept.
 const GIVEN_FILE: &str = "settings.json";
@@ -90,8 +92,8 @@ fn node_args() -> [Arg; 3] {
         Arg::new("locked")
             .long("locked")
             .help(
-                "Set admin-commands=key and verify-source=on, overriding the inventory. Persists across \
-                 restarts. List course clients and the test client in allow-clients.",
+                "Set admin-commands=key, verify-source=on and peer-encryption=require, overriding the \
+                 inventory. Persists across restarts. List course clients and the test client in allow-clients.",
             )
             .action(ArgAction::SetTrue),
         Arg::new("set")
@@ -263,6 +265,9 @@ impl Plan {
         if given.locked {
             settings.extend(LOCKED_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
+        if given.encrypted {
+            settings.insert(LOCKED_ENCRYPTION.0.into(), LOCKED_ENCRYPTION.1.into());
+        }
         settings.extend(given.settings.clone());
         if let Some(gossip) = inventory.gossip.as_ref() {
             settings.entry("gossip".into()).or_insert_with(|| gossip.clone());
@@ -324,12 +329,17 @@ struct Given {
     settings: BTreeMap<String, String>,
     #[serde(default)]
     locked: bool,
+    /// Whether the lock includes [`LOCKED_ENCRYPTION`]. That of an older release does not, and its nodes cannot encrypt, so
+    /// this changes only when all hosts start at once.
+    #[serde(default)]
+    encrypted: bool,
 }
 
 impl Given {
     /// The options given now. If there are none on a restart, or on a start of some hosts only, those given last.
     fn of(matches: &ArgMatches) -> Result<Self> {
-        let mut given = Self { locked: matches.get_flag("locked"), ..Self::default() };
+        let locked = matches.get_flag("locked");
+        let mut given = Self { locked, encrypted: locked, ..Self::default() };
         for text in matches.get_many::<String>("set").into_iter().flatten() {
             let (name, value) = text
                 .split_once('=')
@@ -348,14 +358,18 @@ impl Given {
         let is_part = is_restart || matches.contains_id("only");
         if is_part {
             let saved = Self::read(&local_dir(matches).join(GIVEN_FILE))?;
+            let is_gradual = matches.contains_id("only") || matches.get_flag("rolling");
+            given.encrypted &= !(saved.locked && !saved.encrypted && is_gradual);
             if given.settings.is_empty() {
                 given.settings = saved.settings;
                 // A new `--locked` overrides an earlier `--set`.
                 let is_replaced = |name: &str| LOCKED_SETTINGS.iter().any(|(locked, _)| *locked == name);
                 given.settings.retain(|name, _| !(given.locked && is_replaced(name)));
+                given.settings.retain(|name, _| !(given.encrypted && name == LOCKED_ENCRYPTION.0));
             }
             // Changing another setting must not open the cluster.
             given.locked |= saved.locked;
+            given.encrypted |= saved.encrypted;
         }
         Ok(given)
     }
@@ -492,10 +506,15 @@ mod tests {
             plan.settings.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(check(start_command(), &["--set", "verify-source=off"]), "open 127.0.0.1,::1 off");
-        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 on");
-        assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 2 on");
-        assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 2 on");
+        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 require on");
+        assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 require 2 on");
+        assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 require 2 on");
         assert_eq!(check(start_command(), &[]), "open 127.0.0.1,::1");
+        // An older release has locked the cluster.
+        std::fs::write(dir.path().join(GIVEN_FILE), r#"{"settings":{},"locked":true}"#).unwrap();
+        assert_eq!(check(restart_command(), &["--rolling", "--locked"]), "key 127.0.0.1,::1 on");
+        assert_eq!(check(restart_command(), &[]), "key 127.0.0.1,::1 on");
+        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 require on");
     }
 
     #[test]
