@@ -16,7 +16,7 @@ SNAPSHOTS ?= 100
 SWARM_SEEDS ?= 20000
 # What `make upgrade` tests against: the oldest compatible commit and each release since, oldest first.
 RELEASE ?= 5d1e898 5895255 111c48e
-UPGRADE_MODES ?= default items strict backups
+UPGRADE_MODES ?= default items strict backups encryption
 # Releases before this one have only the default mode.
 MODES_SINCE = 111c48e
 OLD     = $(DIR)/releases/$$release
@@ -199,7 +199,7 @@ endure: build ## Run one fault scenario (SCENARIO=name): crashes, pauses, joins 
 endure-all: build ## Run all fault scenarios except many-keys (30 to 60 minutes); results in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
-upgrade: build ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups')
+upgrade: build $(CRYPTOGRAPHY)/installed ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups encryption')
 	@set -e; for release in $(or $(RELEASE),$(error RELEASE is empty; name a commit)); do \
 	  echo "== upgrade from $$release"; \
 	  mkdir -p $(OLD)/source; git archive $$release | tar -x -C $(OLD)/source; \
@@ -207,10 +207,15 @@ upgrade: build ## Rolling upgrade and rollback under load, from each earlier rel
 	  for mode in $(or $(UPGRADE_MODES),$(error UPGRADE_MODES is empty; name a mode)); do \
 	    if [ $$mode = default ]; then $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
 	    elif git merge-base --is-ancestor $$release $(MODES_SINCE)^; then echo "$$release has no $$mode mode"; \
-	    else PYTHONPATH=testclient:client/python python3 -B -m upgrade --violet $(VIOLET) --client $(BIN)/violet-client \
+	    else PYTHONPATH=testclient:client/python:$(CRYPTOGRAPHY) python3 -B -m upgrade --violet $(VIOLET) --client $(BIN)/violet-client \
 	      --other $(OLD)/target/release/violet --port $(ENDURE_PORT) --dir $(DIR)/upgrade $$mode; fi; \
 	  done; \
 	done
+
+.PHONY: capture-check
+capture-check: build $(CRYPTOGRAPHY)/installed ## Search a packet capture of an encrypted cluster for planted data, and replay its datagrams; needs root; CAPTURE_OPTIONS=--help lists the options
+	PYTHONPATH=testclient:client/python:$(CRYPTOGRAPHY) exec python3 -B -m capture --violet $(VIOLET) --client $(BIN)/violet-client \
+	  --dir $(DIR)/capture $(CAPTURE_OPTIONS)
 
 endure-list: build ## List the fault scenarios
 	$(TEST) endure --list
@@ -276,7 +281,7 @@ model-check: ## Model-check strict mode's reconfiguration and the logs of backup
 	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
 	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 
-FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup memcached-text memcached-binary memcached-login credentials
+FUZZ_TARGET  ?= wire batch peer bulk log state dump http backup memcached-text memcached-binary memcached-login credentials encryption
 FUZZ_SECONDS ?= 60
 # Naming the host as --target keeps the instrumentation out of build scripts.
 FUZZ_TRIPLE = $(shell rustc --print host-tuple)

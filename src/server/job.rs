@@ -367,7 +367,7 @@ impl Runner {
             self.outbox.take_cold_reads().for_each(|read| _ = readers.try_send(Some(read)));
         }
         if request_log::is_on() {
-            request_log::note_sends(&self.outbox);
+            request_log::note_sends(&self.outbox, self.connections.as_deref().map(|it| &*it.node));
         }
         if let Some(first) = self.outbox.sends().iter().position(is_for_tcp) {
             self.divert(first);

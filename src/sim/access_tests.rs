@@ -15,49 +15,57 @@ use crate::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
-use violet_client::pipeline::{Command, Datagrams, Engine, Flush, Options, Output};
+use violet_client::pipeline::{Command, Completion, Datagrams, Engine, Flush, Options, Output};
+use violet_client::wire::encryption::{EncryptedRequest, Received};
 use violet_client::wire::{self, batch::Batch};
-use violet_client::{AccessKey, Format, MessageId, Operation, Refusal, Request, Value};
+use violet_client::{AccessKey, Format, MessageId, Operation, Refusal, Request, Status, Value};
 
 const NODES: usize = 4;
 const SEEDS: u64 = 4;
 const VICTIM: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)), 7);
 
-struct Run {
-    cluster: Cluster,
-    engine: Engine,
+/// A cluster and its client. The client encrypts if the settings mention `client-encryption`.
+pub(super) struct Run {
+    pub(super) cluster: Cluster,
+    pub(super) engine: Engine,
     rng: StdRng,
     /// Every datagram that the client sent, and those of them that were not delivered.
-    captured: Sent,
+    pub(super) captured: Sent,
     withheld: Sent,
+    pub(super) replies: Vec<Vec<u8>>,
 }
 
 impl Run {
-    fn new(seed: u64, settings: &[(&str, &str)], bugs: Bugs) -> Self {
+    pub(super) fn new(seed: u64, settings: &[(&str, &str)], bugs: Bugs) -> Self {
         let cluster = Cluster::with_bugs(NODES, settings, bugs);
-        let mut options = Options::default();
-        options.keys.client = AccessKey::client(CLIENT_KEY).ok();
-        let servers: Vec<_> = cluster.0.hosts.iter().map(|host| host.address).collect();
-        let engine = Engine::new(&servers, options, seed).unwrap();
+        let encrypts = settings.iter().any(|(name, _)| *name == "client-encryption");
+        let engine = client_of(&cluster, CLIENT_KEY, encrypts, seed);
         Self {
             cluster,
             engine,
             rng: StdRng::seed_from_u64(seed),
             captured: Sent::new(),
             withheld: Sent::new(),
+            replies: Vec::new(),
         }
     }
 
     /// Runs one operation. With `withholds`, the adversary keeps its first sealed datagram.
-    fn call(&mut self, command: Command<'_>, mut withholds: bool) -> Output {
+    fn call(&mut self, command: Command<'_>, withholds: bool) -> Output {
         self.engine.submit(command).unwrap();
+        self.complete(withholds).result.unwrap()
+    }
+
+    /// Runs until the next operation completes.
+    pub(super) fn complete(&mut self, mut withholds: bool) -> Completion {
         let mut datagrams = Datagrams::default();
         loop {
             let now = self.cluster.0.now.since(BEGIN);
             self.engine.on_timeout(now);
             while let Some(to) = self.engine.transmit(now, Flush::All, &mut datagrams) {
                 for bytes in datagrams.iter() {
-                    let is_sealed = wire::access::Sealed::decode(bytes).is_some();
+                    let is_sealed =
+                        wire::access::Sealed::decode(bytes).is_some() || EncryptedRequest::claims(bytes);
                     if is_sealed && std::mem::take(&mut withholds) {
                         self.withheld.push((to, bytes.to_vec()));
                         continue;
@@ -65,21 +73,22 @@ impl Run {
                     self.captured.push((to, bytes.to_vec()));
                     for (_, reply) in self.cluster.deliver(CLIENT, vec![(to, bytes.to_vec())]) {
                         self.engine.on_datagram(now, to, &reply);
+                        self.replies.push(reply);
                     }
                 }
             }
             if let Some(completion) = self.engine.next_completion() {
-                return completion.result.unwrap();
+                return completion;
             }
             self.cluster.0.run_for(Duration::from_millis(100));
         }
     }
 
-    fn put(&mut self, key: &[u8], value: &[u8], withholds: bool) {
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], withholds: bool) {
         self.call(Command::Put { key, value, version: 0 }, withholds);
     }
 
-    fn holds(&mut self, key: &[u8], value: &[u8]) -> bool {
+    pub(super) fn holds(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.call(Command::Get(key), false).into_value().is_some_and(|stored| stored.bytes == value)
     }
 
@@ -87,9 +96,16 @@ impl Run {
         self.cluster.0.hosts[self.rng.random_range(..NODES)].address
     }
 
-    fn total(&self, metric: Metric) -> u64 {
+    pub(super) fn total(&self, metric: Metric) -> u64 {
         (0..NODES).map(|node| self.cluster.count(node, metric)).sum()
     }
+}
+
+pub(super) fn client_of(cluster: &Cluster, key: &[u8], encrypts: bool, seed: u64) -> Engine {
+    let mut options = Options::default();
+    (options.keys.client, options.keys.encrypts) = (AccessKey::client(key).ok(), encrypts);
+    let servers: Vec<_> = cluster.0.hosts.iter().map(|host| host.address).collect();
+    Engine::new(&servers, options, seed).unwrap()
 }
 
 fn encode(format: Format, id: u128, operation: Operation<'_>) -> Vec<u8> {
@@ -100,7 +116,8 @@ fn encode(format: Format, id: u128, operation: Operation<'_>) -> Vec<u8> {
 
 /// Captured requests return at once and after the reply window, at any node, from any address and after a restart.
 fn replay(seed: u64, bugs: Bugs) -> Result<(), String> {
-    let mut run = Run::new(seed, &[("client-key-file", "simulated")], bugs);
+    let settings = [("client-key-file", "simulated"), ("client-encryption", "require")];
+    let mut run = Run::new(seed, &settings[..1 + seed as usize % 2], bugs);
     run.put(b"k", b"withheld", true);
     run.put(b"k", b"old", false);
     assert!(run.holds(b"k", b"old"));
@@ -112,7 +129,11 @@ fn replay(seed: u64, bugs: Bugs) -> Result<(), String> {
             let other = run.any_node();
             for (from, to) in [(CLIENT, to), (VICTIM, to), (CLIENT, other)] {
                 for (_, reply) in run.cluster.deliver(from, vec![(to, bytes.clone())]) {
-                    let status = wire::protobuf::decode_response(&reply).unwrap().status;
+                    let status = match Received::decode(&reply) {
+                        Received::Reset(..) => continue,
+                        Received::Plaintext => wire::protobuf::decode_response(&reply).unwrap().status,
+                        _ => Status::Success,
+                    };
                     Refusal::of(status).ok_or(format!("a replay in round {round} was answered: {status}"))?;
                 }
             }

@@ -4,7 +4,7 @@
 
 use super::profile::{FaultProfile, Variant};
 use super::swarm::Options;
-use crate::config::{Config, Consistency, Durability, Switch, Values, WhenFull};
+use crate::config::{Config, Consistency, Durability, PeerEncryption, Switch, Values, WhenFull};
 use violet_link::Rng;
 
 /// What the seed chooses beside faults and tuning.
@@ -65,6 +65,8 @@ pub struct Features {
     pub verbs: Vec<Verb>,
     /// The entry point.
     pub entry: Entry,
+    /// The setting `peer-encryption`.
+    pub encryption: PeerEncryption,
 }
 
 impl Features {
@@ -97,6 +99,7 @@ impl Features {
             evicts: false,
             verbs: Vec::new(),
             entry,
+            encryption: PeerEncryption::Accept,
         }
     }
 
@@ -125,6 +128,7 @@ impl Features {
                 .filter(|verb| rng.index(if *verb == Verb::Flush { 4 } else { 2 }) == 0)
                 .collect(),
             entry: if options.has_items { Memcached } else { entry },
+            encryption: [PeerEncryption::Accept, PeerEncryption::Auto, PeerEncryption::Require][rng.index(3)],
         }
     }
 
@@ -144,6 +148,10 @@ impl Features {
         self.evicts &= !is_strict && self.values == Values::Memory;
         if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) && !self.has(Verb::Touch) {
             self.verbs.push(Verb::Touch);
+        }
+        if profile == FaultProfile::Upgrades && self.encryption == PeerEncryption::Require {
+            // Older releases cannot be members then.
+            self.encryption = PeerEncryption::Auto;
         }
         if is_strict {
             self.verbs.retain(|verb| !matches!(verb, Verb::Siblings | Verb::Flush));
@@ -172,6 +180,7 @@ impl Features {
     /// Turns them on in the settings of a node.
     pub fn apply(&self, config: &mut Config) {
         (config.consistency, config.backups, config.values) = (self.consistency, self.backups, self.values);
+        config.peer_encryption = self.encryption;
         if let Some(durability) = self.durability {
             (config.data, config.durability) = (Some("yes".into()), durability);
         }
@@ -206,6 +215,11 @@ impl Features {
         let mut names = vec![mode, durability];
         names.extend((self.values == Values::Disk).then_some("values-on-disk"));
         names.extend(self.evicts.then_some("eviction"));
+        names.extend(match self.encryption {
+            PeerEncryption::Accept => None,
+            PeerEncryption::Auto | PeerEncryption::Send => Some("encrypted"),
+            PeerEncryption::Require => Some("encryption-required"),
+        });
         names.extend(self.verbs.iter().map(|verb| verb.name()));
         names.extend(match self.entry {
             Entry::Single => &["single"][..],

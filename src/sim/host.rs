@@ -51,6 +51,8 @@ use violet_link::Rng;
 
 /// The content of any simulated `client-key-file`.
 pub const CLIENT_KEY: &[u8] = b"simulated client key";
+/// The contents of every `read-only-key-file`.
+pub const READ_ONLY_KEY: &[u8] = b"the read-only key of simulations";
 
 /// What a receive buffer holds, as the kernel counts: payload and what it keeps beside it.
 const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -51,8 +51,9 @@ impl Cluster {
         Self::with_plans(vec![Self::plan(settings, bugs); nodes], nodes)
     }
 
-    fn plan(settings: &[(&str, &str)], bugs: Bugs) -> Plan {
-        let settings = [settings, &[("partitions-log2", "6")]].concat();
+    pub(super) fn plan(settings: &[(&str, &str)], bugs: Bugs) -> Plan {
+        // Most of these tests read the frames that they capture.
+        let settings = [settings, &[("partitions-log2", "6"), ("peer-encryption", "accept")]].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();
@@ -60,7 +61,7 @@ impl Cluster {
     }
 
     /// Starts the first `nodes` machines.
-    fn with_plans(plans: Vec<Plan>, nodes: usize) -> Self {
+    pub(super) fn with_plans(plans: Vec<Plan>, nodes: usize) -> Self {
         let mut world = World::new(1, plans, nodes, quiet()).with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         // Past the reply window, in which a new coordinator asks the replicas about retries first.
@@ -76,7 +77,7 @@ impl Cluster {
         self.node(node).metrics().total(metric)
     }
 
-    fn key_coordinated_by(&self, node: usize) -> Key {
+    pub(super) fn key_coordinated_by(&self, node: usize) -> Key {
         self.keys_coordinated_by(node, 1)[0]
     }
 
@@ -100,7 +101,7 @@ impl Cluster {
         sent
     }
 
-    fn handle(&mut self, node: usize, from: SocketAddr, bytes: &[u8]) -> Sent {
+    pub(super) fn handle(&mut self, node: usize, from: SocketAddr, bytes: &[u8]) -> Sent {
         let datagram = Datagram { from, to: OwnAddress::default(), received_at: self.0.now, bytes };
         self.capture(node, |node, outbox| node.handle(datagram.received_at, &datagram, outbox))
     }
@@ -143,13 +144,13 @@ impl Cluster {
     }
 }
 
-fn request(number: u128, operation: Operation<'_>) -> Vec<u8> {
+pub(super) fn request(number: u128, operation: Operation<'_>) -> Vec<u8> {
     let (id, mut bytes) = (MessageId(number.to_be_bytes()), Vec::new());
     wire::encode_request(&Request { format: Format::Protobuf, id, operation }, &mut bytes);
     bytes
 }
 
-fn put(number: u128, key: Key) -> Vec<u8> {
+pub(super) fn put(number: u128, key: Key) -> Vec<u8> {
     request(number, Operation::Put { key, value: VALUE })
 }
 
@@ -166,7 +167,7 @@ fn in_session(sequence: u32) -> u128 {
     u128::from_be_bytes(SessionId { session: 1, sequence, lag: 0 }.encode().0)
 }
 
-fn status(sent: &Sent) -> Option<Status> {
+pub(super) fn status(sent: &Sent) -> Option<Status> {
     let (_, bytes) = sent.iter().find(|(to, _)| *to == CLIENT)?;
     Some(wire::decode_response(Format::Protobuf, Operation::IsAlive.command(), bytes).unwrap().status)
 }

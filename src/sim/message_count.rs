@@ -10,7 +10,7 @@ use super::client::{Client, ClientProfile, key_of};
 use super::history::Action;
 use super::host::Plan;
 use super::network::{Place, quiet};
-use super::trace::{Kind, kind};
+use super::trace::Kind;
 use super::world::World;
 use crate::config::Config;
 use crate::time::Duration;
@@ -224,10 +224,10 @@ impl Stage {
 }
 
 /// Adds a datagram to the counts: how many of its kind, and their bytes.
-pub(super) fn count(counts: &mut BTreeMap<Kind, (u64, u64)>, to: std::net::SocketAddr, bytes: &[u8]) {
-    let one = counts.entry(kind(to, bytes)).or_default();
+pub(super) fn count(counts: &mut BTreeMap<Kind, (u64, u64)>, kind: Kind, bytes: usize) {
+    let one = counts.entry(kind).or_default();
     one.0 += 1;
-    one.1 += bytes.len() as u64;
+    one.1 += bytes as u64;
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod bad_node_tests;
 mod cold_tests;
 mod damage_tests;
 mod disk_tests;
+mod encryption_tests;
 mod feature_tests;
 mod item_tests;
 mod limit_tests;

@@ -37,7 +37,7 @@ use crate::log::Geometry;
 use crate::peer::PEER_MAGIC;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
-use datagrams::{damaged, joined, note_duplicate};
+use datagrams::{damaged, joined, note_duplicate, revealed};
 use events::{Entry, Event};
 use snapshots::Snapshots;
 use std::cmp::Reverse;
@@ -442,13 +442,13 @@ impl World {
     fn arrive(&mut self, from: SocketAddr, to: SocketAddr, bytes: Box<[u8]>) {
         self.datagrams += 1;
         if let Some(counts) = &mut self.counted {
-            message_count::count(counts, to, &bytes);
+            message_count::count(counts, trace::kind(to, &revealed(&self.hosts, to, &bytes)), bytes.len());
         }
         let place = place_of(&self.hosts, to);
         self.mix(xxh3_64(&bytes));
         self.note("arrive", u64::from(to.port()), trace::number(place));
         if self.is_traced {
-            println!("{:?} {}", self.now, trace::datagram(from, to, &bytes));
+            println!("{:?} {}", self.now, trace::datagram(from, to, &revealed(&self.hosts, to, &bytes)));
         }
         match place {
             Some(Place::Node(node)) => {
@@ -534,14 +534,14 @@ impl World {
         let Self { hosts, network, events, sequence, history, .. } = self;
         let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };
-        for (address, bytes) in joined(&process.outbox, hosts, history) {
+        for (address, bytes) in joined(process, hosts, history) {
             let Some(to) = place_of(hosts, address) else { continue };
             let bytes = &bytes[..];
             let deliveries =
                 network.send(resources.send(leaves_at, bytes.len()), Place::Node(node), to, bytes);
             for (copy, delivery) in deliveries.enumerate() {
                 if 0 < copy {
-                    note_duplicate(history, bytes);
+                    note_duplicate(history, &process.node.reveal(address, bytes));
                 }
                 *sequence += 1;
                 let bytes = damaged(bytes, delivery.damaged_bit);

@@ -173,7 +173,7 @@ impl Encryption {
     #[must_use]
     pub fn accept(key: &AccessKey, greeting: &Greeting, opening: &[u8; OPENING_BYTES]) -> Option<Self> {
         let mut keys = Self::derive(key, greeting, opening.last_chunk()?);
-        keys.requests.decrypt(&mut opening.clone()[..REQUEST_HEAD_BYTES]).then_some(keys)
+        keys.requests.decrypt(&mut opening[..REQUEST_HEAD_BYTES].to_vec()).then_some(keys)
     }
 
     fn derive(key: &AccessKey, greeting: &Greeting, random: &Nonce) -> Self {

@@ -38,6 +38,8 @@ impl FrameNumbers {
 
 /// Identifies a key: the founding count and the high bits of a frame number.
 type KeyId = (usize, u128);
+/// The newest key is first.
+type KeySet = VecDeque<(KeyId, Box<Cipher>)>;
 
 /// The encryption of one lane. Its locks are leaf locks.
 pub(super) struct FrameCipher {
@@ -47,7 +49,7 @@ pub(super) struct FrameCipher {
     numbers: Option<FrameNumbers>,
     own: RwLock<Option<(KeyId, Cipher)>>,
     /// Only an authentic frame adds a key, so forged ones evict none.
-    others: [RwLock<VecDeque<(KeyId, Box<Cipher>)>>; SETS],
+    others: [RwLock<KeySet>; SETS],
 }
 
 impl FrameCipher {

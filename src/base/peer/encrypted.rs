@@ -132,6 +132,19 @@ impl FrameKey {
         let (receiver, body) = rest.split_first_chunk()?;
         Some(Decrypted { envelope, body, receiver: *receiver })
     }
+
+    /// An encrypted frame in the layout that [`super::glance`] reads, without a MAC; `None` if it does not decrypt.
+    #[must_use]
+    pub fn reveal(&self, receiver: MemberId, frame: &[u8]) -> Option<Vec<u8>> {
+        let mut buffer = Vec::new();
+        let Decrypted { envelope, body, .. } = self.decrypt(receiver, frame, &mut buffer)?;
+        let length = u16::try_from(ENVELOPE_BYTES + body.len()).unwrap_or(0).to_le_bytes();
+        let mut revealed = [&self.magic[..], &[frame[VERSION_AT] ^ ENCRYPTED], &length].concat();
+        revealed.resize(SEALED_FROM, 0);
+        envelope.encode(&mut revealed);
+        revealed.extend_from_slice(body);
+        Some(revealed)
+    }
 }
 
 fn associated_data(receiver: MemberId, frame: &[u8]) -> [u8; 8 + TAG_FROM] {
@@ -180,6 +193,8 @@ mod tests {
             key.decrypt(TO, &sent, &mut buffer).map(|it| (it.envelope, it.body)),
             Some((envelope(), &b"body"[..]))
         );
+        let revealed = key.reveal(TO, &sent).unwrap();
+        assert_eq!((frames(&revealed).count(), &revealed[ENVELOPE_BYTES..]), (1, &b"body"[..]));
         let other_lane = [&crate::peer::GOSSIP_MAGIC[..], &sent[4..]].concat();
         assert!(
             !opens(&key, envelope().sender, &sent) && !opens(&FrameKey::gossip(&accord(1)), TO, &other_lane)

@@ -280,12 +280,12 @@ mod tests {
     /// Delivers all fragments but the lost ones, and returns the result.
     fn send(reassembly: &mut Reassembly, whole: u64, bytes: &[u8], lost: &[u8]) -> Option<(Vec<u8>, bool)> {
         let mut outcome = None;
-        cut(whole, bytes, |fragment| {
+        cut(whole, bytes, false, |fragment| {
             assert!(fragment.bytes.len() <= FRAGMENT_BYTES_MAX);
             if lost.contains(&fragment.index) {
                 return;
             }
-            match reassembly.add(at(10), SENDER, &fragment) {
+            match reassembly.add(at(10), SENDER, &fragment, false) {
                 Reassembled::Kept => {}
                 Reassembled::Whole { bytes, recovered } => {
                     assert!(outcome.replace((bytes, recovered)).is_none(), "it is handed out once");
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn one_piece_of_each_group_may_be_lost_whichever_it_is() {
         for length in [FRAGMENT_BYTES_MAX + 1, 2 * FRAGMENT_BYTES_MAX, 10_000, 20_000, WHOLE_BYTES_MAX] {
-            let (bytes, shape) = (contents(length), Shape::of(length));
+            let (bytes, shape) = (contents(length), Shape::of(length, false));
             let mut reassembly = Reassembly::default();
             assert_eq!(send(&mut reassembly, 0, &bytes, &[]), Some((bytes.clone(), false)), "{length}");
             for lost in 0..shape.fragments() as u8 {
@@ -319,14 +319,16 @@ mod tests {
         let (first, second) = (contents(5_000), vec![9; 5_000]);
         let mut fragments = Vec::new();
         for (whole, bytes) in [(1, &first), (2, &second)] {
-            cut(whole, bytes, |fragment| fragments.push((fragment.index, whole, fragment.bytes.to_vec())));
+            cut(whole, bytes, false, |fragment| {
+                fragments.push((fragment.index, whole, fragment.bytes.to_vec()))
+            });
         }
         fragments.sort();
         let mut reassembly = Reassembly::default();
         let mut out = Vec::new();
         for (index, whole, bytes) in &fragments {
             let fragment = Fragment { whole: *whole, whole_bytes: 5_000, index: *index, bytes };
-            if let Reassembled::Whole { bytes, .. } = reassembly.add(at(1), SENDER, &fragment) {
+            if let Reassembled::Whole { bytes, .. } = reassembly.add(at(1), SENDER, &fragment, false) {
                 out.push(bytes);
             }
         }
@@ -339,9 +341,9 @@ mod tests {
         let mut reassembly = Reassembly::default();
         assert_eq!(send(&mut reassembly, 1, &old, &[2, 3]), None);
         let mut out = Vec::new();
-        cut(1, &new, |fragment| {
+        cut(1, &new, false, |fragment| {
             if let Reassembled::Whole { bytes, .. } =
-                reassembly.add(at(20), (SENDER.0, SENDER.1 + 1), &fragment)
+                reassembly.add(at(20), (SENDER.0, SENDER.1 + 1), &fragment, false)
             {
                 out.push(bytes);
             }
@@ -360,7 +362,7 @@ mod tests {
         assert!(40 < waiting, "{waiting}");
         assert_eq!(reassembly.take_given_up(), 200 - waiting);
         let fragment = Fragment { whole: 900, whole_bytes: 2_000, index: 0, bytes: &[0; 1_000] };
-        assert_eq!(reassembly.add(at(2_000), SENDER, &fragment), Reassembled::Kept);
+        assert_eq!(reassembly.add(at(2_000), SENDER, &fragment, false), Reassembled::Kept);
         assert_eq!((reassembly.take_given_up(), reassembly.wholes.len()), (waiting, 1));
     }
 
@@ -377,7 +379,7 @@ mod tests {
         ] {
             let fragment = Fragment { whole: 1, whole_bytes, index, bytes: &vec![0; length] };
             assert_eq!(
-                reassembly.add(at(1), SENDER, &fragment),
+                reassembly.add(at(1), SENDER, &fragment, false),
                 Reassembled::Odd,
                 "{whole_bytes} {index} {length}"
             );
@@ -386,12 +388,26 @@ mod tests {
     }
 
     #[test]
+    fn encrypted_fragments_leave_room_for_encryption() {
+        let (mut reassembly, bytes, mut wholes) = (Reassembly::default(), contents(WHOLE_BYTES_MAX), 0);
+        cut(1, &bytes, true, |fragment| {
+            assert!(
+                fragment.bytes.len() + fragment.padding_bytes(true) <= FRAGMENT_BYTES_MAX - ENCRYPTION_BYTES
+            );
+            let whole = Reassembled::Whole { bytes: bytes.clone(), recovered: true };
+            wholes +=
+                usize::from(fragment.index != 0 && reassembly.add(at(1), SENDER, &fragment, true) == whole);
+        });
+        assert_eq!(wholes, 1);
+    }
+
+    #[test]
     fn padded_fragments_have_one_length() {
         let (mut reassembly, bytes, mut results) = (Reassembly::default(), contents(2_998), Vec::new());
-        cut(1, &bytes, |fragment| {
-            let padded = [fragment.bytes, &vec![0; fragment.padding_bytes()]].concat();
+        cut(1, &bytes, false, |fragment| {
+            let padded = [fragment.bytes, &vec![0; fragment.padding_bytes(false)]].concat();
             assert_eq!(padded.len(), 1_000);
-            results.push(reassembly.add(at(1), SENDER, &Fragment { bytes: &padded, ..fragment }));
+            results.push(reassembly.add(at(1), SENDER, &Fragment { bytes: &padded, ..fragment }, false));
         });
         assert_eq!(results[2], Reassembled::Whole { bytes, recovered: false });
     }

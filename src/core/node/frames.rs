@@ -10,10 +10,11 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{Envelope, ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, is_encrypted};
+use crate::peer::{Envelope, ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, frames, is_encrypted};
 use crate::replica::anti_entropy::Since;
 use crate::requests::shared::cold::Sender;
 use crate::time::{Duration, Instant};
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use violet_client::Key;
 
@@ -36,6 +37,19 @@ enum Protection {
 }
 
 impl Node {
+    /// A datagram for the member at `to`, with its frames [decrypted](crate::peer::FrameKey::reveal). For traces.
+    #[must_use]
+    pub fn reveal<'a>(&self, to: SocketAddr, datagram: &'a [u8]) -> Cow<'a, [u8]> {
+        let (key, view) = (self.link.key(), self.view.load());
+        if !key.claims(datagram) || !frames(datagram).any(is_encrypted) {
+            return datagram.into();
+        }
+        let receivers = || view.members().iter().filter(|member| member.address == to);
+        let reveal = |frame| receivers().find_map(|member| key.reveal(member.id, frame));
+        let revealed = frames(datagram).map(|frame| reveal(frame).unwrap_or_else(|| frame.to_vec()));
+        revealed.collect::<Vec<_>>().concat().into()
+    }
+
     pub(super) fn on_frame(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) {
         if datagram.received_at < self.states.fenced_at() {
             return turn.outbox.count(Metric::PeerFenced);

@@ -6,6 +6,7 @@
 mod foe;
 mod held;
 mod hostile;
+mod tls;
 
 use super::answering::{INBOUND_MAX, INBOUND_PER_MEMBER_MAX};
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
@@ -37,9 +38,24 @@ struct Stand {
     log_end: AtomicU64,
     durable: AtomicU64,
     frames: Mutex<Vec<Vec<u8>>>,
+    encrypts: bool,
+    /// The causes of refusals.
+    refused: Mutex<Vec<&'static str>>,
 }
 
 impl BulkPlane for Stand {
+    fn encrypts_for(&self, _: MemberId) -> bool {
+        self.encrypts
+    }
+
+    fn is_backup_request(&self, request: &[u8]) -> bool {
+        request.starts_with(b"size ")
+    }
+
+    fn on_refused(&self, _: Option<SocketAddr>, cause: &'static str) {
+        self.refused.lock().push(cause);
+    }
+
     fn is_member(&self, id: MemberId) -> bool {
         self.members.lock().contains(&id)
     }
@@ -94,10 +110,15 @@ impl Host {
     }
 
     fn start_at(address: SocketAddr, key: [u8; 32], times: Times) -> Self {
+        Self::start_in_mode(address, key, times, false)
+    }
+
+    fn start_in_mode(address: SocketAddr, key: [u8; 32], times: Times, requires_tls: bool) -> Self {
         let listener = bind(address, BACKLOG).expect("a free port");
         let address = listener.local_addr().expect("bound");
         let me = MemberId::of(address);
-        let (plane, metrics) = (Arc::<Stand>::default(), Arc::<Metrics>::default());
+        let plane = Arc::new(Stand { encrypts: requires_tls, ..Stand::default() });
+        let metrics = Arc::<Metrics>::default();
         let controller = Poll::new().expect("a poll");
         let waker = Waker::new(controller.registry(), WAKER).expect("a waker");
         let parts = Parts {
@@ -108,7 +129,11 @@ impl Host {
                 me,
                 alias: me,
                 generation: 1,
-                key: Box::new(move || BulkKey::new(STREAMED_FRAMES.since, &key)),
+                key: Box::new(move || {
+                    BulkKey::new(STREAMED_FRAMES.since, &key)
+                        .accepting_backups(&tls::backup_key().for_backups())
+                }),
+                requires_tls,
             },
             clock: Clock::start(),
             sheet: metrics.sheet(),

@@ -3,16 +3,18 @@
 //!
 //! Invariant: tracing only inspects datagrams; the core is unaware of it. It therefore omits a coordinator's direct
 //! writes to replicas, which carry only the request's hash, and fragmented frames ([`crate::peer::fragments`]): a
-//! large value forwarded to a distant member shows only its arrival and reply. When disabled, it costs one comparison
-//! per datagram.
+//! large value forwarded to a distant member shows only its arrival and reply. It decrypts frames, but not the requests
+//! and replies of an encrypting client. When disabled, it costs one comparison per datagram.
 
 use super::stderr;
 use crate::config::Switch;
+use crate::node::Node;
 use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::{Message, frames, glance};
 use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_client::wire::encryption::{EncryptedRequest, Received};
 use violet_client::wire::{self, Accept, Format, MessageId, Operation, Status};
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
@@ -34,6 +36,7 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
     }
     let waited_ms = now.since(datagram.received_at).as_secs_f64() * 1_000.0;
     let what = match wire::decode_request(datagram.bytes, Accept::Auto) {
+        _ if EncryptedRequest::claims(datagram.bytes) => "encrypted".into(),
         Ok(request) => format!("{:?} {}", request.id, name_of(&request.operation)),
         Err(_) => "malformed".into(),
     };
@@ -41,19 +44,20 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
 }
 
 /// Logs the datagrams of an outbox that belong to requests.
-pub(crate) fn note_sends(outbox: &Outbox) {
+pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
     let mut lines = String::new();
     for send in outbox.sends() {
         let bytes = outbox.bytes(send);
         let to = send.address().map_or_else(|| "a memcached client".to_owned(), |to| to.to_string());
         if send.lane == Lane::Client {
-            if let Some((id, status)) = decode_reply(bytes) {
+            if let Some((id, status)) = decode_reply(bytes).filter(|_| !is_encrypted_reply(bytes)) {
                 writeln!(lines, "request {id:?} answered to {to}: {status:?}")
                     .expect("a string takes any text");
             }
             continue;
         }
-        for (_, message) in frames(bytes).filter_map(glance) {
+        let revealed = node.zip(send.address()).map(|(node, to)| node.reveal(to, bytes));
+        for (_, message) in frames(revealed.as_deref().unwrap_or(bytes)).filter_map(glance) {
             let (id, what) = match message {
                 Message::Forward { datagram, .. } => match wire::decode_request(datagram, Accept::Auto) {
                     Ok(request) => (request.id, "forwarded to"),
@@ -77,6 +81,10 @@ fn name_of(operation: &Operation<'_>) -> String {
         other => return format!("command {:#x}", other.command()),
     };
     format!("{name} {}", operation.key().map_or(&[][..], |key| key.as_bytes()).escape_ascii())
+}
+
+fn is_encrypted_reply(reply: &[u8]) -> bool {
+    !matches!(Received::decode(reply), Received::Plaintext)
 }
 
 /// The ID and status of a reply in either wire format.

@@ -3,7 +3,8 @@
 use super::backups::BackupThreads;
 use super::keeper::{self, Keeper};
 use super::thread::Thread;
-use super::{CLIENT_KEY, Host, Process, State};
+use super::{CLIENT_KEY, Host, Process, READ_ONLY_KEY, State};
+use crate::config::PeerEncryption;
 use crate::control::claim::{Claim, Refusal};
 use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
@@ -14,8 +15,8 @@ use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
 use crate::node::{Boot, Node};
 use crate::outbox::{Datagram, Outbox};
-use crate::peer::FrameVersions;
 use crate::peer::greeting::Accord;
+use crate::peer::{ENCRYPTION_SINCE, FrameVersions};
 use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use std::collections::BTreeMap;
@@ -33,11 +34,14 @@ impl Host {
         }
         self.boots += 1;
         self.started_at = now;
-        let (seed, accord, config) = (self.rng.roll(), self.accord(), &self.plan.config);
+        let seed = self.rng.roll();
+        let (accord, config) = (self.accord(seed), &self.plan.config);
         Boot {
             identity: Identity::default(),
             client_keys: config.client_key_file.iter().flat_map(|_| AccessKey::client(CLIENT_KEY)).collect(),
-            read_only_keys: Vec::new(),
+            read_only_keys: (config.read_only_key_file.iter())
+                .flat_map(|_| AccessKey::client(READ_ONLY_KEY))
+                .collect(),
             now: self.local(now),
             pid: self.boots,
             seed,
@@ -129,13 +133,13 @@ impl Host {
     }
 
     /// The name of the key file stands for its content.
-    fn accord(&mut self) -> Accord {
+    fn accord(&mut self, seed: u64) -> Accord {
         let is_next = self.plan.is_upgraded && self.rng.chance(500_000);
         let config = &self.plan.config;
         let name = config.cluster_key_file.as_ref().map_or("", |path| path.to_str().unwrap_or_default());
         let key = blake3::derive_key("violet simulations", name.as_bytes());
         let shared = if self.plan.bugs.settings_are_not_compared { Vec::new() } else { config.shared() };
-        Accord::new(key, shared).speaking(match is_next {
+        let versions = match is_next {
             // A release that knows no older frames cannot take part before all have it.
             true if self.plan.bugs.old_frames_are_forgotten => {
                 FrameVersions { oldest: 3, ..FrameVersions::OWN }
@@ -144,6 +148,9 @@ impl Host {
             false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
             false if self.runs_old_release => FrameVersions::BEFORE[1],
             false => self.frame_versions,
-        })
+        };
+        let mode =
+            if versions.newest < ENCRYPTION_SINCE { PeerEncryption::Accept } else { config.peer_encryption };
+        Accord::new(key, shared).speaking(versions).encrypting(mode, u128::from(seed) << u64::BITS)
     }
 }

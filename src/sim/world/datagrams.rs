@@ -4,22 +4,26 @@
 
 use super::BEGIN;
 use crate::ids::MemberId;
-use crate::outbox::{Lane, Outbox};
+use crate::outbox::Lane;
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::message::batched::SlotEntry;
-use crate::peer::{GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body};
+use crate::peer::{
+    GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body, is_encrypted,
+};
 use crate::requests::strict::message::Body;
 use crate::sim::history::History;
-use crate::sim::host::Host;
+use crate::sim::host::{Host, Process};
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 /// The datagrams of an outbox: frames in a row to one member are joined, as a real node does.
-pub(super) fn joined(outbox: &Outbox, hosts: &[Host], history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
+pub(super) fn joined(sender: &Process, hosts: &[Host], history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
     let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
     let mut reassembly = Reassembly::default();
-    for (address, send) in outbox.datagrams(&Lane::ALL) {
-        let bytes = outbox.bytes(send);
-        note_frame(history, hosts, &mut reassembly, address, bytes);
+    for (address, send) in sender.outbox.datagrams(&Lane::ALL) {
+        let bytes = sender.outbox.bytes(send);
+        let revealed = sender.node.reveal(address, bytes);
+        note_frame(history, hosts, (&mut reassembly, is_encrypted(bytes)), address, &revealed);
         let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
             let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
             *to == address && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
@@ -36,7 +40,7 @@ pub(super) fn joined(outbox: &Outbox, hosts: &[Host], history: &mut History) -> 
 fn note_frame(
     history: &mut History,
     hosts: &[Host],
-    reassembly: &mut Reassembly,
+    (reassembly, was_encrypted): (&mut Reassembly, bool),
     to: SocketAddr,
     bytes: &[u8],
 ) {
@@ -46,7 +50,7 @@ fn note_frame(
     match glance(bytes) {
         Some((_, Message::Fragment(piece))) => {
             if let Reassembled::Whole { bytes, .. } =
-                reassembly.add(BEGIN, (MemberId::of(to), 0), &piece, false)
+                reassembly.add(BEGIN, (MemberId::of(to), 0), &piece, was_encrypted)
                 && let Some((_, message)) = glance_body(&bytes)
             {
                 note_message(history, &message);
@@ -106,6 +110,12 @@ pub(super) fn note_duplicate(history: &mut History, bytes: &[u8]) {
             }
         }
     }
+}
+
+/// A datagram as its receiver decrypts it.
+pub(super) fn revealed<'a>(hosts: &[Host], to: SocketAddr, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+    let receiver = Host::at(hosts, to).and_then(|node| hosts[node].process.as_ref());
+    receiver.map_or(bytes.into(), |process| process.node.reveal(to, bytes))
 }
 
 pub(super) fn damaged(bytes: &[u8], bit: Option<usize>) -> Box<[u8]> {

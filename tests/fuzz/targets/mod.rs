@@ -6,6 +6,7 @@ mod batch;
 mod bulk;
 mod credentials;
 mod dump;
+mod encryption;
 mod gossip;
 mod http;
 pub mod log;
@@ -31,7 +32,7 @@ const FIXED_BYTES_MAX: usize = 1 << 20;
 /// Heap that a check may use per input byte. Nested JSON objects expand the most.
 const EXPANSION_MAX: usize = 160;
 
-pub static TARGETS: [Target; 13] = [
+pub static TARGETS: [Target; 14] = [
     Target::new("wire", wire::seeds, wire::check),
     Target::new("batch", batch::seeds, batch::check),
     Target::new("peer", peer::seeds, peer::check),
@@ -48,6 +49,7 @@ pub static TARGETS: [Target; 13] = [
     Target::new("memcached-binary", memcached::binary_seeds, memcached::check),
     Target::new("memcached-login", login::seeds, login::check),
     Target::new("credentials", credentials::seeds, credentials::check),
+    Target::new("encryption", encryption::seeds, encryption::check),
 ];
 
 pub struct Target {

@@ -3,6 +3,7 @@
 use super::cli::dump_line::from_hex;
 use super::{VERSION, encoded, flip_bit, gossip, tagged};
 use std::sync::LazyLock;
+use violet::config::PeerEncryption;
 use violet::ids::MemberId;
 use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
 use violet::peer::greeting::{Accord, Greeting};
@@ -30,7 +31,9 @@ const GOSSIP: u8 = 5;
 /// Fragments per input. A few input bytes stand for a whole fragment, so more would only slow the fuzzer.
 const FRAGMENTS_MAX: usize = 128;
 const ME: MemberId = MemberId(9);
-static ACCORD: LazyLock<Accord> = LazyLock::new(|| Accord::new([1; 32], vec![("replicas", "3".into())]));
+static ACCORD: LazyLock<Accord> = LazyLock::new(|| {
+    Accord::new([1; 32], vec![("replicas", "3".into())]).encrypting(PeerEncryption::Auto, 1)
+});
 static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&ACCORD));
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 16).collect());
 
@@ -58,6 +61,9 @@ pub fn check(input: &[u8]) -> Option<()> {
 fn check_datagram(datagram: &[u8]) -> Option<()> {
     assert_eq!(peer::frames(datagram).collect::<Vec<_>>().concat(), datagram);
     peer::frames(datagram).try_for_each(|frame| {
+        if peer::is_encrypted(frame) {
+            return check_body(KEY.decrypt(ME, frame, &mut Vec::new())?.body);
+        }
         let claimed = peer::claimed_start(frame);
         let (envelope, body) = KEY.open(ME, frame)?;
         assert_eq!(envelope.generation, claimed);
@@ -81,12 +87,23 @@ fn check_frame(mut fields: Reader<'_>) -> Option<()> {
         assert_eq!(KEY.open(ME, &frame), Some((envelope, body)));
         flip_bit(&mut frame);
         assert_eq!(KEY.open(ME, &frame), None);
+        let (mut frame, mut buffer) = (encrypt(&envelope, body), Vec::new());
+        assert_eq!(
+            KEY.decrypt(ME, &frame, &mut buffer).map(|it| (it.envelope, it.body)),
+            Some((envelope, body))
+        );
+        flip_bit(&mut frame);
+        assert_eq!(KEY.decrypt(ME, &frame, &mut buffer), None);
     }
     check_body(body)
 }
 
 fn seal(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
     encoded(|out| KEY.seal((ME, envelope.newest), envelope, out, |out| out.extend(body)))
+}
+
+fn encrypt(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
+    encoded(|out| KEY.encrypt((ME, envelope.newest, 1), envelope, out, |out| out.extend(body)))
 }
 
 fn check_body(body: &[u8]) -> Option<()> {
@@ -168,9 +185,14 @@ fn check_greeting(datagram: &[u8]) -> Option<()> {
     assert!(!logged.contains(char::is_control), "{logged:?}");
     let again = Greeting::open(&ACCORD, &encoded(|out| greeting.seal(&ACCORD, out)))
         .expect("a sealed greeting opens");
-    // `seal` takes these two fields from the sender's own configuration.
+    // `seal` takes these fields from the sender's own configuration.
     assert_eq!(
-        Greeting { frame_versions: again.frame_versions, settings: again.settings.clone(), ..greeting },
+        Greeting {
+            frame_versions: again.frame_versions,
+            settings: again.settings.clone(),
+            requires_encryption: false,
+            ..greeting
+        },
         again
     );
     Some(())
@@ -190,7 +212,8 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
     for ([delay_ms, sender, id, index], whole_bytes, length) in headers.take(FRAGMENTS_MAX) {
         now = now + Duration::from_millis(delay_ms.into());
         let fragment = Fragment { whole: id.into(), whole_bytes, index, bytes: &FILLER[..length.into()] };
-        if let Reassembled::Whole { bytes, .. } = reassembly.add(now, (MemberId(sender.into()), 1), &fragment)
+        if let Reassembled::Whole { bytes, .. } =
+            reassembly.add(now, (MemberId(sender.into()), 1), &fragment, sender % 2 == 0)
         {
             assert_eq!(bytes.len(), whole_bytes as usize);
             completed = Some(());
@@ -202,8 +225,8 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
 /// Lost, duplicated and reordered fragments yield the original frame, at most once.
 fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
     let frame = &FILLER[..usize::from(length).max(FRAGMENT_BYTES_MAX + 1)];
-    let mut fragments = Vec::new();
-    fragments::cut(1, frame, |fragment| {
+    let (mut fragments, is_encrypted) = (Vec::new(), length % 2 == 1);
+    fragments::cut(1, frame, is_encrypted, |fragment| {
         fragments.push(encoded(|out| Message::Fragment(fragment).encode(out)))
     });
     let (mut reassembly, mut completed) = (Reassembly::default(), None);
@@ -213,7 +236,9 @@ fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
         let Some(Message::Fragment(fragment)) = Message::decode(&fragments[index]) else {
             panic!("not a fragment")
         };
-        if let Reassembled::Whole { bytes, .. } = reassembly.add(Instant::ZERO, (ME, 1), &fragment) {
+        if let Reassembled::Whole { bytes, .. } =
+            reassembly.add(Instant::ZERO, (ME, 1), &fragment, is_encrypted)
+        {
             assert!(bytes == frame && completed.replace(()).is_none());
         }
     }
@@ -231,6 +256,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
         if index == 0 {
             seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
+            seeds.push(tagged(DATAGRAM, &encrypt(&Envelope::default(), &body).repeat(2)));
         }
     }
     for notice in scan_notices() {
@@ -251,7 +277,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for length in [3_000, u16::MAX] {
         let (mut headers, mut order) =
             (vec![FRAGMENT_HEADERS], tagged(FRAGMENT_ORDER, &length.to_le_bytes()));
-        fragments::cut(1, &FILLER[..length.into()], |fragment| {
+        fragments::cut(1, &FILLER[..length.into()], false, |fragment| {
             headers.extend([0, 1, 1, fragment.index]);
             headers.extend(fragment.whole_bytes.to_le_bytes());
             headers.extend((fragment.bytes.len() as u16).to_le_bytes());

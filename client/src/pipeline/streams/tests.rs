@@ -9,7 +9,7 @@ use expect_test::{Expect, expect};
 use super::*;
 use crate::command::{Command, Entry};
 use crate::prepared::Prepared;
-use crate::wire::access::Refusal;
+use crate::wire::access::{AccessKey, Refusal};
 use crate::wire::item::{LARGE_VALUE_BYTES_MAX as MIB, Reply};
 use crate::wire::stream::{self, Greeting, MAGIC, REQUEST_HEAD_BYTES, Signer, TOO_LATE};
 

@@ -8,7 +8,7 @@ const KEY: &str = "0123456789abcdef";
 
 fn guarded(nodes: u8, format: Format, client_key: Option<&str>) -> World {
     let key = |text: &str| AccessKey::client(text.as_bytes()).unwrap();
-    let keys = Keys { client: client_key.map(key), cluster: None };
+    let keys = Keys { client: client_key.map(key), cluster: None, encrypts: false };
     let mut world = World::new(nodes, Options { format, keys, ..Options::default() });
     world.guard.key = Some(key(KEY));
     world
