@@ -15,7 +15,7 @@ import time
 import traceback
 from pathlib import Path
 
-from . import container, control_plane, manifests, network, scenarios, wide_area
+from . import container, control_plane, encryption, manifests, network, scenarios, wide_area
 from .commands import SCRATCH, CheckError, run
 from .pods import PodRunner
 from .release import Context
@@ -27,9 +27,12 @@ PARTS = {
     "stored-ids": scenarios.stored_ids,
     "scaling": scenarios.scaling,
     "own-secrets": scenarios.own_secrets,
+    "encryption-defaults": encryption.defaults,
+    "encryption-rollout": encryption.rollout,
+    "tls": encryption.tls,
     "wide-area": wide_area.check,
 }
-SYSTEM_TOOLS = ("ip", "nft", "openssl", "unshare", "nsenter", "setpriv", "chroot", "mount", "ldd")
+SYSTEM_TOOLS = ("ip", "nft", "openssl", "unshare", "nsenter", "setpriv", "chroot", "mount", "ldd", "git", "tar")
 #: Each link of this chain is killed when its parent dies.
 ISOLATE = "setpriv --pdeathsig=KILL unshare --net --mount --pid --mount-proc --kill-child"
 
@@ -38,17 +41,21 @@ def main() -> int:
     """Returns 0 only if all parts ran and met every requirement."""
     parser = argparse.ArgumentParser(prog="k8s-check", description=__doc__)
     parser.add_argument("--binaries", type=Path, required=True, help="directory with Violet's programs")
+    parser.add_argument("--previous", type=Path, help="directory with the programs that encryption-rollout starts from")
     parser.add_argument("--tools", type=Path, required=True, help="directory with the Kubernetes programs")
     parser.add_argument("--logs", type=Path, required=True, help="directory for the logs; earlier ones are deleted")
     parser.add_argument("--only", choices=PARTS, action="append", help="run this part; a partial run exits 1")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
+    previous = arguments.previous or arguments.binaries
     if arguments.isolated and os.getpid() == 1:
-        return _run_parts(arguments.binaries, arguments.logs, arguments.only or list(PARTS))
+        return _run_parts(arguments.binaries, previous, arguments.logs, arguments.only or list(PARTS))
 
     path = f"{arguments.tools.resolve()}:{os.environ['PATH']}:/usr/sbin:/sbin"
     missing = [tool for tool in SYSTEM_TOOLS if not shutil.which(tool, path=path)]
-    missing += [str(arguments.binaries / one) for one in container.PROGRAMS if not (arguments.binaries / one).is_file()]
+    programs = {arguments.binaries / one for one in container.PROGRAMS}
+    programs |= {previous / one for one in container.PREVIOUS_PROGRAMS}
+    missing += sorted(str(program) for program in programs if not program.is_file())
     if os.geteuid() != 0:
         missing.append("root, to create namespaces")
     if missing:
@@ -59,9 +66,9 @@ def main() -> int:
     return subprocess.run(command, env=environment, start_new_session=True, check=False).returncode
 
 
-def _run_parts(binaries: Path, logs: Path, parts: list[str]) -> int:
+def _run_parts(binaries: Path, previous: Path, logs: Path, parts: list[str]) -> int:
     threading.excepthook = _on_thread_error
-    context = _set_up(binaries, logs)
+    context = _set_up(binaries, previous, logs)
     for name in parts:
         print(f"== {name}", flush=True)
         begun = time.monotonic()
@@ -72,14 +79,15 @@ def _run_parts(binaries: Path, logs: Path, parts: list[str]) -> int:
     return 0 if set(parts) == set(PARTS) and report.missed == 0 else 1
 
 
-def _set_up(binaries: Path, logs: Path) -> Context:
+def _set_up(binaries: Path, previous: Path, logs: Path) -> Context:
     logs.mkdir(parents=True, exist_ok=True)
     for old in logs.glob("*.log"):
         old.unlink()
     os.umask(0o022)
     run("mount", "-n", "-t", "tmpfs", "-o", "mode=755", "k8s-check", SCRATCH.parent)
     SCRATCH.mkdir()
-    container.build_image(binaries)
+    container.build_image(container.IMAGE, binaries, container.PROGRAMS)
+    container.build_image(container.PREVIOUS_IMAGE, previous, container.PREVIOUS_PROGRAMS)
     network.start_router()
     api = control_plane.start(logs)
     client = network.Namespace("10.244.1.1")

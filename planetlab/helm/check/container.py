@@ -17,22 +17,26 @@ from .network import Namespace
 
 IMAGE = SCRATCH / "image"
 PROGRAMS = ("violet", "violet-client", "violet-testclient")
+#: This tag selects PREVIOUS_IMAGE, and any other one IMAGE.
+PREVIOUS_TAG = "previous"
+PREVIOUS_IMAGE = SCRATCH / "previous-image"
+PREVIOUS_PROGRAMS = ("violet", "violet-client")
 
 
-def build_image(binaries: Path) -> None:
-    """Lays out the image's programs, plus their shared libraries unless they are static."""
+def build_image(image: Path, binaries: Path, programs: tuple[str, ...]) -> None:
+    """Lays out an image's programs, plus their shared libraries unless they are static."""
     for directory in ("usr/bin", "etc", "dev", "proc"):
-        (IMAGE / directory).mkdir(parents=True)
-    for program in PROGRAMS:
-        shutil.copy(binaries / program, IMAGE / "usr/bin")
+        (image / directory).mkdir(parents=True)
+    for program in programs:
+        shutil.copy(binaries / program, image / "usr/bin")
         for library in re.findall(r"(/\S+) \(0x", attempt("ldd", binaries / program).stdout):
-            copy = IMAGE / library.lstrip("/")
+            copy = image / library.lstrip("/")
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(library, copy)
     # Without this, glibc returns only the first address of a name in the hosts file.
-    (IMAGE / "etc/host.conf").write_text("multi on\n")
-    (IMAGE / "etc/nsswitch.conf").write_text("hosts: files\n")
-    (IMAGE / "dev/stdout").symlink_to("/proc/self/fd/1")
+    (image / "etc/host.conf").write_text("multi on\n")
+    (image / "etc/nsswitch.conf").write_text("hosts: files\n")
+    (image / "dev/stdout").symlink_to("/proc/self/fd/1")
 
 
 class Container:
@@ -80,7 +84,8 @@ class Container:
         return environment.IMAGE_ENVIRONMENT | self._variables
 
     def _mount_all(self, api: Api, pod: Json) -> None:
-        shutil.copytree(IMAGE, self._files, symlinks=True, copy_function=os.link)
+        image = PREVIOUS_IMAGE if self.spec["image"].endswith(f":{PREVIOUS_TAG}") else IMAGE
+        shutil.copytree(image, self._files, symlinks=True, copy_function=os.link)
         self._root.mkdir()
         self._mount(self._files, "/", self.spec["securityContext"].get("readOnlyRootFilesystem", False))
         self._mount(Path("/proc"), "/proc", is_read_only=False)

@@ -19,6 +19,10 @@ VARIANTS = {
     "placement": "--set=spread.zones=Required,spread.hosts=Required,nodeSelector.a=b,tolerations[0].key=c",
     "no spreading": "--set=spread.zones=Disabled,spread.hosts=Disabled,preStopSeconds=0",
     "memcached": "--set=memcached.enabled=true,settings.when-full=evict,settings.format=2",
+    "memcached login": "--set=memcached.enabled=true,security.clientKeySecret=client,security.extraSecrets={users} "
+    "--set=settings.memcached-auth-file=/etc/violet/secrets/users/users",
+    "scraping over TLS": "--set=settings.admin-tls=require,serviceMonitor.enabled=true "
+    "--set=serviceMonitor.tlsConfig.serverName=violet,serviceMonitor.credentials.name=a,serviceMonitor.credentials.key=b",
     "test client": "--set=testClient.enabled=true,security.allowClients={10.244.0.0/16}",
 }
 
@@ -43,7 +47,13 @@ BAD_VALUES = {
     "settings.format=3": "/settings/format",
     "settings.memcached=x": "settings.memcached is set by the chart",
     "memcached.enabled=true,memcached.port=9410": "memcached.port must differ",
-    "memcached.enabled=true,security.clientKeySecret=client": "memcached clients cannot use a client key",
+    "memcached.enabled=true,security.clientKeySecret=client": "would bypass security.clientKeySecret",
+    "memcached.enabled=true,security.clientKeySecret=client,settings.memcached-auth-file=users,"
+    "settings.client-encryption=require": "set settings.memcached-tls=require",
+    "settings.client-encryption=require": "needs security.clientKeySecret",
+    "settings.peer-encryption=on": "/settings/peer-encryption",
+    "serviceMonitor.enabled=true,settings.admin-tls=require": "needs serviceMonitor.tlsConfig",
+    "serviceMonitor.enabled=true,serviceMonitor.tlsConfig.serverName=violet": "needs settings.admin-tls",
     "bootstrapExpect=4": "only 3 nodes",
     "security.allowClients={example}": "allowClients",
     "terminationGracePeriodSeconds=10": "final fsync",
@@ -90,6 +100,8 @@ def check(context: Context) -> None:
     rendered = _render(NAMESPACE, *VARIANTS["memcached"].split())
     for text in MEMCACHED_TEXTS:
         expect(text in rendered, f"memcached: the manifests contain {text}")
+    rendered = _render(NAMESPACE, *VARIANTS["scraping over TLS"].split())
+    expect("scheme: https" in rendered and "key: b" in rendered, "the ServiceMonitor uses HTTPS and its own token")
     expect("memcached" not in _render(NAMESPACE), "there is no memcached port by default")
 
 

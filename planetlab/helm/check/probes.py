@@ -1,16 +1,22 @@
 """Runs a container's HTTP probes with the periods and thresholds of its spec."""
 
 import http.client
+import ssl
 import urllib.request
 
 from .api import Json
 
+#: Like the kubelet, it neither verifies the server's certificate nor sends one.
+UNVERIFIED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+UNVERIFIED.check_hostname = False
+UNVERIFIED.verify_mode = ssl.CERT_NONE
 
-def http_get(url: str, timeout: float, token: str = "") -> str | None:
+
+def http_get(url: str, timeout: float, token: str = "", tls: ssl.SSLContext = UNVERIFIED) -> str | None:
     """Returns the body of a successful response."""
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
     try:
-        with urllib.request.urlopen(request, timeout=timeout) as response:
+        with urllib.request.urlopen(request, timeout=timeout, context=tls) as response:
             return str(response.read().decode())
     except (OSError, http.client.HTTPException):
         return None
@@ -28,7 +34,8 @@ class Probe:
         if self._spec:
             ports = {port["name"]: port["containerPort"] for port in container["ports"]}
             target = self._spec["httpGet"]
-            self._url = f"http://{address}:{ports.get(target['port'], target['port'])}{target['path']}"
+            port = ports.get(target["port"], target["port"])
+            self._url = f"{target['scheme'].lower()}://{address}:{port}{target['path']}"
 
     def poll(self, now: float) -> None:
         """Probes if the period has passed."""

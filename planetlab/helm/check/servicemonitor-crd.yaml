@@ -31,6 +31,8 @@ spec:
                       port: {type: string}
                       path: {type: string}
                       interval: {type: string}
+                      scheme: {type: string, enum: [http, https]}
+                      tlsConfig: {type: object, x-kubernetes-preserve-unknown-fields: true}
                       authorization:
                         type: object
                         properties:

@@ -55,8 +55,12 @@ security:
   clientKeySecret: ""
   # Addresses or CIDR networks that may send requests. Empty allows all.
   allowClients: []
+  # Secrets to mount at /etc/violet/secrets/NAME, for settings such as tls-cert-file and memcached-auth-file.
+  extraSecrets: []
 
 # Entries of violet.toml; see docs/reference/settings.md. A change restarts the pods one by one.
+# Unless you set peer-encryption, `helm install` chooses require and `helm upgrade` keeps the installed value.
+# Set it yourself with Argo CD and other users of `helm template`. "" omits it, for an image that does not know it.
 settings:
   admin-commands: key
   verify-source: "on"
@@ -73,7 +77,7 @@ service:
   loadBalancerSourceRanges: []
 
 # A TCP port for memcached clients, on the pods and on the Service. In an upgraded cluster it activates record format 2.
-# It has no authentication, so it conflicts with security.clientKeySecret; security.allowClients applies.
+# With security.clientKeySecret it needs a login or required client certificates. security.allowClients applies.
 memcached:
   enabled: false
   port: 11211
@@ -134,6 +138,10 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
+  # The endpoint's tlsConfig, which switches it to HTTPS. Needed with settings.admin-tls=require.
+  tlsConfig: {}
+  # The name and key of a Secret entry with the token of settings.metrics-token-file. If empty, the admin token is used.
+  credentials: {}
 
 # Replaces the StatefulSet with a hostNetwork DaemonSet; see values-wide-area.yaml.
 wideArea:

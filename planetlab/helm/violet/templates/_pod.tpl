@@ -1,6 +1,7 @@
 {{/* The pod template of the StatefulSet and of the DaemonSet. Nothing in it may depend on replicaCount. */}}
 {{- define "violet.pod" -}}
 {{- $wide := .Values.wideArea.enabled -}}
+{{- $scheme := empty (include "violet.adminTls" .) | ternary "" ", scheme: HTTPS" -}}
 metadata:
   labels:
     {{- toYaml (merge (include "violet.selectorLabels" . | fromYaml) .Values.podLabels) | nindent 4 }}
@@ -37,13 +38,13 @@ spec:
         - {name: memcached, containerPort: {{ .Values.memcached.port }}, protocol: TCP}
         {{- end }}
       startupProbe:
-        httpGet: {path: /healthz, port: admin}
+        httpGet: {path: /healthz, port: admin{{ $scheme }}}
         {{- toYaml .Values.startupProbe | nindent 8 }}
       livenessProbe:
-        httpGet: {path: /healthz, port: admin}
+        httpGet: {path: /healthz, port: admin{{ $scheme }}}
         {{- toYaml .Values.livenessProbe | nindent 8 }}
       readinessProbe:
-        httpGet: {path: /readyz, port: admin}
+        httpGet: {path: /readyz, port: admin{{ $scheme }}}
         {{- toYaml .Values.readinessProbe | nindent 8 }}
       {{- with .Values.preStopSeconds }}
       lifecycle:
@@ -60,6 +61,10 @@ spec:
         - {name: keys, mountPath: /etc/violet/keys, readOnly: true}
         {{- if .Values.security.clientKeySecret }}
         - {name: client-key, mountPath: /etc/violet/client, readOnly: true}
+        {{- end }}
+        {{- range $index, $name := .Values.security.extraSecrets }}
+        {{- /* No subPath: the kubelet would not update the files, which the node reloads. */}}
+        - {name: extra-secret-{{ $index }}, mountPath: /etc/violet/secrets/{{ $name }}, readOnly: true}
         {{- end }}
         {{- if $wide }}
         # The downward API cannot read node labels, so each host mounts its own file, which holds its site.
@@ -80,6 +85,12 @@ spec:
     - name: client-key
       secret:
         secretName: {{ . }}
+        defaultMode: 288
+    {{- end }}
+    {{- range $index, $name := .Values.security.extraSecrets }}
+    - name: extra-secret-{{ $index }}
+      secret:
+        secretName: {{ quote $name }}
         defaultMode: 288
     {{- end }}
     {{- if and $wide .Values.wideArea.hostPath }}
@@ -159,6 +170,10 @@ tolerations:
 {{- if .Values.security.clientKeySecret }}
 - name: VIOLET_CLIENT_KEY_FILE
   value: /etc/violet/client/client.key
+{{- end }}
+{{- if eq (get .Values.settings "client-encryption") "require" }}
+- name: VIOLET_ENCRYPT
+  value: "1"
 {{- end }}
 {{- end -}}
 

@@ -20,10 +20,19 @@ spec:
     - port: admin
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- with .Values.serviceMonitor.tlsConfig }}
+      scheme: https
+      tlsConfig:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       authorization:
         credentials:
+          {{- with .Values.serviceMonitor.credentials }}
+          {{- toYaml . | nindent 10 }}
+          {{- else }}
           name: {{ include "violet.secretName" . }}
           key: admin.token
+          {{- end }}
       # The default instance label is the pod's IP, which changes at each restart.
       relabelings:
         - action: replace

@@ -17,9 +17,27 @@
 {{- fail (printf "settings.%s is set by the chart; see values.yaml for the value that controls it" .) -}}
 {{- end -}}
 {{- end -}}
+{{- $settings := .Values.settings -}}
+{{- $encryptsClients := eq (get $settings "client-encryption") "require" -}}
+{{- if and $encryptsClients (not .Values.security.clientKeySecret) -}}
+{{- fail "settings.client-encryption=require needs security.clientKeySecret" -}}
+{{- end -}}
+{{- if .Values.serviceMonitor.enabled -}}
+{{- if and (eq (get $settings "admin-tls") "require") (not .Values.serviceMonitor.tlsConfig) -}}
+{{- fail "settings.admin-tls=require needs serviceMonitor.tlsConfig, with the CA and a serverName from the certificate" -}}
+{{- end -}}
+{{- if and .Values.serviceMonitor.tlsConfig (not (include "violet.adminTls" .)) -}}
+{{- fail "serviceMonitor.tlsConfig needs settings.admin-tls" -}}
+{{- end -}}
+{{- end -}}
 {{- if (.Values.memcached).enabled -}}
-{{- if .Values.security.clientKeySecret -}}
-{{- fail "memcached clients cannot use a client key; unset security.clientKeySecret or memcached.enabled" -}}
+{{- $requiresTls := eq (get $settings "memcached-tls") "require" -}}
+{{- $authenticates := or (get $settings "memcached-auth-file") (and $requiresTls (get $settings "tls-client-ca-file")) -}}
+{{- if and .Values.security.clientKeySecret (not $authenticates) -}}
+{{- fail "the memcached port would bypass security.clientKeySecret; set settings.memcached-auth-file, or settings.memcached-tls=require with settings.tls-client-ca-file" -}}
+{{- end -}}
+{{- if and $encryptsClients (not $requiresTls) -}}
+{{- fail "the memcached port would bypass settings.client-encryption=require; set settings.memcached-tls=require" -}}
 {{- end -}}
 {{- if has (int .Values.memcached.port) (list (int .Values.ports.violet) (int .Values.ports.admin)) -}}
 {{- fail "memcached.port must differ from ports.violet and ports.admin" -}}
