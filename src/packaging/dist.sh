@@ -64,6 +64,12 @@ crate_notice() {
       notice "mimalloc, the C library in $title" "$source" "$directory"/c_src/mimalloc/*/LICENSE
       set -- "$directory"/LICENSE*
       ;;
+    # It keeps the licences of two bundled projects beside their code.
+    ring)
+      notice "fiat-crypto, in $title" "$source" "$directory"/third_party/fiat/LICENSE
+      notice "once_cell, in $title" "$source" "$directory"/src/polyfill/once_cell/LICENSE-MIT
+      set -- "$directory"/LICENSE*
+      ;;
     *) set -- "$directory"/LICEN[CS]E* "$directory"/COPYING* "$directory"/COPYRIGHT* "$directory"/NOTICE* ;;
   esac
   # Where MIT is an alternative, omit the long Apache text.
