@@ -36,6 +36,16 @@ pub enum Interface {
     MultiGet,
 }
 
+/// What a load encrypts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encrypted {
+    /// What the nodes encrypt by default.
+    Default,
+    Nothing,
+    Members,
+    MembersAndClients,
+}
+
 /// A load, and the cluster that it needs.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLoad {
@@ -53,6 +63,7 @@ pub struct ClientLoad {
     pub depth: usize,
     /// The keys do not fit, so the server evicts.
     pub is_full_cache: bool,
+    pub encrypted: Encrypted,
 }
 
 /// Where and how a server takes a load.
@@ -76,6 +87,7 @@ impl ClientLoad {
         miss_percent: 0,
         depth: 64,
         is_full_cache: false,
+        encrypted: Encrypted::Default,
     };
     pub const ITEMS: Self = Self { shape: Shape::Items, ..Self::PLAIN };
     pub const GETS: Self = Self { get_percent: 100, ..Self::PLAIN };
@@ -104,6 +116,8 @@ impl ClientLoad {
             (self.is_full_cache, "when-full=", "evict"),
             // The default does the same for every address except loopback.
             (self.mtu.is_some(), "cut-frames=", "always"),
+            (self.encrypted == Encrypted::Nothing, "peer-encryption=", "accept"),
+            (self.encrypted != Encrypted::Default, "peer-encryption=", "require"),
         ] {
             if is_needed && !home.settings.iter().any(|setting| setting.starts_with(name)) {
                 home.settings.push(format!("{name}{value}"));
@@ -137,6 +151,7 @@ impl ClientLoad {
         }
         Ok(match self.mtu {
             Some(mtu) => Protocol::VioletSplit(mtu - HEADER_BYTES),
+            None if self.encrypted == Encrypted::MembersAndClients => Protocol::VioletEncrypted,
             None => Protocol::Violet(Format::Raw, IdKind::Session),
         })
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use violet_client::Format;
 
 pub use crate::client_loads::CLIENTS;
-use crate::client_loads::{ClientLoad, Interface};
+use crate::client_loads::{ClientLoad, Encrypted, Interface};
 use crate::load::IdKind;
 use crate::workload::KeyOrder;
 
@@ -130,6 +130,14 @@ impl Row {
 
 const ONE_NODE_GETS: ClientLoad =
     ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
+const UNENCRYPTED: ClientLoad = ClientLoad { encrypted: Encrypted::Nothing, ..ClientLoad::PLAIN };
+const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
+    encrypted: Encrypted::Nothing,
+    keys: 400,
+    value_bytes: 100_000,
+    depth: 1,
+    ..ClientLoad::MEMCACHED_SETS
+};
 const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false };
 const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
 const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
@@ -303,6 +311,33 @@ pub const ROWS: &[Row] = &[
             Baseline::Violet(&ClientLoad::GETS),
         ),
         goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "encrypted-members",
+        what: "3 nodes, depth 64: encryption between members / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED },
+            Baseline::Violet(&UNENCRYPTED),
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "encrypted-clients",
+        what: "3 nodes, depth 64: encryption of members and clients / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::MembersAndClients, ..UNENCRYPTED },
+            Baseline::Violet(&UNENCRYPTED),
+        ),
+        goal: Some(Goal::AtLeast(0.75)),
+    },
+    Row {
+        name: "encrypted-100k",
+        what: "3 nodes, memcached sets of 100 KB: encryption between members / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED_LARGE_SETS },
+            Baseline::Violet(&UNENCRYPTED_LARGE_SETS),
+        ),
+        goal: None,
     },
     Row {
         name: "full-cache",

@@ -4,6 +4,7 @@
 //! One thread drives all clients. Only the encoding differs between servers ([`udp`], [`resp`], [`memcached`],
 //! [`etcd`]), and the generator costs about the same for each. Nothing is retried except during a preload.
 
+mod encryption;
 mod etcd;
 mod items;
 mod memcached;
@@ -47,6 +48,8 @@ pub enum Protocol {
     VioletSplit(u16),
     /// One raw datagram per operation, with session IDs.
     VioletUnbatched,
+    /// One raw batch per pipeline, with session IDs, encrypted with the development key.
+    VioletEncrypted,
     /// RESP. A pipeline with writes ends in `WAIT` for this many replicas, unless that is 0.
     Resp(usize),
     /// memcached's text protocol, with the clients spread over the servers. A pipeline of GETs is one multi-key `get`.
@@ -166,7 +169,10 @@ impl Pipelined {
     pub fn new(protocol: Protocol, servers: &[SocketAddr], workload: Workload, run: u32) -> io::Result<Self> {
         let contents = workload.contents();
         let owners = match protocol {
-            Protocol::Violet(..) | Protocol::VioletSplit(_) | Protocol::VioletUnbatched
+            Protocol::Violet(..)
+            | Protocol::VioletSplit(_)
+            | Protocol::VioletUnbatched
+            | Protocol::VioletEncrypted
                 if 1 < servers.len() =>
             {
                 Owners::Coordinators(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
@@ -184,6 +190,7 @@ impl Pipelined {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
                 Protocol::VioletUnbatched => Box::new(udp(Format::Raw, IdKind::Session, None)?.unbatched()),
+                Protocol::VioletEncrypted => Box::new(udp(Format::Raw, IdKind::Session, None)?.encrypted()?),
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
                 Protocol::Memcached => Box::new(memcached(Verb::Set)?.with_multi_key_gets()),
                 Protocol::MemcachedCommands(verb) => Box::new(memcached(verb)?),

@@ -20,6 +20,7 @@ use super::super::codec::{Answer, Asked, Codec, Kind};
 use super::super::contents::Contents;
 use super::super::generator::PATIENCE;
 use super::super::relay::{GET_REPLY_BYTES, PUT_REPLY_BYTES};
+use super::encryption::Session;
 use super::items::ItemCodec;
 use super::{Operation, Transport};
 use crate::load::IdKind;
@@ -51,6 +52,9 @@ pub struct Udp {
     requests: Vec<u8>,
     pieces: Reassembly,
     control: Vec<u8>,
+    /// One per server, if the client encrypts.
+    sessions: Vec<Session>,
+    cipher_buffer: Vec<u8>,
 }
 
 /// An operation with a datagram of its own.
@@ -92,6 +96,8 @@ impl Udp {
             requests: Vec::new(),
             pieces: Reassembly::default(),
             control: nix::cmsg_space!(i32),
+            sessions: Vec::new(),
+            cipher_buffer: Vec::new(),
         })
     }
 
@@ -101,6 +107,12 @@ impl Udp {
 
     pub fn unbatched(self) -> Self {
         Self { is_batched: false, ..self }
+    }
+
+    /// Not with a datagram limit, because GSO would cut the ciphertext.
+    pub fn encrypted(self) -> io::Result<Self> {
+        let sessions = self.servers.iter().copied().map(Session::open).collect::<io::Result<_>>()?;
+        Ok(Self { sessions, ..self })
     }
 
     fn id(&self, index: usize) -> MessageId {
@@ -162,6 +174,14 @@ impl Udp {
         self.batches.push((id, end - batch.len()..end));
     }
 
+    fn on_encrypted(&mut self, datagram: &[u8], operations: &mut [Operation]) {
+        let mut reply = std::mem::take(&mut self.cipher_buffer);
+        if self.sessions.iter().any(|session| session.decrypt(datagram, &mut reply).is_some()) {
+            self.on_datagram(&reply, operations);
+        }
+        self.cipher_buffer = reply;
+    }
+
     /// Ignores late replies to abandoned pipelines.
     fn on_datagram(&mut self, datagram: &[u8], operations: &mut [Operation]) {
         if operations.is_empty() {
@@ -215,16 +235,24 @@ impl Transport for Udp {
     fn send(&mut self, server: usize, operations: &[Operation], buffer: &mut Vec<u8>) -> io::Result<()> {
         self.encode(operations, buffer);
         for single in &self.singles {
-            self.socket.send_to(&self.requests[single.bytes.clone()], self.servers[server])?;
+            let mut request = &self.requests[single.bytes.clone()];
+            if let Some(session) = self.sessions.get_mut(server) {
+                request = session.encrypt(request, &mut self.cipher_buffer);
+            }
+            self.socket.send_to(request, self.servers[server])?;
         }
         if buffer.is_empty() {
             return Ok(());
         }
+        let batches = match self.sessions.get_mut(server) {
+            Some(session) => session.encrypt(buffer, &mut self.cipher_buffer),
+            None => buffer,
+        };
         let gso = self.datagram_bytes_max.as_ref().map(ControlMessage::UdpGsoSegments);
         let to = SockaddrStorage::from(self.servers[server]);
         sendmsg(
             self.socket.as_raw_fd(),
-            &[IoSlice::new(buffer)],
+            &[IoSlice::new(batches)],
             gso.as_slice(),
             MsgFlags::empty(),
             Some(&to),
@@ -242,7 +270,11 @@ impl Transport for Udp {
                     Err(error) => return Err(error.into()),
                 };
             for datagram in buffer[..bytes].chunks(segment_bytes) {
-                self.on_datagram(datagram, operations);
+                if self.sessions.is_empty() {
+                    self.on_datagram(datagram, operations);
+                } else {
+                    self.on_encrypted(datagram, operations);
+                }
             }
             if operations.iter().all(|operation| operation.answer.is_some()) {
                 return Ok(true);
