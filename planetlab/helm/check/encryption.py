@@ -19,7 +19,8 @@ OWN_KEYS = "--set=security.existingSecret=keys"
 WIDE_AREA = "--set=wideArea.enabled=true,wideArea.hosts.host-0.site=paris"
 #: The ways in which `helm upgrade` treats the values of the last revision.
 UPGRADE_MODES = ("--reuse-values", "--reset-then-reuse-values", "--reset-values", "")
-REFUSED, UNENCRYPTED = "violet_peer_plaintext_total", "violet_peer_unencrypted_total"
+REFUSED = 'violet_frames_dropped_total{reason="plaintext"}'
+UNENCRYPTED = "violet_peer_unencrypted_total"
 
 
 def defaults(context: Context) -> None:
