@@ -1,1 +1,1 @@
-"""The rolling upgrade and rollback of the modes that have items. See docs/upgrades.md."""
+"""Rolling upgrades and rollbacks of the modes that have items, and the rollout of encryption. See docs/upgrades.md."""

@@ -12,6 +12,7 @@ from harness.launcher import executable
 from soak.cluster import Setup
 from soak.report import Result, exit_status
 
+from .encryption import ENCRYPTION_MODES, EncryptionRun
 from .run import MODES, Run
 
 # The words of `violet-testclient endure`, which the release check reads.
@@ -21,7 +22,7 @@ VERDICTS = {"passed": "KEPT", "failed": "BROKEN", "undecided": "UNDECIDED"}
 def main() -> int:
     """Runs the command, and returns its exit status."""
     parser = argparse.ArgumentParser(prog="upgrade", description=__doc__)
-    parser.add_argument("modes", nargs="+", choices=MODES)
+    parser.add_argument("modes", nargs="+", choices=[*MODES, *ENCRYPTION_MODES])
     parser.add_argument("--violet", type=executable, required=True, help="the server's binary")
     parser.add_argument("--other", type=executable, required=True, help="that of the earlier release")
     parser.add_argument("--client", type=executable, required=True, help="the binary of violet-client")
@@ -38,7 +39,8 @@ def main() -> int:
         except OSError as error:
             parser.error(f"cannot use --dir: {error}")
         print(f"upgrade-{name}: --seed {given.seed}; progress is in {directory}/timeline.log", flush=True)
-        run = Run(Setup(given.other, given.client, directory, given.port, 0, given.seed), MODES[name], given.violet)
+        setup = Setup(given.other, given.client, directory, given.port, 0, given.seed)
+        run = (Run if name in MODES else EncryptionRun)(setup, (MODES | ENCRYPTION_MODES)[name], given.violet)
         run.run()
         results.append(result := Result(name, run.journal.failures, run.journal.doubts))
         print(f"{run.counts['checks']:,} checks, {run.counts['unanswered']:,} unanswered requests")

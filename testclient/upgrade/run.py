@@ -35,6 +35,7 @@ class Run:
         self.cluster = Cluster(setup, mode, self.journal)
         self.flushes = Flushes(self.cluster)
         self.writers: list[Writer] = []
+        self.shared = [Counter("counter:shared", mode)] if mode.linearizable else []
         self.counts: collections.Counter[str] = collections.Counter()
 
     def run(self) -> None:
@@ -42,7 +43,7 @@ class Run:
         start, stop = time.monotonic(), threading.Event()
         threading.Thread(target=self.journal.measure_delays, args=(stop,), daemon=True).start()
         try:
-            self._upgrade_and_roll_back()
+            self._scenario()
         except TooSlow as error:
             self.journal.miss_deadline(str(error), start)
         except (Failed, Violation) as error:
@@ -56,7 +57,8 @@ class Run:
             self.journal.doubts += [f"the load had no {name}" for name in REQUIRED_COUNTS if not self.counts[name]]
             shutil.rmtree(self.cluster.directory / "data", ignore_errors=True)
 
-    def _upgrade_and_roll_back(self) -> None:
+    def _scenario(self) -> None:
+        """Upgrades the cluster, and rolls it back."""
         cluster = self.cluster
         self._start(self.old, *cluster.nodes)
         cluster.client("activate")
@@ -89,9 +91,8 @@ class Run:
 
     def _new_writers(self) -> list[Writer]:
         """Writers of unused keys."""
-        shared = [Counter("counter:shared", self.mode)] if self.mode.linearizable else []
         seed, first = str(self.cluster.setup.seed), len(self.writers)
-        self.writers += [Writer(first + number, self.cluster, seed, shared) for number in range(WRITERS)]
+        self.writers += [Writer(first + number, self.cluster, seed, self.shared) for number in range(WRITERS)]
         return self.writers[first:]
 
     def _roll(self, binary: Path, writers: list[Writer]) -> None:

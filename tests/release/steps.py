@@ -62,6 +62,7 @@ STEPS = [
     Step("recovery"),
     Step("snapshot-check"),
     Step("model-check", is_real_time=False),
+    Step("capture-check", needs="root ip openssl"),
     Step("upgrade", needs="git"),
     *(Step(f"endure-{name}", f"endure SCENARIO={name}") for name in SCENARIOS.split()),
     Step("testbed", needs="root sshd nsenter"),

@@ -1,0 +1,1 @@
+"""Checks the traffic of an encrypted cluster in a packet capture. See docs/internals/testing.md."""
