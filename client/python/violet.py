@@ -555,7 +555,7 @@ class _BaseClient:
                 if self._secret is not None:
                     return _EncryptedChannel(self._servers[0].family, self._secret)
                 return _Channel(self._servers[0].family, self._client_key)
-            if channel.process == os.getpid() and channel.family == self._servers[0].family:
+            if channel.process == _process() and channel.family == self._servers[0].family:
                 return channel
             # A forked process must not read its parent's replies, or repeat its IDs and counters.
             channel.close()
@@ -1044,7 +1044,7 @@ class _Channel:
     overhead_bytes = _SEAL_BYTES
 
     def __init__(self, family: int, client_key: Optional[bytes]) -> None:
-        self.process = os.getpid()
+        self.process = _process()
         self.family = family
         self.session = _Session()
         self.client_key = client_key
@@ -1085,7 +1085,9 @@ class _Channel:
         grant = self.grants.get(server.address)
         if grant is not None and now - grant.received_at < _COOKIE_USED_FOR:
             grant.counter += 1
-            datagram = _seal(grant.key, grant.counter, int((now - grant.received_at) * 1000), grant.cookie, datagram)
+            # The caller may have read the clock before the cookie arrived.
+            age_ms = max(int((now - grant.received_at) * 1000), 0)
+            datagram = _seal(grant.key, grant.counter, age_ms, grant.cookie, datagram)
         return datagram
 
     def decode(self, datagram: bytes, sender: Any) -> Optional["_Reply"]:
@@ -3032,15 +3034,19 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
 
 
+def _process() -> Tuple[int, int]:
+    return os.getpid(), len(_FORKS)
+
+
 class _Cipher:
     """An AES-256-GCM key. Only the process that derived it encrypts with it, because a fork copies the counters."""
 
     def __init__(self, secret: _Secret, info: bytes) -> None:
-        self.process = os.getpid(), len(_FORKS)
+        self.process = _process()
         self.aes_gcm, self.invalid_tag = secret.aes_gcm(secret.derive(info)), secret.invalid_tag
 
     def is_inherited(self) -> bool:
-        return self.process != (os.getpid(), len(_FORKS))
+        return self.process != _process()
 
     def encrypt(self, nonce: int, associated: bytes, plaintext: bytes) -> bytes:
         """Returns the ciphertext, followed by the tag."""

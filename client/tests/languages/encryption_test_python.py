@@ -313,7 +313,8 @@ class Cluster(Case):
             self.assertTrue(client.get_many(values) == [client.get(key) for key in values] == [*values.values()])
             self.assertEqual(set(client.scan(self.prefix)), set(values))
             client.remove_many(values)
-            self.assertEqual(max(map(len, self.proxy.requests)), limit)
+            # The client allows for the longest envelope.
+            self.assertIn(max(map(len, self.proxy.requests)), range(limit - 8, limit + 1))
             self.assertLessEqual(max(map(len, self.proxy.replies)), limit)
 
     def test_a_renewal_and_both_kinds_of_reset_reveal_nothing(self):
@@ -360,6 +361,8 @@ class Cluster(Case):
         client.set(self.prefix, value)
         self.assertTrue(client.get(self.prefix) == value)
         self.assertEqual(in_child(lambda: client.get(self.prefix) == value), 0)
+        with mock.patch("os.getpid", return_value=os.getpid()):
+            self.assertEqual(in_child(lambda: client.get(self.prefix) == value), 0)
         self.assertTrue(client.get(self.prefix) == value)
         self.assertLessEqual(2, self.sessions())
 

@@ -43,6 +43,32 @@ class Failover(unittest.TestCase):
         client.get("k")
         self.assertEqual(len(network.ports(violet._IS_ALIVE)), violet._PROBES_MAX)
 
+    def test_a_paused_client_probes_with_a_cookie_that_is_newer_than_its_timer(self):
+        network, sealed = Network(self, {}), []
+        network.rtt = 0.01
+
+        def challenge(request):
+            return [reply(request, 0x30, bytes(16))] if fields(request)[1] == violet._GET else []
+
+        def send(datagram, address):
+            if datagram.startswith(violet._SEAL_MAGIC):
+                network.nodes[1], datagram = succeed, datagram[violet._SEAL_BYTES :]
+                sealed.append(fields(datagram)[1])
+            Network.sendto(network, datagram, address)
+
+        def receive(limit):
+            if network.timeout:
+                # The process pauses. The first attempt is lost, and the challenge of the second waits in the socket.
+                network.now += violet._PROBE_INTERVAL + 0.01
+                network.nodes.setdefault(1, challenge)
+                raise TimeoutError("timed out")
+            network.now += 0.002
+            return Network.recvfrom(network, limit)
+
+        network.sendto, network.recvfrom = send, receive
+        self.assertEqual(violet.Client(ONE).get("k"), b"v")
+        self.assertIn(violet._IS_ALIVE, sealed)
+
     def test_late_replies_count_and_lengthen_the_timeout(self):
         network = Network(self, dict.fromkeys([1, 2, 3], succeed))
         network.rtt = 0.4

@@ -507,7 +507,7 @@ class Scripted(unittest.TestCase):
             client.remove("wrapped")
             with client._take_channel().socket:
                 client.remove("concurrent")
-            client._idle[-1].process += 1
+            client._idle[-1].process = (0, 0)
             client.remove("forked")
             sessions = [id_of(request)[:10] for request in server.received]
             self.assertEqual([sessions.index(session) for session in sessions], [0, 0, 2, 3, 4])
