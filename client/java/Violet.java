@@ -5033,7 +5033,7 @@ public final class Violet implements AutoCloseable {
             "Usage: java Violet.java [OPTIONS] get KEY | put KEY [VALUE] | remove KEY",
             "  --servers LIST          a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]",
             "  --client-key-file FILE  the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]",
-            "  --encrypt               encrypt requests and replies with that key",
+            "  --encrypt               encrypt requests and replies with that key [VIOLET_ENCRYPT]",
             "  --deadline-ms N         hard time limit of the call, in milliseconds",
             "Without a VALUE, put reads standard input.",
             "Exit codes: 0 done, 1 no such key, 2 bad argument or file, 3 no answer, 4 refused.");
@@ -5042,7 +5042,8 @@ public final class Violet implements AutoCloseable {
             "--servers", System.getenv().getOrDefault("VIOLET_SERVERS", ""),
             "--client-key-file", System.getenv().getOrDefault("VIOLET_CLIENT_KEY_FILE", "")));
         private final List<String> words = new ArrayList<>();
-        private boolean isEncrypting;
+        private boolean isEncrypting =
+            !System.getenv().getOrDefault("VIOLET_ENCRYPT", "").matches("(?i)|0|f|false|n|no|off");
 
         static int run(String[] arguments) {
             try {

@@ -401,16 +401,23 @@ final class EncryptionTest {
         String key = keyFile("client.key").toString();
         equal(shell("--client-key-file", key, "--encrypt", "put", "from a shell", "value"), "0 ");
         equal(shell("--client-key-file", key, "--encrypt", "get", "from a shell"), "0 value");
+        equal(shell(Map.of("VIOLET_ENCRYPT", "1"), "--client-key-file", key, "get", "from a shell"), "0 value");
         equal(shell("--client-key-file", key, "get", "from a shell").matches("(?s)4 .*--encrypt.*"), true);
         equal(shell("--client-key-file=", "--encrypt", "get", "k").matches("(?s)2 .*needs a client key.*"), true);
     }
 
-    /** Returns the exit code and the output. */
     private static String shell(String... arguments) throws Exception {
+        return shell(Map.of("VIOLET_ENCRYPT", "off"), arguments);
+    }
+
+    /** Returns the exit code and the output. */
+    private static String shell(Map<String, String> environment, String... arguments) throws Exception {
         List<String> command = new ArrayList<>(List.of(Path.of(System.getProperty("java.home"), "bin", "java")
             .toString(), "-cp", System.getProperty("java.class.path"), "Violet"));
         command.addAll(List.of(arguments));
-        Process process = new ProcessBuilder(command).redirectErrorStream(true).start();
+        ProcessBuilder builder = new ProcessBuilder(command).redirectErrorStream(true);
+        builder.environment().putAll(environment);
+        Process process = builder.start();
         String output = text(process.getInputStream().readAllBytes()).replaceAll("(?m)^.*Picked up .*\\R", "");
         return process.waitFor() + " " + output;
     }
