@@ -153,9 +153,13 @@ impl Failure {
 fn explain(error: &Error) -> String {
     let refusal = if let Error::Refused { status, .. } = error { Refusal::of(*status) } else { None };
     match refusal {
-        Some(Refusal::ClientKeyRequired | Refusal::WrongClientKey) => {
+        Some(Refusal::ClientKeyRequired) => {
             format!("{error}; pass the nodes' client key with --client-key-file")
         }
+        // A node cannot tell in which role an unknown key was meant.
+        Some(Refusal::WrongClientKey) => format!(
+            "{error}; pass the nodes' client key with --client-key-file, or their backup key with --backup-key-file"
+        ),
         Some(Refusal::ClusterKeyRequired | Refusal::WrongClusterKey) => {
             format!("{error}; pass the nodes' cluster key with --cluster-key-file")
         }
