@@ -28,8 +28,8 @@ fn run(command: &mut Command) {
     text.lines().filter(|line| line.contains("... skipped")).for_each(|line| eprintln!("{line}"));
 }
 
-/// Runs a test program beside real nodes. They require `client.key`, beside their server list.
-fn run_beside_nodes(folder: &Path, program: &[&str]) {
+/// Real nodes that require `client.key`, beside their server list.
+fn nodes(folder: &Path) -> Command {
     let violet = Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet");
     assert!(violet.is_file(), "the server is not built; use 'cargo test --workspace'");
     let port = ports::free(NODES).to_string();
@@ -38,7 +38,20 @@ fn run_beside_nodes(folder: &Path, program: &[&str]) {
     let key = folder.join("client.key");
     fs::write(&key, "a key for the language tests\n").expect("the folder is writable");
     cluster.arg("--set").arg(format!("client-key-file={}", key.display()));
-    run(cluster.args(["--set", "format=2", "--"]).args(program));
+    cluster.args(["--set", "format=2"]);
+    cluster
+}
+
+fn run_beside_nodes(folder: &Path, program: &[&str]) {
+    run(nodes(folder).arg("--").args(program));
+}
+
+/// These nodes require encryption, and also accept `read-only.key`.
+fn run_beside_encrypting_nodes(folder: &Path, program: &[&str]) {
+    let key = folder.join("read-only.key");
+    fs::write(&key, "a read-only key for the language tests\n").expect("the folder is writable");
+    let setting = format!("read-only-key-file={}", key.display());
+    run(nodes(folder).args(["--set", &setting, "--set", "client-encryption=require", "--"]).args(program));
 }
 
 #[test]
@@ -55,6 +68,14 @@ fn python_streams_failover_and_asyncio() {
     fs::remove_dir_all(folder).expect("it is there");
 }
 
+#[test]
+#[ignore = "needs cryptography"]
+fn python_encryption_needs_cryptography() {
+    let folder = folder("python-encryption");
+    run_beside_encrypting_nodes(&folder, &["python3", "-B", "-m", "unittest", "encryption_test_python"]);
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
 /// [`python`] leaves this part out without `protoc`.
 #[test]
 #[ignore = "needs protoc"]
@@ -66,16 +87,30 @@ fn python_agrees_with_the_schema_needs_protoc() {
 /// `javac` ends before the JVM's optimising compiler has paid for itself.
 const QUICK_JIT: &str = "-J-XX:TieredStopAtLevel=1";
 
+/// Compiles the client with a test program, and returns the class path.
+fn compile_java(folder: &Path, program: &str) -> String {
+    let classes = folder.join("classes");
+    let mut compiler = Command::new("javac");
+    compiler.args([QUICK_JIT, "--release", "11", "-Xlint:all", "-Werror", "-d"]).arg(&classes);
+    run(compiler.args(["../../java/Violet.java", program]));
+    classes.to_str().expect("text").to_owned()
+}
+
 #[test]
 #[ignore = "needs java"]
 fn java_needs_java() {
     let folder = folder("java");
-    let classes = folder.join("classes");
-    let mut compiler = Command::new("javac");
-    compiler.args([QUICK_JIT, "--release", "11", "-Xlint:all", "-Werror", "-d"]).arg(&classes);
-    run(compiler.args(["../../java/Violet.java", "VioletTest.java"]));
-    let classes = classes.to_str().expect("text");
-    run_beside_nodes(&folder, &["java", "-cp", classes, "VioletTest", "../vectors.txt"]);
+    let classes = compile_java(&folder, "VioletTest.java");
+    run_beside_nodes(&folder, &["java", "-cp", &classes, "VioletTest", "../vectors.txt"]);
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
+#[test]
+#[ignore = "needs java"]
+fn java_encryption_needs_java() {
+    let folder = folder("java-encryption");
+    let classes = compile_java(&folder, "EncryptionTest.java");
+    run_beside_encrypting_nodes(&folder, &["java", "-cp", &classes, "EncryptionTest"]);
     fs::remove_dir_all(folder).expect("it is there");
 }
 

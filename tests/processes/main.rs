@@ -5,6 +5,7 @@ mod command_line;
 mod contention;
 #[cfg(target_os = "linux")]
 mod dump_and_load;
+mod encryption;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 #[cfg(target_os = "linux")]

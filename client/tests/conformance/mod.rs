@@ -1,4 +1,5 @@
-//! One table of cases for all native clients, against four real nodes that require a client key.
+//! One table of cases for all native clients, against four real nodes that require a client key. Each client runs it
+//! with and without encryption.
 //!
 //! An adapter turns a request line into one call of its client, and the result into a reply line. It holds no expectations. Keys,
 //! values and prefixes are hex, or `-` if empty; a TTL is milliseconds or `none`.
@@ -33,6 +34,8 @@ const NODES: u16 = 4;
 const LANGUAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/languages");
 /// Makes clients behave as they do off loopback.
 const SMALL_DATAGRAM_BYTES: usize = 1_232;
+/// The clients of a cluster with this flag encrypt.
+const ENCRYPTED: &str = "--set=client-encryption=require";
 
 trait Adapter {
     fn call(&mut self, request: &str) -> String;
@@ -49,6 +52,7 @@ struct Setup {
     servers: String,
     key_file: PathBuf,
     datagram_bytes: Option<usize>,
+    encrypts: bool,
 }
 
 /// A child process that is killed on drop.
@@ -66,6 +70,7 @@ impl Program {
 
     fn adapter(command: &mut Command, flavour: &str, setup: &Setup) -> Self {
         command.args([flavour, &setup.servers]).arg(format!("key_file={}", setup.key_file.display()));
+        command.arg(format!("encrypt={}", setup.encrypts));
         Self::spawn(command.args(setup.datagram_bytes.map(|bytes| format!("datagram_bytes={bytes}"))))
     }
 
@@ -99,7 +104,9 @@ fn folder(name: &str) -> PathBuf {
 
 /// Runs the table on a new cluster with these flags.
 fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
-    let (folder, port) = (folder(name), ports::free(NODES));
+    let encrypts = flags.contains(&ENCRYPTED);
+    let folder = folder(&format!("{name}{}", if encrypts { "-encrypted" } else { "" }));
+    let port = ports::free(NODES);
     let key_file = folder.join("client.key");
     fs::write(&key_file, "a key for the conformance cases").unwrap();
     let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet"));
@@ -113,8 +120,12 @@ fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
     let mut failures = Vec::new();
     for (datagram_bytes, first_run) in [(None, 0), (Some(SMALL_DATAGRAM_BYTES), 10)] {
         let mut adapter =
-            open(&Setup { servers: servers.clone(), key_file: key_file.clone(), datagram_bytes });
+            open(&Setup { servers: servers.clone(), key_file: key_file.clone(), datagram_bytes, encrypts });
         for (run, (key_bytes, is_batched)) in (first_run..).zip([(12, false), (36, false), (12, true)]) {
+            // To save time, encryption takes each variant with only one of the datagram sizes.
+            if encrypts && datagram_bytes.is_some() == (run == first_run) {
+                continue;
+            }
             let failed = table::run(&mut adapter, run, Variant { key_bytes, is_batched });
             failures.extend(failed.iter().map(|line| format!("datagrams of {datagram_bytes:?}, {line}")));
         }
@@ -145,6 +156,11 @@ fn rust_blocking() {
 }
 
 #[test]
+fn rust_blocking_encrypted() {
+    check("blocking", &[ENCRYPTED], rust::blocking);
+}
+
+#[test]
 fn rust_blocking_in_strict_mode() {
     check("strict", &["--data", "--set=consistency=strict"], rust::blocking);
 }
@@ -155,9 +171,20 @@ fn rust_pipeline() {
 }
 
 #[test]
+fn rust_pipeline_encrypted() {
+    check("pipeline", &[ENCRYPTED], rust::pipeline);
+}
+
+#[test]
 #[cfg(feature = "async")]
 fn rust_async() {
     check("async", &[], rust::asynchronous);
+}
+
+#[test]
+#[cfg(feature = "async")]
+fn rust_async_encrypted() {
+    check("async", &[ENCRYPTED], rust::asynchronous);
 }
 
 #[test]
@@ -166,9 +193,13 @@ fn command_line() {
 }
 
 #[test]
-fn python() {
+fn command_line_encrypted() {
+    check("command-line", &[ENCRYPTED], |setup| command_line::CommandLine(setup.clone()));
+}
+
+fn check_python(flags: &[&str]) {
     for flavour in ["blocking", "async"] {
-        check(&format!("python-{flavour}"), &[], |setup| {
+        check(&format!("python-{flavour}"), flags, |setup| {
             Program::adapter(
                 Command::new("python3").args(["-B", "adapter.py"]).current_dir(LANGUAGES),
                 flavour,
@@ -176,6 +207,17 @@ fn python() {
             )
         });
     }
+}
+
+#[test]
+fn python() {
+    check_python(&[]);
+}
+
+#[test]
+#[ignore = "needs cryptography"]
+fn python_encrypted_needs_cryptography() {
+    check_python(&[ENCRYPTED]);
 }
 
 #[test]
@@ -192,8 +234,10 @@ fn java_needs_java() {
     ]);
     assert!(compiler.arg(&classes).current_dir(LANGUAGES).status().unwrap().success());
     for flavour in ["blocking", "async"] {
-        check(&format!("java-{flavour}"), &[], |setup| {
-            Program::adapter(Command::new("java").arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
-        });
+        for flags in [&[][..], &[ENCRYPTED]] {
+            check(&format!("java-{flavour}"), flags, |setup| {
+                Program::adapter(Command::new("java").arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
+            });
+        }
     }
 }

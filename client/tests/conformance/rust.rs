@@ -172,6 +172,7 @@ fn list(setup: &Setup) -> ServerList {
 fn options(setup: &Setup) -> Options {
     let mut options = Options::default();
     options.keys.client = AccessKey::read_client(&setup.key_file).ok();
+    options.keys.encrypts = setup.encrypts;
     options.datagram_bytes = setup.datagram_bytes;
     options
 }
@@ -179,6 +180,7 @@ fn options(setup: &Setup) -> Options {
 pub fn blocking(setup: &Setup) -> Client {
     let client =
         Client::from_list(list(setup)).with_client_key(AccessKey::read_client(&setup.key_file).unwrap());
+    let client = if setup.encrypts { client.with_encryption() } else { client };
     setup.datagram_bytes.into_iter().fold(client, |client, bytes| client.with_datagram_bytes(bytes).unwrap())
 }
 
