@@ -94,7 +94,8 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         let key = AccessKey::read_client(path).map_err(|why| Failure::Usage(format!("client key: {why}")))?;
         client = client.with_client_key(key);
     } else if let Some(key) = arguments.cluster_key.backup_key()? {
-        client = client.with_client_key(key);
+        // Every node that knows a backup key can encrypt.
+        client = client.with_client_key(key).with_encryption();
     }
     if arguments.command.is_administrative() || arguments.cluster_key.is_given() {
         match arguments.cluster_key.cluster_key(list) {

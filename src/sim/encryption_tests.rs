@@ -6,6 +6,7 @@ use super::access_tests::{Run, client_of};
 use super::host::READ_ONLY_KEY;
 use super::limit_tests::{CLIENT, Cluster, Sent, put, request, status};
 use crate::metrics::Metric;
+use crate::outbox::{Datagram, Lane};
 use crate::peer::PEER_MAGIC;
 use crate::time::Duration;
 use violet_client::pipeline::Command;
@@ -65,6 +66,28 @@ fn does_frame_outlive_restart(bugs: Bugs) -> bool {
 fn a_frame_is_for_one_start_of_its_receiver() {
     assert!(!does_frame_outlive_restart(Bugs::default()));
     assert!(does_frame_outlive_restart(Bugs { frames_outlive_restarts: true, ..Bugs::default() }));
+}
+
+#[test]
+fn recorded_gossip_is_dropped_after_a_restart() {
+    let mut cluster =
+        Cluster::with_bugs(2, &[REQUIRED, &[("stale-after-ms", "60000")]].concat(), Bugs::default());
+    let (from, process) = (cluster.0.hosts[0].address, cluster.0.hosts[0].process.as_mut().unwrap());
+    process.control.tick(cluster.0.now + Duration::from_secs(1), &mut process.outbox);
+    let recorded = process
+        .outbox
+        .datagrams(&[Lane::Gossip])
+        .map(|(_, send)| process.outbox.bytes(send).to_vec())
+        .next()
+        .unwrap();
+    process.outbox.clear();
+    cluster.0.start(1);
+    cluster.0.run_for(Duration::from_secs(5));
+    let (before, now) = (cluster.count(1, Metric::PeerMisaddressed), cluster.0.now);
+    let process = cluster.0.hosts[1].process.as_mut().unwrap();
+    let datagram = Datagram { from, to: Default::default(), received_at: now, bytes: &recorded };
+    process.control.handle(now, &datagram, &mut process.outbox);
+    assert_eq!(cluster.count(1, Metric::PeerMisaddressed), before + 1);
 }
 
 /// The adversary has an authentic plaintext frame from before the rollout.

@@ -240,6 +240,6 @@ mod tests {
     fn the_format_is_stable() {
         let hex: String =
             frame(&FrameKey::peer(&accord(1)), 5).iter().map(|byte| format!("{byte:02x}")).collect();
-        expect_test::expect![""].assert_eq(&hex);
+        expect_test::expect!["566c74508757007b4de9df016fb3f49176cfd1eb4dffdf000000000000000000000000d00400002c3bc7a4657d000df1229f8dfb4960b3e86e2cc0e919c13666fc217a6b100c2fcfbd809c74aaf9ac75121344af831d6e"].assert_eq(&hex);
     }
 }

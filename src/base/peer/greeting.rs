@@ -504,7 +504,7 @@ mod tests {
     #[test]
     fn a_later_release_is_understood() {
         let here = accord(1, "3");
-        let text = "colour blue\nframes 7\naddress [::1]:9\nstart 4\nsetting.shards 5\n";
+        let text = "colour blue\nframes 99\naddress [::1]:9\nstart 4\nsetting.shards 5\n";
         let checked = [&tag_of(&[1; 32], text.as_bytes())[..], text.as_bytes()].concat();
         let length = (TEXT_FROM + text.len()) as u16;
         let check = xxh3_64(&checked).to_le_bytes();
@@ -513,9 +513,9 @@ mod tests {
         let difference = here.difference(&greeting);
         assert_eq!(
             difference.as_deref(),
-            Some("the peer supports frame version 7, this node versions 1 to 6")
+            Some("the peer supports frame version 99, this node versions 1 to 7")
         );
-        assert_eq!(here.speaking(FrameVersions { oldest: 1, newest: 7 }).difference(&greeting), None);
+        assert_eq!(here.speaking(FrameVersions { oldest: 1, newest: 99 }).difference(&greeting), None);
     }
 
     #[test]

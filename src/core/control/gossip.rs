@@ -2,6 +2,9 @@
 //!
 //! A gossip frame is sealed for the ID that derives from the receiver's address, because its sender may know only the
 //! address. Invariant: a payload reaches [`Membership`] only after its sender has passed [admission](super::admission).
+//!
+//! Gossip is how a member learns of a restart, so it must reach any start of its receiver. Once a member's encrypted gossip
+//! names this start, its earlier frames can only be recordings or late, and are dropped.
 
 use super::Control;
 use crate::cluster::FrameLane;
@@ -23,8 +26,11 @@ impl Control {
             return outbox.count(Metric::PeerFenced);
         }
         let (receiver, mut buffer) = (MemberId::of(self.me.address), Vec::new());
+        let mut names_this_start = false;
         let opened = if is_encrypted(datagram.bytes) {
-            self.key.decrypt(receiver, datagram.bytes, &mut buffer).map(|frame| (frame.envelope, frame.body))
+            let frame = self.key.decrypt(receiver, datagram.bytes, &mut buffer);
+            names_this_start = frame.is_some_and(|frame| frame.is_for(self.generation));
+            frame.map(|frame| (frame.envelope, frame.body))
         } else if self.key.requires_encryption() && !Greeting::claims(datagram.bytes) {
             return self.on_plaintext(now, datagram, outbox);
         } else {
@@ -48,12 +54,18 @@ impl Control {
         let view = self.node.view();
         if let Some(from) = view.index_of(envelope.sender) {
             let peer = &view.member(from).peer;
+            if !names_this_start && peer.is_earlier_gossip(&envelope) {
+                return outbox.count(Metric::PeerMisaddressed);
+            }
             let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
             let accepted =
                 peer.accept(FrameLane::Gossip, &envelope, || true, received_at, now, self.stale_after);
             if let Err(metric) = accepted {
                 self.node.answer_stale(now, &view, from, metric, outbox);
                 return outbox.count(metric);
+            }
+            if names_this_start {
+                peer.note_current_gossip(&envelope);
             }
             self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
             if self.node.ends_partition(peer, envelope.member_status) {
@@ -94,6 +106,7 @@ impl Control {
             // A release that is refused must not be able to open the frame, or it would count this node as a member.
             let oldest = self.applicants.accord().frame_versions().oldest;
             let newest = peer.map_or(0, |peer| peer.newest_frames());
+            let generation = peer.map_or(0, |peer| peer.generation());
             let replicas = self.node.replicas_change();
             let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
             let (key, receiver) = (&self.key, MemberId::of(to));
@@ -103,8 +116,7 @@ impl Control {
             };
             outbox.send(Lane::Gossip, to, |out| {
                 if key.encrypts_for(newest) {
-                    // Gossip must reach any start of its receiver, and has incarnation numbers against replays.
-                    key.encrypt((receiver, newest, 0), &envelope, out, body);
+                    key.encrypt((receiver, newest, generation), &envelope, out, body);
                 } else {
                     key.seal((receiver, newest.max(oldest)), &envelope, out, body);
                 }

@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn no_port_in_the_discard_prefix_is_a_socket() {
-        for address in ["[100::7]:0", "[100::7]:66", "[100::7]:65535"] {
+        for address in ["[100::7]:0", "[100::7]:67", "[100::7]:65535"] {
             assert_eq!(ReplyTo::from_wire(address.parse().unwrap()), ReplyTo::Discard);
         }
     }
