@@ -74,8 +74,7 @@ fn nonce(number: u64) -> Nonce {
 ///
 /// # Panics
 /// If the system has none. Encrypting without it would be unsafe.
-#[must_use]
-pub fn random<const BYTES: usize>() -> [u8; BYTES] {
+pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     SystemRandom::new().fill(&mut bytes).expect("the system has a random number generator");
     bytes

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use violet_client::members::key;
 use violet_client::wire::access::RefusalReply;
-use violet_client::wire::cipher::{self, Cipher};
+use violet_client::wire::cipher::Cipher;
 use violet_client::wire::encryption::{Hello, KeyKind, Prefix, Received};
 use violet_client::{AccessKey, Format, MessageId};
+
+use crate::values::Random;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,7 +34,8 @@ impl Session {
         let cookie = RefusalReply::decode(Format::Raw, &bytes[..length]).and_then(|reply| reply.cookie);
         let cookie =
             cookie.ok_or_else(|| io::Error::other("the node refuses encryption with the development key"))?;
-        let prefix = Prefix::new(kind, &cipher::random(), &cookie);
+        // The development key is public, so this need only be unique.
+        let prefix = Prefix::new(kind, &u128::from(Random::fresh_seed()).to_le_bytes(), &cookie);
         let (requests, replies) =
             (Cipher::new(&prefix.request_key(&key)), Cipher::new(&prefix.reply_key(&key)));
         Ok(Self { prefix, requests, replies, opened_at: Instant::now(), counter: 0 })
