@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use violet_client::Format;
+use violet_client::members::key;
 use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Shape, Verb, Workload, batches_items};
 
 use crate::interrupt::Stop;
@@ -125,8 +126,8 @@ impl ClientLoad {
         }
         let Some(protocol) = self.memcached_protocol() else {
             let cluster = OwnCluster::start(&home, self.nodes, &Stop::default())?;
-            let servers = cluster.servers.clone();
-            return Ok((cluster, Endpoint { protocol: self.native_protocol(servers[0])?, servers }));
+            let (protocol, servers) = (self.native_protocol(&cluster)?, cluster.servers.clone());
+            return Ok((cluster, Endpoint { protocol, servers }));
         };
         let ports = (home.port..=u16::MAX).skip(self.nodes).take(self.nodes);
         let servers: Vec<SocketAddr> = ports.map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
@@ -145,13 +146,15 @@ impl ClientLoad {
         }
     }
 
-    fn native_protocol(&self, node: SocketAddr) -> Result<Protocol> {
-        if self.shape != Shape::Plain && !batches_items(node).context("no reply to a batch")? {
+    fn native_protocol(&self, cluster: &OwnCluster) -> Result<Protocol> {
+        if self.shape != Shape::Plain && !batches_items(cluster.servers[0]).context("no reply to a batch")? {
             return Ok(Protocol::VioletUnbatched);
         }
         Ok(match self.mtu {
             Some(mtu) => Protocol::VioletSplit(mtu - HEADER_BYTES),
-            None if self.encrypted == Encrypted::MembersAndClients => Protocol::VioletEncrypted,
+            None if self.encrypted == Encrypted::MembersAndClients => {
+                Protocol::VioletEncrypted(key::read(cluster.nodes.key_file()).map_err(anyhow::Error::msg)?)
+            }
             None => Protocol::Violet(Format::Raw, IdKind::Session),
         })
     }

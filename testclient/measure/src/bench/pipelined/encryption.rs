@@ -1,10 +1,9 @@
-//! One client's encrypted sessions with loopback nodes that have the development key. They last as long as a cookie, two minutes.
+//! One client's encrypted sessions under the cluster key. They last as long as a cookie, two minutes.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use violet_client::members::key;
 use violet_client::wire::access::RefusalReply;
 use violet_client::wire::cipher::Cipher;
 use violet_client::wire::encryption::{Hello, KeyKind, Prefix, Received};
@@ -24,8 +23,8 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn open(server: SocketAddr) -> io::Result<Self> {
-        let (key, kind, mut bytes) = (AccessKey::cluster(&key::development()), KeyKind::Cluster, Vec::new());
+    pub fn open(server: SocketAddr, cluster_key: &[u8; 32]) -> io::Result<Self> {
+        let (key, kind, mut bytes) = (AccessKey::cluster(cluster_key), KeyKind::Cluster, Vec::new());
         Hello { kind, key: key.id() }.encode(Format::Raw, MessageId([b'v'; 16]), &mut bytes);
         let socket = UdpSocket::bind((server.ip(), 0))?;
         socket.set_read_timeout(Some(HELLO_TIMEOUT))?;
@@ -33,8 +32,8 @@ impl Session {
         let length = socket.recv(&mut bytes)?;
         let cookie = RefusalReply::decode(Format::Raw, &bytes[..length]).and_then(|reply| reply.cookie);
         let cookie =
-            cookie.ok_or_else(|| io::Error::other("the node refuses encryption with the development key"))?;
-        // The development key is public, so this need only be unique.
+            cookie.ok_or_else(|| io::Error::other("the node refuses encryption with this cluster key"))?;
+        // The load has no secrets, so this need only be unique.
         let prefix = Prefix::new(kind, &u128::from(Random::fresh_seed()).to_le_bytes(), &cookie);
         let (requests, replies) =
             (Cipher::new(&prefix.request_key(&key)), Cipher::new(&prefix.reply_key(&key)));

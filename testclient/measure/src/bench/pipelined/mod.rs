@@ -48,8 +48,8 @@ pub enum Protocol {
     VioletSplit(u16),
     /// One raw datagram per operation, with session IDs.
     VioletUnbatched,
-    /// One raw batch per pipeline, with session IDs, encrypted with the development key.
-    VioletEncrypted,
+    /// One raw batch per pipeline, with session IDs, encrypted with this cluster key.
+    VioletEncrypted([u8; 32]),
     /// RESP. A pipeline with writes ends in `WAIT` for this many replicas, unless that is 0.
     Resp(usize),
     /// memcached's text protocol, with the clients spread over the servers. A pipeline of GETs is one multi-key `get`.
@@ -172,7 +172,7 @@ impl Pipelined {
             Protocol::Violet(..)
             | Protocol::VioletSplit(_)
             | Protocol::VioletUnbatched
-            | Protocol::VioletEncrypted
+            | Protocol::VioletEncrypted(_)
                 if 1 < servers.len() =>
             {
                 Owners::Coordinators(Routes::learn(servers, Format::Raw).map_err(io::Error::other)?)
@@ -190,7 +190,9 @@ impl Pipelined {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
                 Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
                 Protocol::VioletUnbatched => Box::new(udp(Format::Raw, IdKind::Session, None)?.unbatched()),
-                Protocol::VioletEncrypted => Box::new(udp(Format::Raw, IdKind::Session, None)?.encrypted()?),
+                Protocol::VioletEncrypted(key) => {
+                    Box::new(udp(Format::Raw, IdKind::Session, None)?.encrypted(&key)?)
+                }
                 Protocol::Resp(replicas) => Box::new(resp::Resp::connect(servers, &contents, replicas)?),
                 Protocol::Memcached => Box::new(memcached(Verb::Set)?.with_multi_key_gets()),
                 Protocol::MemcachedCommands(verb) => Box::new(memcached(verb)?),

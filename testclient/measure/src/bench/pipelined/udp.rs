@@ -110,8 +110,12 @@ impl Udp {
     }
 
     /// Not with a datagram limit, because GSO would cut the ciphertext.
-    pub fn encrypted(self) -> io::Result<Self> {
-        let sessions = self.servers.iter().copied().map(Session::open).collect::<io::Result<_>>()?;
+    pub fn encrypted(self, cluster_key: &[u8; 32]) -> io::Result<Self> {
+        let sessions = self
+            .servers
+            .iter()
+            .map(|server| Session::open(*server, cluster_key))
+            .collect::<io::Result<_>>()?;
         Ok(Self { sessions, ..self })
     }
 
