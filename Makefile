@@ -377,9 +377,11 @@ jar: ## Build the Java client as target/violet-client.jar, in the package violet
 	javac --release 11 -d $(TARGET)/java $(TARGET)/java/Violet.java
 	jar --create --file $(TARGET)/violet-client.jar --main-class violet.client.Violet -C $(TARGET)/java violet
 
+# The override skips ring's build script, which needs a C compiler for the target.
 portable-check: ## Type-check the Rust client for Windows and macOS; needs their rustup targets
 	for target in x86_64-pc-windows-msvc aarch64-apple-darwin; do \
-	  $(CARGO) check --locked --target $$target -p violet-client --all-features --all-targets --features blake3/pure || exit; done
+	  $(CARGO) check --locked --target $$target -p violet-client --all-features --all-targets --features blake3/pure \
+	    --config "target.$$target.ring_core_0_17_14_.rustc-cfg=[]" || exit; done
 
 build: ## Build release binaries in target/release
 	$(RELEASE_BUILD)
@@ -408,7 +410,7 @@ $(LINTERS)/installed:
 	$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 	@touch $@
 
-k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (8 minutes); needs root and micromamba
+k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (10 minutes); needs root and micromamba
 	PYTHONPATH=planetlab/helm:testclient:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \
 	  --tools $(K8S_TOOLS)/bin --logs $(DIR)/k8s-check $(K8S_OPTIONS)
 

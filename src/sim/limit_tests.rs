@@ -1,4 +1,4 @@
-//! Exceeds the request path's limits at their production values, as listed in `docs/reference/limits.md`.
+//! Exceeds the request path's limits at their production values.
 //!
 //! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
 
