@@ -292,6 +292,7 @@ fn warn(config: &Config, members: &[SocketAddr]) {
     {
         notice(&line);
     }
+    settings::guessable_keys(config).for_each(|line| notice(&line));
     if let Some(line) = startup::unlisted(config, members) {
         notice(&line);
     }

@@ -116,7 +116,7 @@ struct Options {
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
     /// The nodes' cluster key, for administrative commands. Defaults to 'cluster.key' in the directory of the server
-    /// list, if it exists
+    /// list, if it exists and no backup key is given
     #[arg(long, env = "VIOLET_CLUSTER_KEY_FILE", global = true, value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
     /// The nodes' backup key, with which dump and snapshot need no other key; it cannot write or administer
@@ -173,7 +173,9 @@ impl KeyFile {
     /// Reads the cluster key.
     pub fn cluster_key(&self, list: &str) -> Result<[u8; 32], Failure> {
         let beside = || Some(Path::new(list).with_file_name("cluster.key")).filter(|path| path.is_file());
-        match self.cluster_key_file.clone().or_else(beside) {
+        // A backup job must not gain rights from a file that happens to be there.
+        let found = || beside().filter(|_| self.backup_key_file.is_none());
+        match self.cluster_key_file.clone().or_else(found) {
             Some(path) => KEY
                 .get_or_init(|| key::read_with_warning(&path))
                 .clone()
@@ -198,7 +200,9 @@ pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
             } else if credential.with_encryption()
                 == Credential::cluster(&key::development()).with_encryption()
             {
-                format!("{error}: this command requires the cluster key; pass --cluster-key-file")
+                format!(
+                    "{error}: this command requires the cluster key; pass --cluster-key-file, or for dump and snapshot --backup-key-file"
+                )
             } else {
                 format!("{error}: check that --cluster-key-file matches the nodes' key file")
             }
@@ -220,7 +224,7 @@ mod tests {
             Failure::NotReached(why) => why,
             other => panic!("{other:?}"),
         };
-        assert!(why(&key::development()).ends_with("requires the cluster key; pass --cluster-key-file"));
+        assert!(why(&key::development()).contains("requires the cluster key; pass --cluster-key-file"));
         assert!(why(&[1; 32]).ends_with("check that --cluster-key-file matches the nodes' key file"));
     }
 }

@@ -27,7 +27,7 @@ pub fn try_boot(matches: &ArgMatches, config: &mut Config, clock: Clock) -> Resu
     match startup::boot(config, clock.now()) {
         Err(error) if error.is_unresolved() => Ok(Err(error.to_string())),
         booted => {
-            settings::key_warnings(config).iter().for_each(|line| eprintln!("violet: {}", text::shown(line)));
+            settings::key_warnings(config).for_each(|line| eprintln!("violet: {}", text::shown(&line)));
             Ok(Ok(booted?))
         }
     }

@@ -14,9 +14,8 @@ use violet_client::members::key;
 
 /// Longest file of settings, and longest script or scenario.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
-/// A key file of another length is refused, and needs no warning.
-const KEY_BYTES_MIN: usize = 16;
-const KEY_BYTES_MAX: usize = 4_096;
+/// No key is longer.
+const KEY_FILE_BYTES_MAX: usize = 4_096;
 
 /// Loads the settings of `violet serve`. If the host name of `advertise` or `--index` does not resolve, it returns the reason
 /// as well, and the node's address is not valid.
@@ -74,16 +73,21 @@ fn look_up(name: &str) -> Result<SocketAddr, String> {
     best.ok_or_else(|| "the host has no address".to_owned())
 }
 
-/// Warnings about key files that look like another key, or can be guessed. A pipe is skipped, because it can be read only once.
-pub fn key_warnings(config: &Config) -> Vec<String> {
-    let is_file = |path: &&PathBuf| path.is_file();
-    let cluster_keys =
+/// Warnings about key files that look like another key. A pipe is skipped, because it can be read only once.
+pub fn key_warnings(config: &Config) -> impl Iterator<Item = String> {
+    let files =
         [("cluster-key-file", &config.cluster_key_file), ("accepted-key-file", &config.accepted_key_file)];
-    let invisible = cluster_keys.into_iter().filter_map(|(setting, path)| {
-        let (_, warning) = key::read_with_warning(path.as_ref().filter(is_file)?).ok()?;
+    files.into_iter().filter_map(|(setting, path)| {
+        let (_, warning) = key::read_with_warning(path.as_ref().filter(|path| path.is_file())?).ok()?;
         Some(format!("warning: {setting}: {}", warning?))
-    });
-    let other_keys = [
+    })
+}
+
+/// Warnings about keys that can be guessed. A pipe is skipped here too.
+pub fn guessable_keys(config: &Config) -> impl Iterator<Item = String> {
+    let files = [
+        ("cluster-key-file", &config.cluster_key_file),
+        ("accepted-key-file", &config.accepted_key_file),
         ("client-key-file", &config.client_key_file),
         ("accepted-client-key-file", &config.accepted_client_key_file),
         ("read-only-key-file", &config.read_only_key_file),
@@ -91,18 +95,16 @@ pub fn key_warnings(config: &Config) -> Vec<String> {
         ("backup-key-file", &config.backup_key_file),
         ("accepted-backup-key-file", &config.accepted_backup_key_file),
     ];
-    let guessable = cluster_keys.into_iter().chain(other_keys).filter_map(|(setting, path)| {
-        let path = path.as_ref().filter(is_file)?;
-        let contents = text::read_bytes(path, KEY_BYTES_MAX).ok()?;
-        ((KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&contents.len()) && startup::is_guessable(&contents)).then(|| {
+    files.into_iter().filter_map(|(setting, path)| {
+        let path = path.as_ref().filter(|path| path.is_file())?;
+        startup::is_guessable(&text::read_bytes(path, KEY_FILE_BYTES_MAX).ok()?).then(|| {
             format!(
                 "warning: {setting}: the key in {} looks guessable, and one captured packet is enough to test \
                  guesses; create one with `violet keygen` and rotate to it",
                 path.display()
             )
         })
-    });
-    invisible.chain(guessable).collect()
+    })
 }
 
 /// Warnings about misspelt variables, which would otherwise be ignored silently.

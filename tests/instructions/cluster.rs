@@ -339,7 +339,10 @@ impl Stage {
                 self.deliver(0, &[puts], keys.len(), &row("batched PUT at its coordinator: the request"));
             let (mut replies, mut responses) = (sent.replies, Vec::new());
             for frame in sent.datagrams {
-                let Some((_, Message::Writes { entries, .. })) = glance(&frame.bytes) else {
+                let receiver = &self.nodes[frame.to];
+                let address = receiver.view().member(receiver.view().me()).address;
+                let revealed = receiver.reveal(address, &frame.bytes).into_owned();
+                let Some((_, Message::Writes { entries, .. })) = glance(&revealed) else {
                     panic!("not a write group")
                 };
                 let writes = GroupEntry::decode_all(entries).count();

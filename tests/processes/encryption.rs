@@ -183,6 +183,17 @@ fn a_key_in_two_roles_is_refused_at_startup() {
         )));
         assert!(refusal.contains(expected), "{refusal}");
     }
+    fs::write(site.path("disguised"), format!("\u{feff}{}", site.read("peer.key"))).unwrap();
+    for (settings, expected) in [
+        ("backup-key-file=disguised", "backup-key-file: this is also the key of cluster-key-file"),
+        ("metrics-token-file=peer.key", "metrics-token-file: this is also the key of cluster-key-file"),
+        ("metrics-token-file=client.key client-key-file=client.key", "also the key of client-key-file"),
+    ] {
+        let refusal = refusal_of(
+            &mut site.serve(&format!("admin=127.0.0.1:0 admin-token-file=old-peer.key {settings}")),
+        );
+        assert!(refusal.contains(expected), "{refusal}");
+    }
 }
 
 #[test]
@@ -220,7 +231,9 @@ fn a_read_only_key_reads_everything_and_changes_nothing() {
 fn a_backup_key_copies_the_data_and_changes_nothing() {
     let site = Site::node(&format!("{REQUIRE} data=data"));
     site.run("--client-key-file client.key --encrypt put k v", 0);
-    let key = "--backup-key-file backup.key --encrypt";
+    // The flag implies encryption, and stops the lookup of this file.
+    fs::copy(site.path("peer.key"), site.path("cluster.key")).unwrap();
+    let key = "--backup-key-file backup.key";
     let dump = site.run(&format!("{key} dump"), 0);
     fs::write(site.path("dump"), dump.lines().find(|line| line.contains(r#""value":"v""#)).unwrap()).unwrap();
     site.run(&format!("{key} snapshot snapshot"), 0);
@@ -261,6 +274,7 @@ fn a_wrong_key_is_named() {
             ("--client-key-file old-client.key get k", REFUSED, "wrong client key"),
             ("--client-key-file old-client.key set k --file large", REFUSED, "wrong client key"),
             ("--cluster-key-file old-client.key wipeout", REFUSED, "wrong cluster key"),
+            ("--client-key-file client.key wipeout", REFUSED, "wrong cluster key"),
             ("--cluster-key-file old-client.key dump", REFUSED, "wrong cluster key"),
             (
                 "--cluster-key-file old-client.key --client-key-file client.key dump",

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no byte of a request but its ID leaves in plaintext, and a plaintext datagram can only refuse a request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -35,6 +35,9 @@ pub(super) struct Sessions {
     current: BTreeMap<SocketAddr, Session>,
     /// At most two per node.
     replies: BTreeMap<SessionId, Replies>,
+    /// The nodes that could not decrypt a request under the cluster key. The next hello names that key, so that the node
+    /// can say that it is wrong.
+    doubt_cluster_key: BTreeSet<SocketAddr>,
 }
 
 impl Sessions {
@@ -94,7 +97,8 @@ impl Sessions {
             Err(Rejected::Answer { format, id, .. }) => (format, id),
             Err(Rejected::Drop(_)) => unreachable!("this client has encoded the request"),
         };
-        let kind = keys.preferred_kind();
+        let kind =
+            if self.doubt_cluster_key.remove(&server) { KeyKind::Cluster } else { keys.preferred_kind() };
         Hello { kind, key: keys.of(kind).map(|key| key.id()).unwrap_or_default() }.encode(format, id, out);
     }
 
@@ -110,7 +114,13 @@ impl Sessions {
                 return ciphertext.decrypt(&self.replies.get(&id)?.cipher, buffer);
             }
             Received::Reset(id, refusal) => {
-                self.current.retain(|_, session| session.prefix.session() != id);
+                let reset = self.current.iter().find(|(_, session)| session.prefix.session() == id);
+                if let Some((&server, session)) = reset {
+                    if refusal.is_empty() && session.prefix.kind() == KeyKind::Cluster {
+                        self.doubt_cluster_key.insert(server);
+                    }
+                    self.current.remove(&server);
+                }
                 refusal
             }
             Received::Plaintext => datagram,

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use violet_client::members::conversation::{BulkKey, Conversation, Heard, NONCE_BYTES};
 use violet_client::members::questions::TIME;
+use violet_client::members::tls::HANDSHAKE_RECORD;
 use violet_client::members::{MemberId, key};
 
 use crate::scripted::Server;
@@ -16,6 +17,15 @@ pub fn open() -> (Server, TcpListener) {
         TcpListener::bind(server.address()).ok().map(|listener| (server, listener))
     };
     (0..100).find_map(open).expect("a port is free for both protocols")
+}
+
+/// The next plaintext connection. Like a node that predates TLS, it closes the others.
+pub fn accept(listener: &TcpListener) -> TcpStream {
+    let is_plaintext = |stream: &TcpStream| {
+        let mut first = [0];
+        stream.peek(&mut first).is_ok() && first != [HANDSHAKE_RECORD]
+    };
+    listener.incoming().map(Result::unwrap).find(is_plaintext).unwrap()
 }
 
 /// Serves one connection, and closes it when `respond` returns `None`.

@@ -28,7 +28,7 @@ fn node(codes: &[Option<u8>]) -> SocketAddr {
     });
     thread::spawn(move || {
         for code in codes {
-            bulk::serve(listener.accept().unwrap().0, address, |request| respond(request, code?));
+            bulk::serve(bulk::accept(&listener), address, |request| respond(request, code?));
         }
     });
     address

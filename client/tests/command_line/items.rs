@@ -240,7 +240,9 @@ fn against_node(arguments: &[&str], stats: &'static [u8], response: Option<&'sta
     });
     thread::spawn(move || {
         let respond = |request: &[u8]| response.filter(|_| request == [ACTIVATE]).map(Vec::from);
-        listener.incoming().for_each(|stream| bulk::serve(stream.unwrap(), address, respond));
+        loop {
+            bulk::serve(bulk::accept(&listener), address, respond);
+        }
     });
     run(&address.to_string(), &[&["--servers", "SERVER"], arguments].concat(), b"")
 }

@@ -20,7 +20,7 @@ fn node(stats: &'static str, responses: Vec<Option<Response>>) -> (String, mpsc:
     thread::spawn(move || server.answer_value(&server.receive(), stats.as_bytes(), 0));
     thread::spawn(move || {
         for response in responses.iter().chain(responses.last().into_iter().cycle()) {
-            bulk::serve(listener.accept().unwrap().0, address, |request| {
+            bulk::serve(bulk::accept(&listener), address, |request| {
                 flags.send(accepts_loss(request)?).unwrap();
                 let mut bytes = Vec::new();
                 response.as_ref()?.encode(&mut bytes);

@@ -216,7 +216,7 @@ impl Link {
         let (id, newest) = (member.id, member.peer.newest_frames());
         outbox.send(lane, member.address, |out| {
             if is_encrypted {
-                self.key.encrypt((id, newest, member.peer.generation()), &envelope, out, body);
+                self.key.encrypt((id, newest, member.peer.addressed_generation()), &envelope, out, body);
             } else {
                 self.key.seal((id, newest), &envelope, out, body);
             }

@@ -68,6 +68,8 @@ pub struct Peer {
     member_status: AtomicU64,
     /// A copy of that in `inbound`, for the send path.
     generation: AtomicU64,
+    /// The generation in its gossip name. A rejoin raises that one, so it is only a guess.
+    gossiped_generation: AtomicU64,
     /// The sequence number of its newest gossip frame that named this start of the local node; 0 = none.
     current_gossip: AtomicU64,
     newest_frames: AtomicU8,
@@ -109,6 +111,21 @@ impl Peer {
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.generation.load(Ordering::Relaxed)
+    }
+
+    /// The generation that encrypted frames name. The guess spares a new member the loss of the first frames.
+    #[must_use]
+    #[inline]
+    pub fn addressed_generation(&self) -> Generation {
+        match self.generation() {
+            0 => self.gossiped_generation.load(Ordering::Relaxed),
+            heard => heard,
+        }
+    }
+
+    /// Records the generation in its gossip name.
+    pub fn set_gossiped_generation(&self, generation: Generation) {
+        self.gossiped_generation.store(generation, Ordering::Relaxed);
     }
 
     /// Its clock minus the local one, in nanoseconds, once a frame was received.

@@ -205,6 +205,7 @@ pub(super) fn view_of(
             let peer = Arc::clone(peers.entry(*id).or_default());
             peer.set_gone(known.standing.is_gone());
             peer.set_guess(known.standing.is_guess());
+            peer.set_gossiped_generation(known.name.generation);
             members.push(Member { id: *id, address: known.name.address, state: known.state, peer });
         }
     }

@@ -10,11 +10,16 @@ const WORD_LETTERS_MIN: usize = 4;
 const WORD_BITS: usize = 2;
 /// A run this long that has occurred before adds nothing.
 const REPEAT_BYTES: usize = 3;
+/// Files that start like this are meant to be published.
+const PUBLIC_PREFIXES: [&str; 3] = ["-----BEGIN CERTIFICATE-----", "-----BEGIN PUBLIC KEY-----", "ssh-"];
 
-/// Whether the contents of a key file look like words, a pattern or too few random characters.
+/// Whether the contents of a key file look like words, a pattern, too few random characters or a public key.
 #[must_use]
 pub fn is_guessable(contents: &[u8]) -> bool {
     let key = contents.trim_ascii();
+    if PUBLIC_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+        return true;
+    }
     let mut bits = bits_by_byte(key);
     for (at, run) in key.windows(REPEAT_BYTES).enumerate() {
         let step = run[1].wrapping_sub(run[0]);
@@ -64,6 +69,7 @@ mod tests {
             "0123456789abcdef0123456789abcdef",
             "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
             "8093417526109384",
+            "-----BEGIN CERTIFICATE-----\nMIIBfTCCASOgAwIBAgIUQk7x0Zq3Vb9Ls2Hn8Tj4Wc6Yd1E",
             "пароль кластера",
             &"\0".repeat(4_096),
         ] {

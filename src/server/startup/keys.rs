@@ -43,6 +43,10 @@ pub(super) fn load(config: &Config) -> Result<Keys, BootError> {
         ("client-key-file", &config.client_key_file),
         ("accepted-client-key-file", &config.accepted_client_key_file),
     )?;
+    // The other keys ignore a byte order mark and trailing whitespace, so they could be the cluster key in disguise.
+    let cluster_files =
+        [("cluster-key-file", &config.cluster_key_file), ("accepted-key-file", &config.accepted_key_file)];
+    roles.stronger.extend(cluster_files.into_iter().filter_map(reread));
     let backup_keys = roles.read(
         ("backup-key-file", &config.backup_key_file),
         ("accepted-backup-key-file", &config.accepted_backup_key_file),
@@ -51,6 +55,9 @@ pub(super) fn load(config: &Config) -> Result<Keys, BootError> {
         ("read-only-key-file", &config.read_only_key_file),
         ("accepted-read-only-key-file", &config.accepted_read_only_key_file),
     )?;
+    if let Some((setting, token)) = reread(("metrics-token-file", &config.metrics_token_file)) {
+        roles.check_unused(setting, &token)?;
+    }
     Ok(Keys { accord: accord.with_backup_keys(backup_keys), client_keys, read_only_keys })
 }
 
@@ -73,14 +80,22 @@ impl Roles {
             if key::read(path).is_ok_and(|key| self.cluster_keys.contains(&AccessKey::cluster(&key))) {
                 return Err(BootError::SharedKey(setting));
             }
-            if let Some((other, _)) = self.stronger.iter().find(|(_, other)| *other == key) {
-                return Err(BootError::ReusedKey(setting, other));
-            }
+            self.check_unused(setting, &key)?;
             keys.push((setting, key));
         }
         self.stronger.extend_from_slice(&keys);
         Ok(keys.into_iter().map(|(_, key)| key).collect())
     }
+
+    fn check_unused(&self, setting: &'static str, key: &AccessKey) -> Result<(), BootError> {
+        let other = self.stronger.iter().find(|(_, other)| other == key);
+        other.map_or(Ok(()), |(other, _)| Err(BootError::ReusedKey(setting, other)))
+    }
+}
+
+/// A file of another kind, as if it held a client key. A pipe is skipped, because it can be read only once.
+fn reread((setting, path): File<'_>) -> Option<(&'static str, AccessKey)> {
+    Some((setting, AccessKey::read_client(path.as_ref().filter(|path| path.is_file())?).ok()?))
 }
 
 pub(super) fn cluster_key(config: &Config) -> Result<[u8; 32], BootError> {

@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = select(&["clients".to_owned()]).unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (14, 14));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (17, 16));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Missed);
         // Its values exceed the MTU.
