@@ -96,7 +96,9 @@ class Streams(Case):
 
     def test_attempts_are_limited(self):
         node = StreamNode(self, lambda frame: response(frame, 3))
-        self.assertRaisesRegex(violet.TimedOut, "overloaded", self.client(node, waits=EAGER).set, "k", LARGE)
+        # With shorter waits, a busy host can time out an attempt before the node answers.
+        client = self.client(node, waits=(0.1,) * 12 + PATIENT)
+        self.assertRaisesRegex(violet.TimedOut, "overloaded", client.set, "k", LARGE)
         self.assertEqual(len(node.frames), violet._STREAM_ATTEMPTS_MAX)
 
     def test_a_refused_stream_names_the_cause(self):
