@@ -61,6 +61,22 @@ const REQUESTS: &[Panel] = &[
         ],
     },
     Panel {
+        title: "Latency of reads that need other members",
+        unit: "s",
+        queries: &[
+            (
+                "histogram_quantile(0.5, sum by ($clusters, instance, le) \
+                 (rate(violet_remote_read_duration_seconds_bucket{$nodes}[$__rate_interval])))",
+                "{{instance}} p50",
+            ),
+            (
+                "histogram_quantile(0.99, sum by ($clusters, instance, le) \
+                 (rate(violet_remote_read_duration_seconds_bucket{$nodes}[$__rate_interval])))",
+                "{{instance}} p99",
+            ),
+        ],
+    },
+    Panel {
         title: "Time in the receiving node, by command",
         unit: "s",
         queries: &[
@@ -96,11 +112,6 @@ const REQUESTS: &[Panel] = &[
                 "shed: {{reason}}",
             ),
         ],
-    },
-    Panel {
-        title: "Kernel drops (receive buffer full)",
-        unit: "pps",
-        queries: &[("rate(violet_kernel_drops_total{$nodes}[$__rate_interval])", "{{instance}}")],
     },
 ];
 
@@ -206,9 +217,9 @@ const PROCESS: &[Panel] = &[
         queries: &[("process_open_fds{$nodes} / process_max_fds{$nodes} $violet", "{{instance}}")],
     },
     Panel {
-        title: "Uptime",
-        unit: "s",
-        queries: &[("time() - process_start_time_seconds{$nodes} $violet", "{{instance}}")],
+        title: "Kernel drops (receive buffer full)",
+        unit: "pps",
+        queries: &[("rate(violet_kernel_drops_total{$nodes}[$__rate_interval])", "{{instance}}")],
     },
 ];
 
