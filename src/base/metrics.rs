@@ -9,7 +9,8 @@ pub mod times;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use times::Times;
+use std::time::Duration;
+use times::{Timer, Times};
 
 macro_rules! metrics {
     ($( $group:ident { $( $variant:ident $name:literal $unit:literal $doc:literal )* } )*) => {
@@ -126,6 +127,8 @@ metrics! {
         RequestsGet "requests_get" "requests" "GET requests decoded from clients."
         RequestsRemove "requests_remove" "requests" "REMOVE requests decoded from clients."
         RequestsOther "requests_other" "requests" "Other requests decoded from clients."
+        ReadHits "read_hits" "requests" "Reads of any client that found their key. One node counts each."
+        ReadMisses "read_misses" "requests" "Reads of any client that did not find their key. One node counts each."
         RepliesRepeated "replies_repeated" "requests" "Retries answered from the reply cache."
         RepliesProxied "replies_proxied" "replies" "Replies sent through the front end instead of directly to the client."
         RepliesForeign "replies_foreign" "replies" "Replies from other members that this node relayed to a client."
@@ -275,7 +278,13 @@ impl Sheet {
     /// Adds the time of a request; like [`Sheet::add`] for the sheet's own thread alone.
     #[inline]
     pub fn add_time(&self, command: u8, nanos: u64) {
-        self.times.add(command, nanos);
+        self.times.add(command, nanos, 1);
+    }
+
+    /// Adds so many samples of the same duration to a timer.
+    #[inline]
+    pub fn add_samples(&self, timer: Timer, duration: Duration, samples: u64) {
+        self.times.add(timer as u8, duration.as_nanos() as u64, samples);
     }
 }
 

@@ -36,6 +36,7 @@ mod standby;
 pub mod state;
 mod statistics;
 mod sweep;
+mod tcp;
 mod timeouts;
 pub(crate) mod watchdog;
 
@@ -162,6 +163,9 @@ pub enum Admission {
 pub struct Node {
     me: MemberId,
     site: Site,
+    mode: state::Mode,
+    /// A leaf lock.
+    tcp_unreachable: Mutex<Vec<MemberId>>,
     view: ArcSwap<ClusterView>,
     link: Link,
     states: Arc<ReplicaStates>,
@@ -322,6 +326,8 @@ impl Node {
         let node = Self {
             me,
             site: if config.site.is_none() { listed_site } else { config.site },
+            mode: state::Mode::of(config, boot.log.is_some()),
+            tcp_unreachable: Mutex::default(),
             view: ArcSwap::from_pointee(view),
             link,
             states,

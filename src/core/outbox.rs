@@ -3,9 +3,12 @@
 //! The core pushes; the driver sends in batches and clears. All bytes share one reused buffer, so a request allocates
 //! nothing. Invariant: an [`Outbox`] belongs to one thread or simulated node, and does no I/O.
 
+mod timing;
+
+pub use timing::{Taking, Timed};
+
 use crate::events::{Event, Level};
 use crate::ids::{MemberId, OwnAddress, Token};
-use crate::metrics::times::command_of;
 use crate::metrics::{Metric, Sheet};
 use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::storage::ColdValue;
@@ -14,6 +17,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
+use timing::TakenUp;
 use violet_client::Key;
 
 /// A source that may be forged gets at most this many bytes for each that it sent (RFC 9000, 8.1).
@@ -125,28 +129,6 @@ pub struct ColdRead {
     pub value: ColdValue,
 }
 
-/// A client's request that was taken up since the outbox was last sent: when it was received, in nanoseconds, but for the
-/// last two bits, which are its command.
-#[derive(Clone, Copy, Debug)]
-struct TakenUp(u64);
-
-/// Counts a request of a client; see [`Outbox::take_up`].
-#[derive(Debug)]
-pub struct Taking<'a> {
-    outbox: &'a mut Outbox,
-    received_at: Instant,
-}
-
-impl Taking<'_> {
-    /// Counts it as what it asks for.
-    #[inline]
-    pub fn count(self, command: Metric) {
-        self.outbox.count(command);
-        let taken_up = self.received_at.as_nanos() & !3 | u64::from(command_of(command) & 3);
-        self.outbox.taken_up.push(TakenUp(taken_up));
-    }
-}
-
 /// Datagrams to send and counts to keep, of one thread.
 #[derive(Debug)]
 pub struct Outbox {
@@ -164,6 +146,7 @@ pub struct Outbox {
     /// [`Outbox::serves_flooders`].
     serves_flooders: bool,
     taken_up: Vec<TakenUp>,
+    timed: Vec<Timed>,
     /// [`Outbox::required`].
     required: Cell<u64>,
     wants_commit: bool,
@@ -183,6 +166,7 @@ impl Outbox {
             cold_reads: Vec::new(),
             news: Vec::new(),
             taken_up: Vec::with_capacity(256),
+            timed: Vec::with_capacity(64),
             sheet,
             exit: false,
             serves_flooders: false,
@@ -354,27 +338,6 @@ impl Outbox {
     /// Takes out the events for this node's user; [`Outbox::clear`] leaves them alone.
     pub fn take_news(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.news)
-    }
-
-    /// Begins to count a client's request that reached this machine then. Its time ends with [`Outbox::end_requests`].
-    #[inline]
-    pub fn take_up(&mut self, received_at: Instant) -> Taking<'_> {
-        Taking { outbox: self, received_at }
-    }
-
-    /// Whether requests were taken up whose time has not ended.
-    #[inline]
-    #[must_use]
-    pub fn has_requests(&self) -> bool {
-        !self.taken_up.is_empty()
-    }
-
-    /// Every driver says so when the kernel has what came of the requests: their answers, or questions to other members.
-    pub fn end_requests(&mut self, now: Instant) {
-        for TakenUp(request) in &self.taken_up {
-            self.sheet.add_time(*request as u8 & 3, now.as_nanos().saturating_sub(*request));
-        }
-        self.taken_up.clear();
     }
 
     /// Counts one event.

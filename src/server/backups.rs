@@ -14,6 +14,7 @@ use super::spawn;
 use crate::backup::Name;
 use crate::backup::store::{Lane, Task};
 use crate::log::Outcome;
+use crate::metrics::times::Timer;
 use crate::node::Node;
 use crate::time::Instant;
 use crossbeam_utils::sync::{Parker, Unparker};
@@ -257,7 +258,11 @@ impl Worker {
         }
         let task = node.next_backup_task(now, self.lane);
         if let Some(task) = &task {
+            let began = clock.now();
             let outcome = execute(node, files, task);
+            if matches!(task, Task::Sync { .. }) {
+                self.runner.outbox.record(Timer::Fsync, clock.now().since(began));
+            }
             node.on_backup_task(clock.now(), task, outcome, &mut self.runner.outbox);
             self.runner.flush();
         }

@@ -27,6 +27,8 @@ use crate::config::Config;
 use crate::log::{
     Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name,
 };
+use crate::metrics::Sheet;
+use crate::metrics::times::Timer;
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Restored, Start};
 use crate::node::persisted_state::PersistedState;
@@ -395,6 +397,7 @@ impl Disk {
             directory,
             log,
             clock,
+            sheet: node.metrics().sheet(),
             checked_at: clock.now(),
             loss: None,
             postponed: None,
@@ -443,6 +446,7 @@ struct Worker {
     directory: Directory,
     log: Arc<Log>,
     clock: Clock,
+    sheet: Arc<Sheet>,
     checked_at: Instant,
     /// What is missing from the directory. No task runs meanwhile.
     loss: Option<Loss>,
@@ -463,6 +467,7 @@ impl Worker {
     fn run_due_tasks(&mut self) -> usize {
         let mut written = 0;
         while let Some(task) = self.next_task() {
+            let began = self.clock.now();
             let outcome = self.directory.execute(&task, !self.plane.is_ready()).unwrap_or_else(|error| {
                 fail_with(
                     &self.directory,
@@ -477,8 +482,10 @@ impl Worker {
                 written += bytes.len();
             }
             let was_fsync = matches!(task, Task::Sync { .. });
-            self.plane.on_done(self.clock.now(), task, outcome);
+            let now = self.clock.now();
+            self.plane.on_done(now, task, outcome);
             if was_fsync {
+                self.sheet.add_samples(Timer::Fsync, now.since(began), 1);
                 self.send_committed();
             }
         }

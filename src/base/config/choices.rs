@@ -8,6 +8,14 @@ macro_rules! choices {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $name { $( $(#[doc = $variant_doc])+ $variant, )* }
 
+        impl $name {
+            /// Its name in settings.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $( Self::$variant => $text, )* }
+            }
+        }
+
         impl SettingValue for $name {
             fn parse(text: &str, _: Limits) -> Option<Self> {
                 match text { $( $text => Some(Self::$variant), )* _ => None }

@@ -1,4 +1,4 @@
-//! How long requests take: a histogram for each command, on every thread's [`super::Sheet`].
+//! Latency histograms, on every thread's [`super::Sheet`]: one for each command, and one for each [`Timer`].
 //!
 //! A time counts by its highest bit. So the buckets are powers of two, and finding one takes no comparison.
 
@@ -14,12 +14,25 @@ pub const COMMANDS: [(&str, Metric); 4] = [
 ];
 
 const BITS: usize = u64::BITS as usize;
+/// The commands and the timers, rounded up to a power of two.
+const HISTOGRAMS: usize = 8;
 
-/// One thread's times, in nanoseconds, by command.
+/// A wait that outlasts the handler in which it began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timer {
+    /// A write, from its receipt by the first node until its acknowledgement.
+    Commit = COMMANDS.len() as isize,
+    /// A read that needed other members, from its receipt until its reply.
+    RemoteRead,
+    /// One fsync of the log or of a backup segment.
+    Fsync,
+}
+
+/// One thread's times, in nanoseconds.
 #[derive(Debug)]
 pub(super) struct Times {
-    by_highest_bit: [[AtomicU64; BITS]; COMMANDS.len()],
-    sums: [AtomicU64; COMMANDS.len()],
+    by_highest_bit: [[AtomicU64; BITS]; HISTOGRAMS],
+    sums: [AtomicU64; HISTOGRAMS],
 }
 
 /// The place of a command that is counted so.
@@ -38,18 +51,18 @@ impl Times {
 
     /// Only the sheet's own thread may call this, as [`super::Sheet::add`].
     #[inline]
-    pub(super) fn add(&self, command: u8, nanos: u64) {
+    pub(super) fn add(&self, histogram: u8, nanos: u64, samples: u64) {
         let add = |count: &AtomicU64, amount: u64| {
             count.store(count.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
         };
-        // There are four, so that this needs no check.
-        let command = usize::from(command) % COMMANDS.len();
-        add(&self.by_highest_bit[command][(nanos | 1).ilog2() as usize], 1);
-        add(&self.sums[command], nanos);
+        // The mask saves the bounds checks.
+        let histogram = usize::from(histogram) % HISTOGRAMS;
+        add(&self.by_highest_bit[histogram][(nanos | 1).ilog2() as usize], samples);
+        add(&self.sums[histogram], nanos.wrapping_mul(samples));
     }
 }
 
-/// The times of one command, over all threads.
+/// The times of one command or timer, over all threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Histogram {
     by_highest_bit: [u64; BITS],
@@ -72,6 +85,12 @@ impl Histogram {
 }
 
 impl Metrics {
+    /// The samples of a timer.
+    #[must_use]
+    pub fn timer(&self, timer: Timer) -> Histogram {
+        self.times(timer as usize)
+    }
+
     /// How long requests took, by their place in [`COMMANDS`].
     #[must_use]
     pub fn times(&self, command: usize) -> Histogram {

@@ -58,8 +58,14 @@ impl Control {
         let reply_cache = self.node.has_dropped_completions(now).then(|| {
 "the reply cache has no room for the records of replicated writes, so deduplication relies on the other \
              replicas; give all nodes the same memory-mib and reply-cache-mib, or raise them".to_owned() });
+        let tcp = self.node.tcp_warning().map(|text| {
+            format!(
+                "{text}; repair, rebalancing and large values need it, so open the members' port for TCP too"
+            )
+        });
         let conditions = [
             ("reply-cache", Duration::ZERO, reply_cache, "the reply cache is complete again"),
+            ("tcp-blocked", Duration::ZERO, tcp, "no member is unreachable over TCP"),
             ("wiped", CHECK_EVERY, wiped, "no replica refuses keys because of a wipeout"),
             ("read-only", Duration::ZERO, read_only, "the log is writable again"),
             (

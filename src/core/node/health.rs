@@ -210,7 +210,7 @@ impl Node {
         (0..).zip(view.members()).map(report_of).collect()
     }
 
-    fn is_reachable(&self, view: &ClusterView, member: u16) -> bool {
+    pub(super) fn is_reachable(&self, view: &ClusterView, member: u16) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         view.is_usable(member, now, self.suspect_after(now))
     }

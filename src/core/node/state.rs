@@ -7,6 +7,7 @@ use super::Node;
 use super::health::Redundancy;
 use crate::clock::ClockHealth;
 use crate::cluster::MemberState;
+use crate::config::{Config, Consistency, Durability, Values, WhenFull};
 use crate::peer::progress::Impairment;
 use crate::replica::anti_entropy::Backlog;
 use crate::replica::state::{FullySynced, Unready};
@@ -40,6 +41,34 @@ impl ReportedState {
         (Self::Left, "left"),
         (Self::Down, "down"),
     ];
+}
+
+/// The settings that say what kind of store this node is.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    consistency: Consistency,
+    /// `None` without a data directory.
+    durability: Option<Durability>,
+    when_full: WhenFull,
+    values: Values,
+}
+
+impl Mode {
+    pub(super) fn of(config: &Config, has_log: bool) -> Self {
+        let Config { consistency, durability, when_full, values, .. } = *config;
+        Self { consistency, durability: has_log.then_some(durability), when_full, values }
+    }
+
+    /// The name and value of each setting, as metrics and statistics have them.
+    #[must_use]
+    pub fn labels(&self) -> [(&'static str, &'static str); 4] {
+        [
+            ("consistency", self.consistency.name()),
+            ("durability", self.durability.map_or("none", Durability::name)),
+            ("when_full", self.when_full.name()),
+            ("values", self.values.name()),
+        ]
+    }
 }
 
 /// A member, as this node knows it.
@@ -87,6 +116,21 @@ pub struct NodeState {
 }
 
 impl Node {
+    /// What kind of store this node is.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// The wanted copies of a key in memory, and of a segment on backups.
+    #[must_use]
+    pub fn copies(&self) -> (usize, usize) {
+        (
+            self.view.load().changed_replicas().unwrap_or(self.requests.shared.settings.replicas),
+            self.backups(),
+        )
+    }
+
     /// Samples the gauges.
     #[must_use]
     pub fn state(&self) -> NodeState {
@@ -129,6 +173,11 @@ impl Node {
     #[must_use]
     pub fn unready(&self) -> Option<String> {
         self.note_synced();
+        self.last_unready()
+    }
+
+    /// The same as of the last tick.
+    pub(super) fn last_unready(&self) -> Option<String> {
         let (condition, impairment) = (self.states.condition(), self.impairment());
         let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);
         let reason = match condition.unready() {
@@ -156,7 +205,25 @@ impl Node {
             None if self.lacks_backups() => "too few members are up to back up its log",
             None => return None,
         };
-        Some(impairment.map_or_else(|| reason.to_owned(), |cause| format!("{reason}: {}", cause.text())))
+        let is_syncing = matches!(condition.unready(), Some(Unready::CatchingUp | Unready::Syncing));
+        Some(match (impairment, is_syncing.then(|| self.sync_obstacle()).flatten()) {
+            (Some(cause), _) => format!("{reason}: {}", cause.text()),
+            (None, Some(obstacle)) => format!("{reason}; {obstacle}"),
+            (None, None) => reason.to_owned(),
+        })
+    }
+
+    /// What keeps a sync from ending, if that needs an operator.
+    fn sync_obstacle(&self) -> Option<String> {
+        match self.strict_status() {
+            Some(status) if 0 < status.lost => {
+                Some(format!("{} partitions are lost until `violet-client recover`", status.lost))
+            }
+            Some(status) if 0 < status.epoch && !status.has_quorum => Some(
+                "no voter majority is reachable: start the voters, or run `violet-client recover`".into(),
+            ),
+            Some(_) | None => self.tcp_warning(),
+        }
     }
 
     /// Whether three quarters of the budget are allocated.

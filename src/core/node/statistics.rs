@@ -3,7 +3,7 @@
 use super::Node;
 use super::health::Redundancy;
 use crate::cluster::{ClusterView, Member, MemberState};
-use crate::metrics::times::COMMANDS;
+use crate::metrics::times::{Histogram, Timer, command_of};
 use crate::metrics::{Group, Metric, Metrics};
 use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
@@ -13,6 +13,8 @@ use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 
 /// Limits the recent events in the report: a datagram with more IP fragments is more likely to be lost.
 const EVENTS_BYTES_MAX: usize = 3_000;
+/// Members that the report names as unreachable over TCP.
+const TCP_UNREACHABLE_MAX: usize = 4;
 
 impl Node {
     /// Whether this node is fenced or ejected, and so forwards requests.
@@ -139,6 +141,18 @@ impl Node {
         stats["record_format"] = (1 + u8::from(self.has_items())).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
         stats["latency_log2_ns"] = latency_buckets(metrics).into();
+        stats["latencies_log2_ns"] = serde_json::json!({
+            "get": buckets(&[metrics.times(command_of(Metric::RequestsGet).into())]),
+            "remote_read": buckets(&[metrics.timer(Timer::RemoteRead)]),
+            "commit": buckets(&[metrics.timer(Timer::Commit)]),
+            "fsync": buckets(&[metrics.timer(Timer::Fsync)]),
+        });
+        stats["mode"] = self.mode().labels().into_iter().collect();
+        let (replicas, backups) = self.copies();
+        (stats["mode"]["replicas"], stats["mode"]["backups"]) = (replicas.into(), backups.into());
+        stats["unready"] = self.last_unready().into();
+        stats["tcp_unreachable"] =
+            self.tcp_unreachable().iter().take(TCP_UNREACHABLE_MAX).map(ToString::to_string).collect();
         // Truncated JSON is invalid, so the lists get only the remaining space.
         let taken = stats.to_string().len() + ",\"events\":[]".len();
         let mut room = PROTOBUF_VALUE_BYTES_MAX.saturating_sub(taken);
@@ -217,15 +231,16 @@ fn backups_json(status: &BackupStatus) -> serde_json::Value {
     })
 }
 
-/// Element `i` counts the GETs, PUTs and REMOVEs that took 2^i to 2^(i+1) ns. Trailing zeros are omitted.
+/// The time that GETs, PUTs and REMOVEs spent in this node.
 fn latency_buckets(metrics: &Metrics) -> Vec<u64> {
-    let mut buckets = vec![0; u64::BITS as usize];
-    for command in (0..COMMANDS.len()).filter(|command| COMMANDS[*command].1 != Metric::RequestsOther) {
-        let times = metrics.times(command);
-        for (bit, count) in buckets.iter_mut().enumerate() {
-            *count += times.below(bit + 1) - times.below(bit);
-        }
-    }
+    let commands = [Metric::RequestsPut, Metric::RequestsGet, Metric::RequestsRemove];
+    buckets(&commands.map(|command| metrics.times(command_of(command).into())))
+}
+
+/// Element `i` counts the samples that took 2^i to 2^(i+1) ns. Trailing zeros are omitted.
+fn buckets(histograms: &[Histogram]) -> Vec<u64> {
+    let count = |bit| histograms.iter().map(|times| times.below(bit + 1) - times.below(bit)).sum();
+    let mut buckets: Vec<u64> = (0..u64::BITS as usize).map(count).collect();
     buckets.truncate(buckets.iter().rposition(|count| 0 < *count).map_or(0, |last| last + 1));
     buckets
 }

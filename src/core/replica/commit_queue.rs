@@ -8,7 +8,7 @@
 
 use crate::log::Log;
 use crate::metrics::Metric;
-use crate::outbox::{Outbox, Send};
+use crate::outbox::{Outbox, Send, Timed};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use violet_client::Key;
@@ -28,6 +28,8 @@ struct Waiting {
 struct Queue {
     waiting: Vec<Waiting>,
     payloads: Vec<u8>,
+    /// The latency samples of the waiting replies, with their offsets. A handler that queues nothing adds none.
+    timed: Vec<(u64, Timed)>,
 }
 
 impl Queue {
@@ -78,7 +80,7 @@ impl CommitQueue {
     /// Runs a handler, and takes the datagrams that must wait out of the outbox.
     #[inline(never)]
     pub fn around(&self, outbox: &mut Outbox, handler: impl FnOnce(&mut Outbox)) {
-        let first = outbox.begin_handler();
+        let (first, first_timed) = (outbox.begin_handler(), outbox.next_timed());
         handler(outbox);
         let offset = self.required(outbox);
         if self.log.durable_offset() < offset {
@@ -91,6 +93,9 @@ impl CommitQueue {
                     queue.waiting.push(Waiting { offset, send: send.clone(), bytes: payload.len() });
                 }
             });
+            if 0 < counts[1] {
+                queue.timed.extend(outbox.take_timed(first_timed).map(|timed| (offset, timed)));
+            }
             self.note_fill(&queue);
             outbox.count_many(Metric::CommitQueueDropped, counts[0]);
             outbox.count_many(Metric::CommitQueued, counts[1]);
@@ -104,7 +109,8 @@ impl CommitQueue {
     /// Moves the datagrams whose offset is durable into the outbox, until that holds `bytes_max`. Returns whether more may be due.
     pub fn release(&self, outbox: &mut Outbox, bytes_max: usize) -> bool {
         let (durable, mut queue) = (self.log.durable_offset(), self.queue.lock());
-        let Queue { waiting, payloads } = &mut *queue;
+        let Queue { waiting, payloads, timed } = &mut *queue;
+        outbox.time_again(timed.extract_if(.., |(offset, _)| *offset <= durable).map(|(_, timed)| timed));
         let (mut read, mut kept) = (0, 0);
         waiting.retain(|Waiting { offset, send, bytes }| {
             let (payload, released) = (read..read + bytes, read - kept);

@@ -9,6 +9,7 @@ pub mod access;
 pub mod http;
 pub mod page;
 pub mod print;
+mod process;
 pub mod profile;
 mod prometheus;
 mod response;
@@ -89,6 +90,15 @@ impl Options {
         let tls = Tls { mode: config.admin_tls, requires_certificate, credentials: Arc::clone(credentials) };
         Ok(Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone() })
     }
+
+    /// Whether they protect this address, if there is one.
+    ///
+    /// # Errors
+    /// [`AdminError::NotLoopback`].
+    pub fn check(&self, address: Option<SocketAddr>) -> Result<(), AdminError> {
+        let exposed = address.filter(|address| !address.ip().is_loopback() && self.tokens.admin.is_none());
+        exposed.map_or(Ok(()), |address| Err(AdminError::NotLoopback(address)))
+    }
 }
 
 /// The running admin server.
@@ -129,9 +139,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError`] when the address is neither loopback nor guarded by a token, or cannot be had.
     pub fn bind(address: SocketAddr, options: Options) -> Result<Self, AdminError> {
-        if !address.ip().is_loopback() && options.tokens.admin.is_none() {
-            return Err(AdminError::NotLoopback(address));
-        }
+        options.check(Some(address))?;
         let refused = |error: io::Error| match error.kind() {
             io::ErrorKind::AddrInUse => AdminError::InUse(address),
             _ => AdminError::Refused(address, error),

@@ -1,7 +1,8 @@
 //! Metrics under Prometheus naming conventions: base units, `_total` for counters, and labels. Invariant: the legacy
 //! names, which are printed first, stay unchanged.
 
-use crate::metrics::times::COMMANDS;
+use super::process;
+use crate::metrics::times::{COMMANDS, Histogram, Timer};
 use crate::metrics::{Group, Metric, Metrics};
 use crate::node::state::{NodeState, ReportedState};
 use crate::node::{Impairment, Node};
@@ -28,6 +29,10 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
         [(version, 1)],
     );
     page.requests(node.metrics());
+    page.timers(node.metrics());
+    page.mode(node);
+    let help = "Members that answer this node over UDP but not over TCP.";
+    page.gauge("members_tcp_unreachable", help, node.tcp_unreachable().len() as u64);
     page.counts(node.metrics());
     page.gauge("ready", "1 while /readyz reports ready.", node.unready().is_none().into());
     let impairment = node.impairment();
@@ -50,7 +55,7 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
             disk.f_bavail * disk.f_frsize,
         );
     }
-    text
+    text + &process::text()
 }
 
 /// The part of `/metrics` about a certificate that expires at this Unix time.
@@ -136,20 +141,57 @@ impl Page<'_> {
         let help = "Client requests, by command.";
         self.family("requests_total", "counter", help, COMMANDS.iter().map(count));
         let help = "Time from kernel receipt of a client request until this node sends the reply or \
-            forwards the request, by command. Excludes time after forwarding.";
+            forwards the request, by command. See violet_commit_duration_seconds for the rest.";
         self.family::<&str, u64>("request_duration_seconds", "histogram", help, []);
         for (place, (command, _)) in COMMANDS.iter().enumerate() {
-            let times = metrics.times(place);
-            let name = "violet_request_duration_seconds";
-            for bits in BUCKETS {
-                let (bound, count) = (seconds(1 << bits), times.below(bits));
-                self.put(format_args!("{name}_bucket{{command=\"{command}\",le=\"{bound}\"}} {count}\n"));
-            }
-            let (count, sum) = (times.count(), seconds(times.sum));
-            self.put(format_args!("{name}_bucket{{command=\"{command}\",le=\"+Inf\"}} {count}\n"));
-            self.put(format_args!("{name}_sum{{command=\"{command}\"}} {sum}\n"));
-            self.put(format_args!("{name}_count{{command=\"{command}\"}} {count}\n"));
+            self.histogram(
+                "request_duration_seconds",
+                &format!("command=\"{command}\""),
+                &metrics.times(place),
+            );
         }
+    }
+
+    fn timers(&mut self, metrics: &Metrics) {
+        let timers = [
+            (
+                "commit_duration_seconds",
+                "Time from the receipt of a write until its acknowledgement, with the waits for replicas, backups and \
+                 fsyncs. The node that coordinates the write records it.",
+                Timer::Commit,
+            ),
+            (
+                "remote_read_duration_seconds",
+                "Time from the receipt of a read that needs other members until its reply.",
+                Timer::RemoteRead,
+            ),
+            ("fsync_duration_seconds", "Time of each fsync of the log or of a backup segment.", Timer::Fsync),
+        ];
+        for (name, help, timer) in timers {
+            self.family::<&str, u64>(name, "histogram", help, []);
+            self.histogram(name, "", &metrics.timer(timer));
+        }
+    }
+
+    /// The samples of a histogram with one label or none.
+    fn histogram(&mut self, name: &str, label: &str, times: &Histogram) {
+        let (before, alone) =
+            if label.is_empty() { Default::default() } else { (format!("{label},"), format!("{{{label}}}")) };
+        let buckets = BUCKETS.map(|bits| (seconds(1 << bits), times.below(bits)));
+        for (bound, count) in buckets.chain([("+Inf".to_owned(), times.count())]) {
+            self.put(format_args!("violet_{name}_bucket{{{before}le=\"{bound}\"}} {count}\n"));
+        }
+        self.put(format_args!("violet_{name}_sum{alone} {}\n", seconds(times.sum)));
+        self.put(format_args!("violet_{name}_count{alone} {}\n", times.count()));
+    }
+
+    fn mode(&mut self, node: &Node) {
+        let settings = node.mode().labels().map(|(name, value)| format!("{name}=\"{value}\"")).join(",");
+        let (replicas, backups) = node.copies();
+        let labels = format!("{{{settings},replicas=\"{replicas}\",backups=\"{backups}\"}}");
+        let help = "Always 1; the labels are the settings consistency, durability (none without a data directory), \
+            when_full, values, replicas and backups.";
+        self.family("mode_info", "gauge", help, [(labels, 1)]);
     }
 
     fn counts(&mut self, metrics: &Metrics) {
@@ -605,6 +647,9 @@ above are these names without the prefix: `violet_shed_full` is `violet_requests
         let mut page = REFERENCE_INTRO.to_owned();
         for (name, help) in helps {
             page += &format!("| `violet_{name}` | {} | {help} |\n", types[name]);
+        }
+        for (name, help) in by_name("# HELP process_") {
+            page += &format!("| `process_{name}` | {} | {help} |\n", by_name("# TYPE process_")[name]);
         }
         page += &raw_counters;
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");

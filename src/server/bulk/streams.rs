@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// The ticket of all streamed frames. The bulk thread reports no outcome for it.
+/// The ticket of all streamed frames and background probes. The bulk thread reports no outcome for it.
 pub(super) const TICKET: u64 = u64::MAX;
 /// The limit on frames that wait for the bulk thread, and on those that wait for their connections.
 pub(super) const STREAMED_BYTES_MAX: usize = 8 << 20;

@@ -24,7 +24,7 @@ impl Available {
                 if write.form.is_set() && holder.parks_merge(turn, sender, message, write) => {}
             Message::Forward { .. } => coordinator.on_forward(turn, message, sender.late_by),
             // The client of a witnessed write may have its reply already.
-            Message::Reply { token, .. } if token != 0 && front_end.end_fast_path(token) => {}
+            Message::Reply { token, .. } if token != 0 && front_end.end_fast_path(turn, token) => {}
             Message::Reply { client, asked, datagram, .. } => {
                 shared.relay(turn, ReplyTo::from_wire(client), asked, datagram)
             }

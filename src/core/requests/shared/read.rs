@@ -7,6 +7,7 @@ use super::evaluate::token_of_version;
 use super::items::encoded;
 use crate::cluster::Turn;
 use crate::ids::{Form, Version};
+use crate::metrics::Metric;
 use crate::requests::op::{Client, ReplyShape};
 use crate::storage::{ColdValue, Record};
 use crate::time::Instant;
@@ -147,6 +148,7 @@ impl Shared {
     /// Answers a read.
     #[inline(always)]
     pub(crate) fn answer_hit(&self, turn: &mut Turn<'_>, client: &Client, hit: &Hit<'_>) {
+        turn.outbox.count(Metric::ReadHits);
         self.respond_with(turn.now, client, hit, |response| self.answer(turn, client, response));
     }
 }

@@ -8,17 +8,20 @@ use super::chains::{Chains, Epoch, Id};
 use super::compare::Position;
 use super::completions::{Completions, SWEEPS_PER_WINDOW};
 use super::link::{Phase, Sequence};
-use super::message::{Body, Control, Write};
+use super::message::{Body, Write};
 use super::slots::Unconfirmed;
 use super::writes::WINDOW_MAX;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 
 /// How long the tail collects confirmations.
 const CONFIRM_AFTER: Duration = Duration::from_millis(4);
+/// The unit in which the tail tells how long it has held a confirmation back. One byte covers four times `CONFIRM_AFTER`.
+const HELD_TICK: Duration = Duration::from_micros(64);
 /// Confirmations per frame, so that it needs no fragments.
 const CONFIRMS_MAX: usize = 48;
 /// How often unconfirmed writes are checked, and their timeout beyond the chain's RTTs. It doubles up to three times.
@@ -52,15 +55,19 @@ impl Strict {
         self.due.wake_at(now + CONFIRM_AFTER);
     }
 
-    pub(super) fn on_confirm(&self, now: Instant, confirmed: &[(u16, Epoch, Sequence)]) {
-        let (mut bytes, mut kib, mut was_window_full) = (0, 0, false);
+    pub(super) fn on_confirm(&self, turn: &Turn<'_>, confirmed: &[(u16, Epoch, Sequence)], held: &[u8]) {
+        let (now, mut bytes, mut kib, mut was_window_full) = (turn.now, 0, 0, false);
         confirmed.iter().for_each(|(partition, ..)| self.slots.prefetch(*partition));
-        for &(partition, epoch, sequence) in confirmed {
+        for (place, &(partition, epoch, sequence)) in confirmed.iter().enumerate() {
             let Some(mut slot) = self.slots.get(partition) else { continue };
             was_window_full |= WINDOW_MAX <= slot.link.unconfirmed().len();
             let before = bytes;
             for write in slot.link.confirm(epoch, sequence) {
                 (bytes, kib) = (bytes + write.bytes.len(), kib + write.kib());
+                if write.received_at != Instant::ZERO {
+                    let held = HELD_TICK * held.get(place).copied().unwrap_or(0).into();
+                    turn.outbox.record(Timer::Commit, now.since(write.received_at).saturating_sub(held));
+                }
             }
             if before < bytes {
                 (slot.sent_at, slot.resends) = (now, 0);
@@ -135,7 +142,7 @@ impl Strict {
         committed
             .iter()
             .filter_map(|write| Write::decode(&write.bytes))
-            .for_each(|write| self.acknowledge(turn, output, &write));
+            .for_each(|write| self.acknowledge(turn, output, &write, None));
         if confirms {
             self.send_confirmations(turn, output);
         }
@@ -168,23 +175,21 @@ impl Strict {
     }
 
     fn send_confirmations(&self, turn: &mut Turn<'_>, output: &mut Output) {
-        let (mut owed, mut logged_until) = (BTreeMap::<Id, Vec<_>>::new(), 0);
+        let (mut owed, mut logged_until) = (BTreeMap::<Id, (Vec<_>, Vec<u8>)>::new(), 0);
         for partition in self.slots.to_confirm.take() {
             let slot = self.slots.lock(partition);
             logged_until = logged_until.max(slot.logged_until);
+            let ticks = turn.now.since(slot.applied_at).as_micros() / HELD_TICK.as_micros();
+            let held = if slot.link.is_tail() { u8::try_from(ticks).unwrap_or(u8::MAX) } else { 0 };
             for member in slot.link.upstream() {
-                owed.entry(*member).or_default().push((partition, slot.link.epoch(), slot.link.confirmed()));
+                let (confirmed, all_held) = owed.entry(*member).or_default();
+                confirmed.push((partition, slot.link.epoch(), slot.link.confirmed()));
+                all_held.push(held);
             }
         }
-        for (member, confirmed) in owed {
-            for some in confirmed.chunks(CONFIRMS_MAX) {
-                self.emit(
-                    turn,
-                    output,
-                    member,
-                    &Body::Control(Control::Confirm(some.to_vec())),
-                    logged_until,
-                );
+        for (member, (confirmed, held)) in owed {
+            for (some, held) in confirmed.chunks(CONFIRMS_MAX).zip(held.chunks(CONFIRMS_MAX)) {
+                self.emit(turn, output, member, &Body::Confirm(some.to_vec(), held), logged_until);
             }
         }
     }

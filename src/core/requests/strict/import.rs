@@ -83,7 +83,7 @@ impl Strict {
         let (epoch, mut bytes) = (Some(slot.link.epoch()), Vec::new());
         let write = Write { request: None, status: Status::Success, effect, epoch };
         write.encode(&mut bytes);
-        let sequence = self.append(now, partition, slot, &write, &bytes);
+        let sequence = self.append(now, partition, slot, &write, &bytes, None);
         // The write was never sent, so it is overdue.
         slot.sent_at = Instant::ZERO;
         self.due.wake_at(now);

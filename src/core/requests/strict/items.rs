@@ -44,7 +44,7 @@ impl Strict {
             let (epoch, mut bytes) = (Some(slot.link.epoch()), Vec::new());
             let write = Write { request: None, status: Status::Success, effect: Some(effect), epoch };
             write.encode(&mut bytes);
-            self.pass_on(turn, output, partition, slot, &write, &bytes);
+            self.pass_on(turn, output, partition, slot, (&write, &bytes), None);
             turn.outbox.count(Metric::ItemsExpired);
             true
         });

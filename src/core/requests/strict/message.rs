@@ -13,6 +13,7 @@ use crate::backup::message::{Ack, Append};
 use crate::backup::space::Room;
 use crate::ids::{Form, MemberId, OwnAddress, Token, Version};
 use crate::requests::op::{Action, Client, ReplyRoute, ReplyShape, ReplyTo, decode_item};
+use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use violet_client::members::fields::{
     Reader, push_address, push_content, push_key, push_u64, push_value, push_version,
@@ -56,6 +57,9 @@ pub enum Body<'a> {
     /// The answer, with a bit for the place of each read whose epoch holds.
     #[expect(missing_docs, reason = "described above")]
     Vouch { token: Token, vouched: u64 },
+    /// A [`Control::Confirm`], and for each partition the ticks for which the tail held it back. Older releases ignore those
+    /// trailing bytes, and send none.
+    Confirm(Vec<(u16, Epoch, Sequence)>, &'a [u8]),
     /// Anything else.
     Control(Control),
 }
@@ -246,6 +250,11 @@ impl<'a> Body<'a> {
                 push_u64(out, *token);
                 push_u64(out, *vouched);
             }
+            Self::Confirm(confirmed, held) => {
+                out.push(CONTROL);
+                out.extend(to_bytes(&Control::Confirm(confirmed.clone())));
+                out.extend_from_slice(held);
+            }
             Self::Control(control) => {
                 out.push(CONTROL);
                 out.extend(to_bytes(control));
@@ -291,7 +300,10 @@ impl<'a> Body<'a> {
                 Self::Check(Check { register: reader.u64()?, token: reader.u64()?, epochs: reader.rest() })
             }
             VOUCH => Self::Vouch { token: reader.u64()?, vouched: reader.u64()? },
-            CONTROL => Self::Control(postcard::from_bytes(reader.rest()).ok()?),
+            CONTROL => match postcard::take_from_bytes(reader.rest()).ok()? {
+                (Control::Confirm(confirmed), held) => Self::Confirm(confirmed, held),
+                (control, _) => Self::Control(control),
+            },
             _ => return None,
         })
     }
@@ -346,6 +358,11 @@ impl CheckedEpoch {
 }
 
 impl<'a> Request<'a> {
+    /// When its front end received it, not counting the time on the network.
+    pub(super) fn received_at(&self, now: Instant) -> Instant {
+        now - Duration::from_millis(self.waited_ms.into())
+    }
+
     /// What the head executes; `None` if an item command is invalid.
     #[inline]
     pub(super) fn action(&self) -> Option<Action<'a>> {

@@ -196,7 +196,7 @@ impl Strict {
             Some(Body::Append(append, [chunk, _])) => self.on_append(turn, sender, &append, chunk),
             Some(Body::Ack(ack)) => self.on_ack(turn, sender, &ack),
             Some(Body::Room(room)) => self.on_room(turn.now, sender, room),
-            Some(Body::Control(Control::Confirm(confirmed))) => self.on_confirm(turn.now, &confirmed),
+            Some(Body::Confirm(confirmed, held)) => self.on_confirm(turn, &confirmed, held),
             Some(Body::Control(Control::Offer(incarnation, offers))) => {
                 self.on_offer(turn, (sender, incarnation), offers)
             }

@@ -8,11 +8,13 @@ use super::Strict;
 use super::bundles::Output;
 use super::chains::{Epoch, Id};
 use super::message::{Body, Check, CheckedEpoch, Command, Request};
+use super::reads::count_answered_read;
 use super::slots::Slot;
 use crate::cluster::Turn;
 use crate::config::Config;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::requests::op::Client;
 use crate::requests::shared::batch::places_in;
 use crate::requests::shared::pending::{Next, Pending};
@@ -229,7 +231,9 @@ impl Strict {
             for (place, read) in group.reads.iter().enumerate() {
                 let is_vouched = failed >> place & 1 == 0;
                 if is_vouched && let Some(response) = group.response(read) {
-                    turn.outbox.count(Metric::Answered);
+                    count_answered_read(turn, &response);
+                    turn.outbox
+                        .time(Timer::RemoteRead, group.since - Duration::from_millis(read.waited_ms.into()));
                     self.reply(turn, output, &self.local(read.client), &response);
                 } else {
                     let GroupedRead { client, key, hops, waited_ms, epoch, .. } = *read;

@@ -13,6 +13,7 @@ use super::slots::Slot;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::{self, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::Shared;
@@ -22,6 +23,17 @@ use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
 use violet_client::{Key, Response, Status, Value};
+
+/// Counts the reply to a read, as a hit or a miss too.
+#[inline]
+pub(super) fn count_answered_read(turn: &Turn<'_>, response: &Response<'_>) {
+    turn.outbox.count(Metric::Answered);
+    turn.outbox.count(if response.status == Status::NoSuchKey {
+        Metric::ReadMisses
+    } else {
+        Metric::ReadHits
+    });
+}
 
 impl Strict {
     pub(super) fn read(
@@ -81,11 +93,21 @@ impl Strict {
                 self.park_read(turn, request, cold, &mut bytes);
             }
             (None, _) => self.respond(now, &client, &found, |response| {
-                turn.outbox.count(Metric::Answered);
+                count_answered_read(turn, response);
+                let received_at = request.received_at(now);
                 if let Some(cloud) = &self.ramcloud {
-                    return cloud.queue_reply(turn, client, response.status, response.value);
+                    return cloud.queue_reply(
+                        turn,
+                        client,
+                        response.status,
+                        response.value,
+                        Some(received_at),
+                    );
                 }
                 drop(slot);
+                if 0 < request.hops {
+                    turn.outbox.time(Timer::RemoteRead, received_at);
+                }
                 self.reply(turn, output, &client, response);
             }),
         }

@@ -22,16 +22,19 @@ pub(super) struct Unconfirmed {
     pub(super) request: u64,
     /// The hash of the key that it changes; 0 if it changes none.
     key: u64,
+    /// At the head, when the front end received a client's write; otherwise zero.
+    pub(super) received_at: Instant,
     pub(super) bytes: Box<[u8]>,
 }
 
 impl Unconfirmed {
     /// `bytes` is the write's encoding.
     #[inline]
-    pub(super) fn new(write: &Write<'_>, bytes: &[u8]) -> Self {
+    pub(super) fn new(write: &Write<'_>, bytes: &[u8], received_at: Option<Instant>) -> Self {
         Self {
             request: write.request.as_ref().map_or(0, |(hash, _)| *hash),
             key: write.effect.as_ref().map_or(0, |effect| xxh3_64(effect.key.as_bytes())),
+            received_at: received_at.unwrap_or_default(),
             bytes: bytes.into(),
         }
     }
@@ -57,6 +60,8 @@ pub(super) struct Slot {
     pub(super) sent_at: Instant,
     /// Retransmissions since then.
     pub(super) resends: u8,
+    /// When the last write was applied here.
+    pub(super) applied_at: Instant,
     /// With `durability=sync`, the log offset after the last write; otherwise 0.
     pub(super) logged_until: u64,
     /// Since when the log has been too far behind to take the next write.

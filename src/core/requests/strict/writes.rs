@@ -17,6 +17,7 @@ use super::stored::request_key;
 use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::replica::numbers::token_of;
 use crate::requests::op::{Action, Change, Client, Op};
 use crate::requests::shared::commit::Evidence;
@@ -138,7 +139,8 @@ impl Strict {
             160 + write.effect.and_then(|it| it.value).map_or(0, |value| value.bytes.len()),
         );
         write.encode(&mut bytes);
-        self.pass_on(turn, output, partition, slot, &write, &bytes);
+        let received_at = Some(request.received_at(turn.now)).filter(|_| request.client.mutates);
+        self.pass_on(turn, output, partition, slot, (&write, &bytes), received_at);
         Routed::Done
     }
 
@@ -163,7 +165,13 @@ impl Strict {
         };
         turn.outbox.count(Metric::RepliesRepeated);
         turn.outbox.count(Metric::Answered);
-        cloud.queue_reply(turn, client, status, payload.as_deref().map(|bytes| Value { bytes, version: 0 }));
+        cloud.queue_reply(
+            turn,
+            client,
+            status,
+            payload.as_deref().map(|bytes| Value { bytes, version: 0 }),
+            None,
+        );
     }
 
     /// Handles a head whose log is behind. Returns whether it still answers, which a read-only one does with "out of space".
@@ -238,7 +246,7 @@ impl Strict {
             }
         }
         turn.outbox.count(Metric::WritesApplied);
-        self.pass_on(turn, output, partition, slot, &write, bytes);
+        self.pass_on(turn, output, partition, slot, (&write, bytes), None);
     }
 
     /// A member that cannot take writes for a whole suspicion timeout leaves the chain, if two others remain.
@@ -255,22 +263,23 @@ impl Strict {
         }
     }
 
-    /// Records a write that was applied here, and forwards or acknowledges it.
+    /// Records a write that was applied here, and forwards or acknowledges it. The head says when a client's write
+    /// was received, which has it timed.
     pub(super) fn pass_on(
         &self,
         turn: &mut Turn<'_>,
         output: &mut Output,
         partition: u16,
         slot: &mut Slot,
-        write: &Write<'_>,
-        bytes: &[u8],
+        (write, bytes): (&Write<'_>, &[u8]),
+        received_at: Option<Instant>,
     ) {
         self.complete(turn.now, partition, slot, write);
-        let sequence = self.append(turn.now, partition, slot, write, bytes);
+        let sequence = self.append(turn.now, partition, slot, write, bytes, received_at);
         if slot.link.successor().is_some() {
             self.send_write(turn, output, partition, slot, sequence, bytes);
         } else {
-            self.acknowledge(turn, output, write);
+            self.acknowledge(turn, output, write, received_at);
             if !slot.link.is_head() {
                 self.confirm_soon(turn.now, partition);
             }
@@ -285,13 +294,14 @@ impl Strict {
         slot: &mut Slot,
         write: &Write<'_>,
         bytes: &[u8],
+        received_at: Option<Instant>,
     ) -> Sequence {
         let epoch = write.epoch.unwrap_or(slot.link.epoch());
         self.advance_label(partition, slot, Position { epoch, sequence: slot.link.applied() + 1 });
         if !self.is_unlogged_refusal(write) {
             slot.logged_until = self.shared.log_end();
         }
-        slot.stalled_since = None;
+        (slot.stalled_since, slot.applied_at) = (None, now);
         self.note_growth(now);
         if slot.link.is_drained() && !slot.link.is_tail() {
             (slot.sent_at, slot.resends) = (now, 0);
@@ -300,7 +310,7 @@ impl Strict {
         }
         slot.link.push(|| {
             self.space.on_buffered(bytes.len());
-            Unconfirmed::new(write, bytes)
+            Unconfirmed::new(write, bytes, received_at)
         })
     }
 
@@ -331,7 +341,13 @@ impl Strict {
         );
     }
 
-    pub(super) fn acknowledge(&self, turn: &mut Turn<'_>, output: &mut Output, write: &Write<'_>) {
+    pub(super) fn acknowledge(
+        &self,
+        turn: &mut Turn<'_>,
+        output: &mut Output,
+        write: &Write<'_>,
+        received_at: Option<Instant>,
+    ) {
         let Some(client) = write.request.map(|(_, client)| self.local(client)) else { return };
         let stored = write.effect.filter(|effect| effect.form == Form::Item).and_then(|effect| effect.value);
         let payload = self.shared.reply_to_write(turn.now, stored).as_ref().map(encoded);
@@ -341,7 +357,11 @@ impl Strict {
                 client,
                 write.status,
                 payload.as_deref().map(|bytes| Value { bytes, version: 0 }),
+                received_at,
             );
+        }
+        if let Some(received_at) = received_at {
+            turn.outbox.time(Timer::Commit, received_at);
         }
         match self.shared.commit(turn, Evidence::AtTail(write.status)) {
             Some(committed) => match &mut output.replies {

@@ -15,6 +15,7 @@ use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{RequestKey, Token};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::Evidence;
@@ -146,6 +147,7 @@ impl Coordinator {
             return self.finish(turn, &op, committed);
         }
         turn.outbox.count(Metric::Delegated);
+        turn.outbox.record(Timer::Commit, turn.now.since(op.began).saturating_sub(answered.held));
         self.trace_reply(turn, &op, turn.now - answered.held, "answered by the last replica in the chain");
         self.reply_cache.record_or_count(turn, op.request, Progress::Done(Status::Success));
     }

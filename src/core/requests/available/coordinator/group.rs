@@ -141,7 +141,8 @@ impl Coordinator {
     }
 
     fn finish_group(&self, turn: &mut Turn<'_>, group: &WriteGroup, committed: &GroupCommitted) {
-        let (mut replies, view) = (GroupReplies::new(Replies::default()), turn.view);
+        let (mut replies, view) =
+            (GroupReplies::new(Replies::default(), group.writes.received_at), turn.view);
         for (place, write) in group.writes.all.iter().enumerate() {
             let GroupedWrite { ref client, request, kind, .. } = *write;
             let finished = Finished { client, request, kind, payload: group.writes.bytes(&write.payload) };

@@ -8,6 +8,7 @@ use super::write_op::Kind;
 use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::message::batched::OutcomeEntry;
 use crate::peer::{BATCHES_SINCE, Message};
 use crate::requests::op::Client;
@@ -16,6 +17,7 @@ use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::replies::Replies;
 use crate::requests::shared::{InlineVec, Shared};
+use crate::time::Instant;
 use violet_client::Format;
 use violet_client::wire::session::SessionId;
 
@@ -23,6 +25,9 @@ use violet_client::wire::session::SessionId;
 pub(super) struct GroupReplies {
     pub(super) replies: Replies,
     outcomes: Option<Box<Scatter>>,
+    /// When the mutations reached their front end, and how many have ended.
+    received_at: Instant,
+    count: u32,
 }
 
 /// One of them.
@@ -34,8 +39,8 @@ pub(super) struct Finished<'a> {
 }
 
 impl GroupReplies {
-    pub(super) fn new(replies: Replies) -> Self {
-        Self { replies, outcomes: None }
+    pub(super) fn new(replies: Replies, received_at: Instant) -> Self {
+        Self { replies, outcomes: None, received_at, count: 0 }
     }
 
     #[inline(always)]
@@ -54,6 +59,7 @@ impl GroupReplies {
             self.add_outcome(&coordinator.shared, turn, outcome, other_replicas.collect());
         }
         turn.outbox.count(Metric::Answered);
+        self.count += 1;
         coordinator.shared.acknowledge_into(turn, &mut self.replies, client, committed, *payload);
     }
 
@@ -82,6 +88,7 @@ impl GroupReplies {
         if let Some(outcomes) = self.outcomes.filter(|_| !inject!(shared.replica, groups_keep_outcomes)) {
             outcomes.send(shared, turn, |entries| Message::Outcomes { entries });
         }
+        turn.outbox.time_many(Timer::Commit, self.received_at, self.count);
         shared.send_replies(turn, self.replies);
     }
 }

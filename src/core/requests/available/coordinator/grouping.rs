@@ -83,7 +83,7 @@ impl<'a> Grouping<'a> {
             versions: None,
             writes: GroupedWrites { received_at: turn.now - waited, ..GroupedWrites::default() },
             scatter: Scatter::default(),
-            finished: GroupReplies::new(replies),
+            finished: GroupReplies::new(replies, turn.now - waited),
             item: Vec::new(),
         }
     }

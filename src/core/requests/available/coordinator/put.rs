@@ -12,6 +12,7 @@ use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::{CompletionRecord, Message, Write};
 use crate::replica::numbers::token_of;
 use crate::requests::available::arrival::Arrival;
@@ -318,6 +319,10 @@ impl Coordinator {
     pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
         let status = committed.status();
         self.reply_cache.record_or_count(turn, op.request, Progress::Done(status));
+        // The front end times a witnessed write, which it may have acknowledged already.
+        if op.client.fast_path == 0 {
+            turn.outbox.time(Timer::Commit, op.began);
+        }
         self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status != Status::Success || op.kind.polls_holders() {
             // No logged write carries this request, so log its outcome separately.

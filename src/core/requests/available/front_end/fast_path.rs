@@ -15,6 +15,7 @@ use crate::cluster::Turn;
 use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::{FastPath, Message, Write};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::{Mutation, sum_of};
@@ -22,11 +23,13 @@ use crate::requests::op::{Change, Client};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Next;
+use crate::time::Instant;
 
 /// A write that this front end answers as soon as all holders have it.
 #[derive(Debug)]
 pub struct FastWrite {
     client: Client,
+    received_at: Instant,
     /// The holders that have not confirmed.
     waits_for: InlineVec<MemberId>,
 }
@@ -69,7 +72,7 @@ impl FrontEnd {
                 self.shared.send(turn, holder.member, &message);
             }
         }
-        let op = FastWrite { client: arrival.op.client, waits_for };
+        let op = FastWrite { client: arrival.op.client, received_at: turn.now - arrival.waited, waits_for };
         self.fast_path.insert(token, turn.now + self.shared.settings.patience, op);
         Some(FastPath { token, version, holders: sum_of(turn, holders) })
     }
@@ -81,16 +84,21 @@ impl FrontEnd {
             let was_open = !op.waits_for.is_empty();
             op.waits_for.retain(|waiting| *waiting != member);
             let committed = self.shared.commit(turn, Evidence::Witnessed { missing: &op.waits_for });
-            (Next::Keep, committed.filter(|_| was_open).zip(Some(op.client)))
+            (Next::Keep, committed.filter(|_| was_open).zip(Some((op.client, op.received_at))))
         });
-        let Some((Some((committed, client)), _)) = committed else { return };
+        let Some((Some((committed, (client, received_at))), _)) = committed else { return };
         turn.outbox.count(Metric::RepliesEarly);
+        turn.outbox.time(Timer::Commit, received_at);
         self.shared.acknowledge(turn, &client, committed, None);
     }
 
     /// Ends the operation on the coordinator's reply. Returns whether the client was already answered.
-    pub(crate) fn end_fast_path(&self, token: Token) -> bool {
-        let ended = self.fast_path.update(token, |op| (Next::Remove, op.waits_for.is_empty()));
-        ended.is_some_and(|(was_answered, _)| was_answered)
+    pub(crate) fn end_fast_path(&self, turn: &mut Turn<'_>, token: Token) -> bool {
+        let Some(((), Some(op))) = self.fast_path.update(token, |_| (Next::Remove, ())) else { return false };
+        let was_answered = op.waits_for.is_empty();
+        if !was_answered {
+            turn.outbox.time(Timer::Commit, op.received_at);
+        }
+        was_answered
     }
 }

@@ -12,6 +12,7 @@ use crate::cluster::{HolderInfo, Peer, Turn};
 use crate::config::{FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::ids::{MemberId, Token, Version};
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::{Answered, Message, ReadRole};
 use crate::replica::state::Reader;
 use crate::requests::available::read_op::{Asked, AskedState, Decision, ReadOp};
@@ -273,10 +274,12 @@ impl FrontEnd {
         }
         self.read_repair(turn, op, None);
         self.shared.reveal(turn, &op.key);
+        time_if_remote(turn, op);
         self.reply_missing(turn, &op.client);
     }
 
     fn reply_missing(&self, turn: &mut Turn<'_>, client: &Client) {
+        turn.outbox.count(Metric::ReadMisses);
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::NoSuchKey));
     }
 
@@ -290,6 +293,7 @@ impl FrontEnd {
         {
             Local::Answered => {
                 self.release(turn, &op);
+                time_if_remote(turn, &op);
                 return self.read_repair(turn, &op, None);
             }
             Local::NoValue => {}
@@ -385,6 +389,8 @@ impl FrontEnd {
                 self.trace_reply(turn, &op.key, op.started, from);
             }
             turn.outbox.count(Metric::Delegated);
+            turn.outbox.count(Metric::ReadHits);
+            turn.outbox.record(Timer::RemoteRead, turn.now.since(op.started).saturating_sub(held));
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
             self.shared.clients.note_direct_read(turn.now, op.request, &op.client.reply_to);
             self.note_hit(turn, &op.key, version);
@@ -400,6 +406,7 @@ impl FrontEnd {
                 self.trace_reply(turn, &op.key, op.started, from);
             }
             self.read_repair(turn, &op, Some((turn.view.member(from).id, version)));
+            turn.outbox.time(Timer::RemoteRead, op.started);
             self.shared.answer_hit(turn, &op.client, hit);
             self.note_hit(turn, &op.key, version);
         }
@@ -522,6 +529,13 @@ impl FrontEnd {
             member.peer.note_read(turn.now.since(at).saturating_sub(held));
             member.peer.lateness.note(turn.now, false);
         }
+    }
+}
+
+/// Times a read that ends here, unless it ends in the handler that began it.
+fn time_if_remote(turn: &mut Turn<'_>, op: &ReadOp) {
+    if op.started < turn.now {
+        turn.outbox.time(Timer::RemoteRead, op.started);
     }
 }
 

@@ -8,6 +8,7 @@ use crate::cluster::Turn;
 use crate::config::ReadRule;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::replica::state::{Reader, ReplicaState};
 use crate::requests::available::execute::Executed;
 use crate::requests::available::staging::is_replica;
@@ -61,11 +62,12 @@ impl FrontEnd {
         let outcome = match &Change::of_item(command) {
             _ if !is_possible => return None,
             None => self.read_alone(turn, partition, key, scratch)?,
-            Some(change) => self.write_alone(
-                turn,
-                &Update { partition, key, change, request: RequestKey(0), token },
-                scratch,
-            )?,
+            Some(change) => {
+                let update = Update { partition, key, change, request: RequestKey(0), token };
+                let outcome = self.write_alone(turn, &update, scratch)?;
+                turn.outbox.time(Timer::Commit, turn.now);
+                outcome
+            }
         };
         turn.outbox.take_up(turn.now).count(metric_of(command.verb));
         turn.outbox.count(Metric::InternalRequests);
@@ -84,10 +86,14 @@ impl FrontEnd {
         let needs_quorum = self.shared.settings.read_rule == ReadRule::Quorum;
         match self.shared.read(turn, partition, key, Want::Value, bytes) {
             Lookup::Hit(hit) if !needs_quorum || self.is_only_holder(turn, partition) => {
+                turn.outbox.count(Metric::ReadHits);
                 self.note_hit(turn, key, hit.version);
                 Some(Outcome { status: Status::Success, reply: self.shared.reply_to_read(turn.now, &hit) })
             }
-            Lookup::Miss { .. } if self.is_only_holder(turn, partition) => Some(Status::NoSuchKey.into()),
+            Lookup::Miss { .. } if self.is_only_holder(turn, partition) => {
+                turn.outbox.count(Metric::ReadMisses);
+                Some(Status::NoSuchKey.into())
+            }
             Lookup::Hit(_) | Lookup::Miss { .. } | Lookup::Cold(_) => None,
         }
     }

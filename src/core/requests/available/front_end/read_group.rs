@@ -10,6 +10,7 @@ use super::read_grouping::{GroupedRead, ReadGrouping};
 use crate::cluster::Turn;
 use crate::ids::Token;
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::peer::Message;
 use crate::peer::message::batched::{Finding, ReadResult};
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
@@ -159,6 +160,7 @@ impl FrontEnd {
         self.read_groups.usual_response.note(took.saturating_sub(peer.round_trip()));
         peer.note_read(took);
         peer.lateness.note(turn.now, false);
+        turn.outbox.time_many(Timer::RemoteRead, received_at, (hits | misses).count_ones());
         let mut replies = Replies::default();
         for result in results.iter().filter(|result| hits >> result.place & 1 == 1) {
             if let Finding::Value { version, item, value } = result.finding {
@@ -221,6 +223,7 @@ impl FrontEnd {
             for read in places_in(group.open & target.sent).map(|place| &group.reads[place]) {
                 match turn.view.index_of(target.member).filter(|_| is_current) {
                     Some(member) if turn.view.replicas_of(read.partition) == [member] => {
+                        turn.outbox.time(Timer::RemoteRead, group.received_at);
                         self.add_miss(turn, replies, &read.client)
                     }
                     Some(member) if next.try_confirm(turn, read, member) => {}

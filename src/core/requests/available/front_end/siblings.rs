@@ -220,9 +220,13 @@ impl FrontEnd {
                 siblings_read.merged.encode_reply(&mut bytes);
                 let value = Some(Value { bytes: &bytes, version: 0 });
                 let response = Response { value, ..Response::of_status(client.id, Status::Success) };
+                turn.outbox.count(Metric::ReadHits);
                 self.shared.answer(turn, client, &response);
             }
-            End::NoSuchKey => self.shared.answer_status(turn, client, Status::NoSuchKey),
+            End::NoSuchKey => {
+                turn.outbox.count(Metric::ReadMisses);
+                self.shared.answer_status(turn, client, Status::NoSuchKey)
+            }
             End::Unavailable => turn.outbox.count(Metric::DroppedUnavailable),
         }
     }

@@ -106,6 +106,7 @@ impl FrontEnd {
         hit: &Hit<'_>,
     ) {
         turn.outbox.count(Metric::Answered);
+        turn.outbox.count(Metric::ReadHits);
         self.shared.respond_with(turn.now, client, hit, |response| {
             self.shared.reply_into(turn, replies, client, response)
         });
@@ -114,6 +115,7 @@ impl FrontEnd {
 
     pub(super) fn add_miss(&self, turn: &mut Turn<'_>, replies: &mut Replies, client: &Client) {
         turn.outbox.count(Metric::Answered);
+        turn.outbox.count(Metric::ReadMisses);
         self.shared.reply_into(turn, replies, client, &Response::of_status(client.id, Status::NoSuchKey));
     }
 

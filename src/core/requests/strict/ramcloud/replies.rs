@@ -5,9 +5,11 @@
 use super::RamCloud;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
+use crate::metrics::times::Timer;
 use crate::requests::op::Client;
 use crate::requests::shared::{self, commit::Evidence};
 use crate::requests::strict::Strict;
+use crate::time::Instant;
 use std::ops::Range;
 use violet_client::{Response, Status, Value};
 
@@ -17,6 +19,8 @@ struct Reply {
     status: Status,
     /// The value's place in the batch, and its version.
     value: Option<(Range<usize>, i32)>,
+    /// When the request was received, or zero if it is not timed.
+    received_at: Instant,
 }
 
 /// The replies of one round.
@@ -77,6 +81,7 @@ impl RamCloud {
         client: Client,
         status: Status,
         value: Option<Value<'_>>,
+        received_at: Option<Instant>,
     ) {
         let batch = &mut self.replies.lock().batch;
         // The running round may hold as much again.
@@ -87,7 +92,7 @@ impl RamCloud {
             batch.values.extend_from_slice(bytes);
             (batch.values.len() - bytes.len()..batch.values.len(), version)
         });
-        batch.replies.push(Reply { client, status, value });
+        batch.replies.push(Reply { client, status, value, received_at: received_at.unwrap_or_default() });
     }
 
     /// Identifies this node's current log for [`Strict::request_round`].
@@ -109,7 +114,7 @@ impl Strict {
     /// log has ended, the round never does.
     #[must_use]
     pub fn request_round(&self, cloud: &RamCloud, mark: u64) -> u64 {
-        self.due.wake_at(crate::time::Instant::ZERO);
+        self.due.wake_at(Instant::ZERO);
         let mut replies = cloud.replies.lock();
         replies.is_wanted = true;
         if mark == replies.voided { replies.begun + 1 } else { 0 }
@@ -117,7 +122,10 @@ impl Strict {
 
     pub(super) fn send_replies(&self, turn: &mut Turn<'_>, Batch { replies, values }: Batch) {
         let mut joined = shared::replies::Replies::default();
-        for Reply { client, status, value } in replies {
+        for Reply { client, status, value, received_at } in replies {
+            if received_at != Instant::ZERO {
+                turn.outbox.time(if client.mutates { Timer::Commit } else { Timer::RemoteRead }, received_at);
+            }
             match client.mutates.then(|| self.shared.commit(turn, Evidence::AtTail(status))).flatten() {
                 Some(committed) => self.shared.acknowledge_into(
                     turn,

@@ -1,0 +1,103 @@
+//! Measures latencies without a clock. The core notes when each request began, and the driver supplies the end once the
+//! kernel has the replies, so that the time in the outbox and in the commit queue counts.
+
+use super::Outbox;
+use crate::metrics::Metric;
+use crate::metrics::times::{Timer, command_of};
+use crate::time::{Duration, Instant};
+
+/// A client's request that was taken up since the outbox was last sent: when it was received, in nanoseconds, but for the
+/// last two bits, which are its command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TakenUp(u64);
+
+/// Counts a request of a client; see [`Outbox::take_up`].
+#[derive(Debug)]
+pub struct Taking<'a> {
+    outbox: &'a mut Outbox,
+    received_at: Instant,
+}
+
+impl Taking<'_> {
+    /// Counts it as what it asks for.
+    #[inline]
+    pub fn count(self, command: Metric) {
+        self.outbox.count(command);
+        let taken_up = self.received_at.as_nanos() & !3 | u64::from(command_of(command) & 3);
+        self.outbox.taken_up.push(TakenUp(taken_up));
+    }
+}
+
+/// Requests that began together and whose replies are about to leave.
+#[derive(Clone, Copy, Debug)]
+pub struct Timed {
+    timer: Timer,
+    since: Instant,
+    requests: u32,
+}
+
+impl Outbox {
+    /// Begins to count a client's request that reached this machine then. Its time ends with [`Outbox::end_requests`].
+    #[inline]
+    pub fn take_up(&mut self, received_at: Instant) -> Taking<'_> {
+        Taking { outbox: self, received_at }
+    }
+
+    /// Whether requests were taken up whose time has not ended.
+    #[inline]
+    #[must_use]
+    pub fn has_requests(&self) -> bool {
+        !self.taken_up.is_empty() || !self.timed.is_empty()
+    }
+
+    /// Every driver says so when the kernel has what came of the requests: their answers, or questions to other members.
+    pub fn end_requests(&mut self, now: Instant) {
+        for TakenUp(request) in &self.taken_up {
+            self.sheet.add_time(*request as u8 & 3, now.as_nanos().saturating_sub(*request));
+        }
+        self.taken_up.clear();
+        for &Timed { timer, since, requests } in &self.timed {
+            self.sheet.add_samples(timer, now.since(since), requests.into());
+        }
+        self.timed.clear();
+    }
+
+    /// Times a request whose reply this handler sends.
+    #[inline]
+    pub fn time(&mut self, timer: Timer, since: Instant) {
+        match self.timed.last_mut() {
+            Some(last) if last.since == since && last.timer == timer => last.requests += 1,
+            _ => self.timed.push(Timed { timer, since, requests: 1 }),
+        }
+    }
+
+    /// The same for several requests that began together.
+    #[inline]
+    pub fn time_many(&mut self, timer: Timer, since: Instant, requests: u32) {
+        if 0 < requests {
+            self.timed.push(Timed { timer, since, requests });
+        }
+    }
+
+    /// Records a duration that has ended.
+    #[inline]
+    pub fn record(&self, timer: Timer, duration: Duration) {
+        self.sheet.add_samples(timer, duration, 1);
+    }
+
+    /// The place of the next timed request, for [`Outbox::take_timed`].
+    #[must_use]
+    pub fn next_timed(&self) -> usize {
+        self.timed.len()
+    }
+
+    /// Takes out the timed requests from this place on, because their replies must wait.
+    pub fn take_timed(&mut self, first: usize) -> impl Iterator<Item = Timed> {
+        self.timed.drain(first..)
+    }
+
+    /// Adds what was taken out, here or from another outbox.
+    pub fn time_again(&mut self, timed: impl Iterator<Item = Timed>) {
+        self.timed.extend(timed);
+    }
+}
