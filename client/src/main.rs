@@ -7,6 +7,7 @@ mod batch_line;
 mod dump;
 mod dump_line;
 mod forget;
+mod health;
 mod interrupt;
 mod item_commands;
 mod leave;
@@ -154,6 +155,7 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::List => session.list(),
         Command::Where { key } => session.locate(&key),
         Command::Top(top) => session.top(arguments.json, &top),
+        Command::Health(how) => health::run(session.report, &how, &mut session.client),
         Command::Stats(reach) => session.each(&reach, Operation::GetStats),
         Command::Wipeout(reach) => session.each(&reach, Operation::Wipeout),
         Command::Shutdown { all } => session.shutdown(all),

@@ -20,6 +20,8 @@ use violet_client::{
 };
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
+/// Only `health` uses it.
+const EXIT_UNHEALTHY: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_TIMED_OUT: u8 = 3;
 const EXIT_REFUSED: u8 = 4;
@@ -103,6 +105,11 @@ impl Failure {
             Self::Conflict(_) => EXIT_CONFLICT,
             Self::NumberLost => EXIT_NUMBER_LOST,
         }
+    }
+
+    /// Whether the same request may succeed later, as when nodes are starting.
+    pub fn may_pass(&self) -> bool {
+        matches!(self, Self::Server(Error::TimedOut { .. } | Error::Io { .. } | Error::Overloaded(_)))
     }
 
     fn outcome(&self) -> &'static str {
@@ -201,6 +208,12 @@ impl Report {
     /// Whether a server has refused something or was not reached, as happens with a wrong key.
     pub fn has_server_failure(&self) -> bool {
         matches!(self.exit_code, EXIT_TIMED_OUT | EXIT_REFUSED)
+    }
+
+    /// The result of `health`.
+    pub fn verdict(&mut self, is_healthy: bool, text: &str, object: Value) -> Result<(), Failure> {
+        self.exit_code = if is_healthy { 0 } else { EXIT_UNHEALTHY };
+        self.line(text, || object)
     }
 
     /// A key was stored or removed: nothing to say but in JSON.

@@ -82,6 +82,7 @@ fn plain(cluster: &Cluster, health: &Health, follows_another: bool) -> String {
         table::lines(cluster, health, usize::MAX),
         table::warnings(health, usize::MAX),
         table::strict(health, usize::MAX),
+        table::mode(health, usize::MAX),
     ]
     .concat();
     let text: String = lines.iter().map(|line| line.text.clone() + "\n").collect();

@@ -1,41 +1,31 @@
 //! Replication, capacity, clock and request health, as the members report it in their stats.
 //!
-//! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning. The
-//! warning texts are built here so that `top` and the web page show the same ones.
+//! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning.
 
-use std::collections::BTreeMap;
+mod warnings;
+
+pub use warnings::Warning;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::mode::Mode;
 use super::traffic::Traffic;
-use super::{Cluster, Level, Member, Strict, Voter};
+use super::{Cluster, Member, State, Strict};
 
-/// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
-const FILL_SHARE_MAX: f64 = 0.85;
-/// Members that one warning names. The rest are counted.
-const MEMBERS_NAMED_MAX: usize = 3;
 /// Characters kept of a version, which comes from the network.
 const VERSION_CHARS_MAX: usize = 32;
-/// The same for an impairment.
+/// The same for an impairment, and for the reason why a member is not ready.
 const IMPAIRMENT_CHARS_MAX: usize = 200;
 
 /// The health reports of the members that answered one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
     reports: BTreeMap<SocketAddr, Report>,
-}
-
-/// A current condition that needs an operator's attention.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Warning {
-    /// A stable identifier, such as `under-replicated`.
-    pub name: &'static str,
-    /// The severity.
-    pub level: Level,
-    /// A one-line description.
-    pub text: String,
+    /// The members that are down or silent.
+    absent: Vec<(SocketAddr, State)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,6 +43,12 @@ struct Report {
     clock_within_limit: Option<bool>,
     strict: Option<Strict>,
     impairment: Option<Impairment>,
+    mode: Option<Mode>,
+    /// The member has answered with an error.
+    lacks_statistics: bool,
+    unready: Option<String>,
+    is_disk_full: bool,
+    tcp_unreachable: Vec<SocketAddr>,
 }
 
 /// Why a member cannot do all its work.
@@ -64,12 +60,30 @@ struct Impairment {
 
 impl Health {
     pub(super) fn parse<'a>(
+        members: &[Member],
         answers: impl Iterator<Item = (SocketAddr, &'a Value)>,
         mut measure: impl FnMut(SocketAddr, &Value) -> Traffic,
     ) -> Self {
         let report =
             |(address, stats)| (address, Report { traffic: measure(address, stats), ..Report::parse(stats) });
-        Self { reports: answers.map(report).collect() }
+        let absent = members.iter().filter(|member| matches!(member.state, State::Down | State::Silent));
+        Self {
+            reports: answers.map(report).collect(),
+            absent: absent.map(|it| (it.address, it.state)).collect(),
+        }
+    }
+
+    /// The mode in words, such as "strict, 3 replicas, fsync before reply". If the members differ, it lists each mode.
+    #[must_use]
+    pub fn mode(&self) -> Option<String> {
+        let modes: BTreeSet<String> = self.reported(|report| Some(report.mode?.text())).collect();
+        modes.into_iter().reduce(|all, one| format!("{all} / {one}"))
+    }
+
+    /// What all members have served since the previous poll.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        Traffic::sum(self.reports.values().map(|report| &report.traffic))
     }
 
     /// Partitions with too few copies. Each member reports a cluster-wide count, so this is the maximum.
@@ -119,114 +133,36 @@ impl Health {
         fills.fold((0, 0), |sum, fill| (sum.0.saturating_add(fill.0), sum.1.saturating_add(fill.1)))
     }
 
-    /// At most one warning of each kind, the most severe first.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<Warning> {
-        let positive = |count: Option<u64>| count.filter(|count| 0 < *count).map(|count| count.to_string());
-        let orphaned = positive(self.orphaned_partitions());
-        let under_replicated = positive(self.under_replicated_partitions());
-        let incomplete = self.affected(|report| Some(format!(" ({})", positive(report.incomplete)?)));
-        let skewed = self.affected(|report| {
-            let offset = report.clock_offset_ms.map(|offset| format!(" ({offset:+} ms)"));
-            (!report.clock_within_limit?).then(|| offset.unwrap_or_default())
-        });
-        let full = self.affected(|report| {
-            let (live, capacity) = report.fill.filter(|(_, capacity)| 0 < *capacity)?;
-            let share = live as f64 / capacity as f64;
-            (FILL_SHARE_MAX < share).then(|| format!(" ({:.0} %)", share * 100.0))
-        });
-        let irreplaceable = self.affected(|report| (!report.failover_fits?).then(String::new));
-        let counted = |count: fn(&Strict) -> u64| {
-            self.affected(|report| Some(format!(" ({})", positive(report.strict.as_ref().map(count))?)))
-        };
-        let no_quorum = self.affected(|report| (!report.strict.as_ref()?.has_quorum).then(String::new));
-        let backups = self.strict().and_then(|strict| strict.backups.as_ref());
-        let few = backups.filter(|it| it.members < it.count.saturating_add(2));
-        let few = few.map(|it| {
-            format!("{} active, {} needed to survive a failure", it.members, it.count.saturating_add(2))
-        });
-        let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
-        let one_site = self
-            .strict()
-            .filter(|it| it.site_has_voter_majority)
-            .map(|_| "its loss stops the cluster".into());
-        [
-            ("impaired", Level::Error, "impaired", impaired),
-            (
-                "missing-segment",
-                Level::Error,
-                "a recovery is blocked",
-                backups.and_then(|it| it.missing.clone()),
-            ),
-            ("no-quorum", Level::Error, "no voter majority reachable from", no_quorum),
-            ("lost", Level::Error, "lost partitions (see violet-client recover) on", counted(|it| it.lost)),
-            ("unavailable", Level::Error, "unavailable partitions on", counted(|it| it.unavailable)),
-            ("read-only", Level::Error, "read-only partitions on", counted(|it| it.read_only)),
-            (
-                "foreign-register",
-                Level::Error,
-                "members of another layout register seen by",
-                counted(|it| it.foreign_members),
-            ),
-            ("incomplete", Level::Error, "incomplete partitions (out of memory or disk)", incomplete),
-            ("clock-offset", Level::Error, "clock offset over the limit", skewed),
-            ("voter-unreachable", Level::Warn, "unreachable voters", self.unreachable_voters()),
-            ("voter-sites", Level::Warn, "one site has a majority of the voters", one_site),
-            ("orphaned", Level::Warn, "orphaned partitions (all replicas lost)", orphaned),
-            ("under-replicated", Level::Warn, "under-replicated partitions", under_replicated),
-            ("few-members", Level::Warn, "too few members for the backups", few),
-            ("memory-full", Level::Warn, "memory nearly full", full),
-            (
-                "failover-capacity",
-                Level::Warn,
-                "the remaining nodes could not absorb the failure of",
-                irreplaceable,
-            ),
-        ]
-        .into_iter()
-        .filter_map(|(name, level, what, detail)| {
-            Some(Warning { name, level, text: format!("{what}: {}", detail?) })
-        })
-        .collect()
-    }
-
     /// [`Cluster::to_json`] of the same poll, extended with the health fields and warnings.
     #[must_use]
     pub fn to_json(&self, cluster: &Cluster) -> Value {
         let mut object = cluster.to_json();
         let all = |field: fn(&Report) -> Option<bool>| self.reported(field).reduce(|all, one| all && one);
         let total = Report {
-            version: None,
             replicas: self.reported(|report| report.replicas).max(),
-            traffic: Traffic::sum(self.reports.values().map(|report| &report.traffic)),
+            traffic: self.traffic(),
             under_replicated: self.under_replicated_partitions(),
             incomplete: self.incomplete_partitions(),
             orphaned: self.orphaned_partitions(),
             fill: self.reported(|report| report.fill).next().map(|_| self.total_fill_bytes(cluster)),
             failover_fits: all(|report| report.failover_fits),
-            clock_offset_ms: None,
             clock_within_limit: all(|report| report.clock_within_limit),
             strict: self.strict().cloned(),
-            impairment: None,
+            ..Report::default()
         };
         total.write(&mut object);
         object["clock_offset_ms_max"] = self.clock_offset_ms_max().into();
-        let warning =
-            |one: &Warning| json!({ "name": one.name, "level": one.level.name(), "text": one.text });
-        object["warnings"] = self.warnings().iter().map(warning).collect();
+        object["mode"] = self.mode().into();
+        object["warnings"] = self.warnings().iter().map(Warning::to_json).collect();
         for (index, member) in cluster.members.iter().enumerate() {
             let (report, object) = (self.report(member), &mut object["members"][index]);
             report.write(object);
             object["clock_offset_ms"] = report.clock_offset_ms.into();
+            object["mode"] = report.mode.map(|mode| mode.text()).into();
             object["version"] = report.version.into();
             object["impairment"] = report.impairment.map(|it| it.cause).into();
         }
         object
-    }
-
-    fn unreachable_voters(&self) -> Option<String> {
-        let voters = self.strict()?.voters.iter().filter(|voter| !voter.is_reachable);
-        Some(voters.map(Voter::name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     }
 
     fn report(&self, member: &Member) -> Report {
@@ -236,39 +172,29 @@ impl Health {
     fn reported<T>(&self, field: fn(&Report) -> Option<T>) -> impl Iterator<Item = T> {
         self.reports.values().filter_map(field)
     }
-
-    /// Lists the members for which `detail` returns a suffix, or `None` if there are none.
-    fn affected(&self, detail: impl Fn(&Report) -> Option<String>) -> Option<String> {
-        let mut members =
-            self.reports.iter().filter_map(|(address, report)| Some(format!("{address}{}", detail(report)?)));
-        let named = members.by_ref().take(MEMBERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
-        match members.count() {
-            0 => (!named.is_empty()).then_some(named),
-            more => Some(format!("{named} and {more} more")),
-        }
-    }
 }
 
 impl Impairment {
     fn parse(impairment: &Value) -> Option<Self> {
-        let field = |name: &str| {
-            Some(
-                impairment[name]
-                    .as_str()?
-                    .chars()
-                    .filter(|it| !it.is_control())
-                    .take(IMPAIRMENT_CHARS_MAX)
-                    .collect(),
-            )
-        };
-        Some(Self { cause: field("cause")?, text: field("text")? })
+        Some(Self { cause: sentence(&impairment["cause"])?, text: sentence(&impairment["text"])? })
     }
 }
 
 impl Report {
     fn parse(stats: &Value) -> Self {
         let (repair, memory, clock) = (&stats["repair"], &stats["memory"], &stats["clock"]);
+        let mode = Mode::parse(stats);
+        // A cache exceeds its capacity for a moment before it evicts.
+        let clamp = |(live, capacity): (u64, u64)| {
+            (if mode.is_some_and(|mode| mode.is_cache) { live.min(capacity) } else { live }, capacity)
+        };
+        let unreachable = stats["tcp_unreachable"].as_array().into_iter().flatten();
         Self {
+            mode,
+            lacks_statistics: !memory.is_object(),
+            unready: sentence(&stats["unready"]),
+            is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
+            tcp_unreachable: unreachable.filter_map(|address| address.as_str()?.parse().ok()).collect(),
             version: stats["version"]
                 .as_str()
                 .map(|version| version.chars().take(VERSION_CHARS_MAX).collect()),
@@ -277,7 +203,7 @@ impl Report {
             under_replicated: repair["under_replicated_partitions"].as_u64(),
             incomplete: repair["incomplete_partitions"].as_u64(),
             orphaned: repair["orphaned_partitions"].as_u64(),
-            fill: memory["live_bytes"].as_u64().zip(memory["capacity_bytes"].as_u64()),
+            fill: memory["live_bytes"].as_u64().zip(memory["capacity_bytes"].as_u64()).map(clamp),
             failover_fits: memory["failover_fits"].as_bool(),
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
@@ -299,6 +225,11 @@ impl Report {
         object["clock_within_limit"] = self.clock_within_limit.into();
         object["strict"] = self.strict.as_ref().map(Strict::to_json).into();
     }
+}
+
+/// A text from the network, without control characters and of bounded length.
+fn sentence(text: &Value) -> Option<String> {
+    Some(text.as_str()?.chars().filter(|it| !it.is_control()).take(IMPAIRMENT_CHARS_MAX).collect())
 }
 
 /// Whether a member reports under-replicated, incomplete or unavailable partitions.

@@ -6,6 +6,7 @@
 //! Site names and event texts come from the network. Escape them before display.
 
 mod health;
+mod mode;
 mod strict;
 mod traffic;
 mod watcher;
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 
 pub use health::{Health, Warning};
 pub use strict::{Backups, Strict, Voter};
+pub use traffic::Traffic;
 pub use watcher::{Watcher, ask};
 
 /// Counts that are older say nothing about the load of now.
@@ -236,7 +238,8 @@ impl Sheet {
             .collect();
         members.sort_by_key(|member| member.address);
         let told = parsed.iter().filter_map(|(listed, _, stats)| Some((listed.address, stats.as_ref()?)));
-        self.health = Health::parse(told.clone(), |member, stats| self.meter.measure(now, member, stats));
+        self.health =
+            Health::parse(&members, told.clone(), |member, stats| self.meter.measure(now, member, stats));
         let events = merged(told.flat_map(|(member, stats)| events_of(member, stats)).collect());
         Cluster { seen_by, members, events }
     }

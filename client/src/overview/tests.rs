@@ -385,3 +385,58 @@ fn a_split_strict_cluster_shows_the_majority_and_warns_per_member() {
         ]
     );
 }
+
+/// The cluster's figures after one member's histograms have grown by these samples, each in the bucket of its bit.
+fn traffic_after(samples: &[(&str, usize, u64)], counters: Value) -> Value {
+    let mut sheet = Sheet::default();
+    let mut poll = |second, samples: &[(&str, usize, u64)], counters: &Value| {
+        let change = |stats: &mut Value| {
+            stats["ledger"] = json!({ "lost": {} });
+            stats["counters"] = counters.clone();
+            stats["latencies_log2_ns"] = json!({});
+            for &(name, bit, count) in samples {
+                stats["latencies_log2_ns"][name] = [vec![0; bit], vec![count]].concat().into();
+            }
+        };
+        let cluster = sheet.add(at(second), address(1), vec![(listed(1, true), answer(0, change))]);
+        sheet.health().to_json(&cluster)
+    };
+    poll(1, &[], &json!({ "records_evicted": 10 }));
+    poll(3, samples, &counters)
+}
+
+#[test]
+fn latency_counts_a_write_until_its_commit_and_a_remote_read_once() {
+    let figures = |samples: &[(&str, usize, u64)]| {
+        let json = traffic_after(samples, json!({}));
+        ["latency_p50_ms", "latency_p99_ms", "commit_p99_ms"].map(|name| json[name].as_f64().map(f64::round))
+    };
+    assert_eq!(figures(&[("get", 14, 90), ("commit", 25, 10)]), [Some(0.0), Some(64.0), Some(67.0)]);
+    assert_eq!(figures(&[("get", 14, 100), ("remote_read", 25, 100)]), [Some(50.0), Some(67.0), None]);
+    assert_eq!(figures(&[("fsync", 25, 100)]), [None; 3]);
+}
+
+#[test]
+fn the_hit_ratio_and_evictions_cover_the_time_between_two_polls() {
+    let json = traffic_after(&[], json!({ "read_hits": 30, "read_misses": 10, "records_evicted": 50 }));
+    assert_eq!((&json["hit_ratio"], &json["evictions_per_second"]), (&json!(0.75), &json!(20.0)));
+    assert!(traffic_after(&[], json!({}))["hit_ratio"].is_null());
+}
+
+#[test]
+fn a_full_cache_is_no_problem_and_mixed_modes_are_all_named() {
+    let member = |when_full: &str| {
+        json!({
+            "mode": { "consistency": "available", "durability": "none", "when_full": when_full, "replicas": 1, "backups": 0 },
+            "memory": { "live_bytes": 101, "capacity_bytes": 100 },
+        })
+    };
+    let cache = health_json(&[member("evict")]);
+    assert_eq!((&cache["warnings"], &cache["memory_live_bytes"]), (&json!([]), &json!(100)));
+    let mixed = health_json(&[member("evict"), member("refuse")]);
+    assert_eq!(mixed["warnings"][0]["text"], "memory nearly full: 10.0.0.1:2 (101 %)");
+    assert_eq!(
+        mixed["mode"],
+        "available, 1 replica, memory only / cache (evicts when full), 1 replica, memory only"
+    );
+}

@@ -1,6 +1,7 @@
-//! Request latency and error rate, from the change in each member's counters between two polls.
+//! Latency, errors and cache activity, from the change in each member's counters between two polls.
 //!
-//! Older nodes report no latency histogram. Their latency is unknown, and that of the cluster covers the others.
+//! Latency is what a client waits for: writes count until their commit, and reads until their reply. Nodes of the previous
+//! release report only the time until they forward a request, and older ones nothing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,23 +32,37 @@ pub(super) struct Meter(BTreeMap<SocketAddr, Counters>);
 struct Counters {
     at: Duration,
     errors: Option<u64>,
-    latency: Vec<u64>,
+    evictions: Option<u64>,
+    counts: Counts,
 }
 
-/// What one or more members served between two polls.
+/// Element `i` counts the samples that took 2^i to 2^(i+1) ns.
+type Buckets = [u64; BUCKETS_MAX];
+
+/// The counts that are subtracted between polls and summed over members.
+#[derive(Clone, Debug, PartialEq)]
+struct Counts {
+    /// The time of reads in the node that received them. For a node without the others, that of all requests.
+    received: Buckets,
+    remote_reads: Buckets,
+    commits: Buckets,
+    fsyncs: Buckets,
+    hits_and_misses: [u64; 2],
+}
+
+/// What one or more members served between two polls. A figure is `None` if it is unknown or had no samples.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Traffic {
+pub struct Traffic {
     errors_per_second: Option<f64>,
-    /// Element `i` counts the requests that took 2^i to 2^(i+1) ns.
-    latency: Vec<u64>,
+    evictions_per_second: Option<f64>,
+    counts: Option<Box<Counts>>,
 }
 
 impl Meter {
     /// Records a member's stats and returns its traffic since the previous ones.
     pub(super) fn measure(&mut self, now: Duration, member: SocketAddr, stats: &Value) -> Traffic {
-        let buckets = stats["latency_log2_ns"].as_array().into_iter().flatten().take(BUCKETS_MAX);
-        let latency = buckets.map(|count| count.as_u64().unwrap_or(0)).collect();
-        let counters = Counters { at: now, errors: errors(stats), latency };
+        let evictions = stats["counters"]["records_evicted"].as_u64();
+        let counters = Counters { at: now, errors: errors(stats), evictions, counts: Counts::parse(stats) };
         let before = self.0.insert(member, counters.clone());
         before.and_then(|before| counters.since(&before)).unwrap_or_default()
     }
@@ -60,45 +75,126 @@ impl Meter {
 impl Counters {
     /// `None` if the earlier counters are too old, or the member has restarted since.
     fn since(&self, before: &Self) -> Option<Traffic> {
-        let errors_per_second = Some(rate((before.at, before.errors?), (self.at, self.errors?))?);
-        let count = |counters: &Self, bit: usize| counters.latency.get(bit).copied().unwrap_or(0);
-        let latency = (0..BUCKETS_MAX).map(|bit| count(self, bit).checked_sub(count(before, bit)));
-        Some(Traffic { errors_per_second, latency: latency.collect::<Option<_>>()? })
+        let per_second =
+            |count: fn(&Self) -> Option<u64>| rate((before.at, count(before)?), (self.at, count(self)?));
+        Some(Traffic {
+            errors_per_second: Some(per_second(|it| it.errors)?),
+            evictions_per_second: per_second(|it| it.evictions),
+            counts: Some(Box::new(self.counts.combine(&before.counts, u64::checked_sub)?)),
+        })
+    }
+}
+
+impl Counts {
+    fn parse(stats: &Value) -> Self {
+        let buckets = |list: &Value| std::array::from_fn(|bit| list[bit].as_u64().unwrap_or(0));
+        let all = &stats["latencies_log2_ns"];
+        Self {
+            received: buckets(if all.is_object() { &all["get"] } else { &stats["latency_log2_ns"] }),
+            remote_reads: buckets(&all["remote_read"]),
+            commits: buckets(&all["commit"]),
+            fsyncs: buckets(&all["fsync"]),
+            hits_and_misses: ["read_hits", "read_misses"]
+                .map(|name| stats["counters"][name].as_u64().unwrap_or(0)),
+        }
+    }
+
+    /// Applies an operation to each pair of counts.
+    fn combine(&self, other: &Self, operation: fn(u64, u64) -> Option<u64>) -> Option<Self> {
+        fn each<const N: usize>(
+            mut own: [u64; N],
+            other: &[u64],
+            operation: fn(u64, u64) -> Option<u64>,
+        ) -> Option<[u64; N]> {
+            for (own, other) in own.iter_mut().zip(other) {
+                *own = operation(*own, *other)?;
+            }
+            Some(own)
+        }
+        Some(Self {
+            received: each(self.received, &other.received, operation)?,
+            remote_reads: each(self.remote_reads, &other.remote_reads, operation)?,
+            commits: each(self.commits, &other.commits, operation)?,
+            fsyncs: each(self.fsyncs, &other.fsyncs, operation)?,
+            hits_and_misses: each(self.hits_and_misses, &other.hits_and_misses, operation)?,
+        })
+    }
+
+    /// All reads and writes. A remote read has a sample in `received` too, so those are thinned out accordingly.
+    fn requests(&self) -> [f64; BUCKETS_MAX] {
+        let total = |buckets: &Buckets| buckets.iter().map(|count| *count as f64).sum::<f64>();
+        let local_share = (1.0 - total(&self.remote_reads) / total(&self.received).max(1.0)).max(0.0);
+        std::array::from_fn(|bit| {
+            self.received[bit] as f64 * local_share + self.remote_reads[bit] as f64 + self.commits[bit] as f64
+        })
     }
 }
 
 impl Traffic {
-    pub(super) fn sum<'a>(members: impl Iterator<Item = &'a Self>) -> Self {
-        let mut total = Self { errors_per_second: None, latency: vec![0; BUCKETS_MAX] };
-        for member in members {
-            if let Some(errors) = member.errors_per_second {
-                *total.errors_per_second.get_or_insert(0.0) += errors;
-            }
-            for (sum, count) in total.latency.iter_mut().zip(&member.latency) {
-                *sum = sum.saturating_add(*count);
-            }
+    /// A quantile, from 0 to 1, of the latency of all reads and writes.
+    #[must_use]
+    pub fn latency_ms(&self, quantile: f64) -> Option<f64> {
+        quantile_ms(self.counts.as_ref()?.requests(), quantile)
+    }
+
+    /// The same for writes alone.
+    #[must_use]
+    pub fn commit_ms(&self, quantile: f64) -> Option<f64> {
+        quantile_ms(self.counts.as_ref()?.commits.map(|count| count as f64), quantile)
+    }
+
+    /// The same for fsyncs.
+    #[must_use]
+    pub fn fsync_ms(&self, quantile: f64) -> Option<f64> {
+        quantile_ms(self.counts.as_ref()?.fsyncs.map(|count| count as f64), quantile)
+    }
+
+    /// The share of the reads that found their key.
+    #[must_use]
+    pub fn hit_ratio(&self) -> Option<f64> {
+        let [hits, misses] = self.counts.as_ref()?.hits_and_misses.map(|count| count as f64);
+        (0.0 < hits + misses).then(|| hits / (hits + misses))
+    }
+
+    /// The rate of evicted records. Each replica counts its copy.
+    #[must_use]
+    pub fn evictions_per_second(&self) -> Option<f64> {
+        self.evictions_per_second
+    }
+
+    pub(super) fn sum<'a>(members: impl Iterator<Item = &'a Self> + Clone) -> Self {
+        let total =
+            |rate: fn(&Self) -> Option<f64>| members.clone().filter_map(rate).reduce(|sum, one| sum + one);
+        let add =
+            |sum: Box<Counts>, one: Box<Counts>| sum.combine(&one, u64::checked_add).map_or(sum, Box::new);
+        Self {
+            errors_per_second: total(|it| it.errors_per_second),
+            evictions_per_second: total(|it| it.evictions_per_second),
+            counts: members.filter_map(|member| member.counts.clone()).reduce(add),
         }
-        total
     }
 
     pub(super) fn write(&self, object: &mut Value) {
         object["errors_per_second"] = self.errors_per_second.map(|rate| rounded(rate, 1)).into();
-        object["latency_p50_ms"] = self.quantile_ms(0.5).into();
-        object["latency_p99_ms"] = self.quantile_ms(0.99).into();
+        object["latency_p50_ms"] = self.latency_ms(0.5).into();
+        object["latency_p99_ms"] = self.latency_ms(0.99).into();
+        object["commit_p99_ms"] = self.commit_ms(0.99).into();
+        object["fsync_p99_ms"] = self.fsync_ms(0.99).into();
+        object["hit_ratio"] = self.hit_ratio().map(|ratio| rounded(ratio, 4)).into();
+        object["evictions_per_second"] = self.evictions_per_second.map(|rate| rounded(rate, 1)).into();
     }
+}
 
-    /// Interpolates within a bucket, as Prometheus does. `None` without requests.
-    fn quantile_ms(&self, quantile: f64) -> Option<f64> {
-        let counts = self.latency.iter().map(|count| *count as f64);
-        let mut rank = quantile * counts.clone().sum::<f64>();
-        for (bit, count) in (0..).zip(counts) {
-            if 0.0 < count && rank <= count {
-                return Some(rounded(2_f64.powi(bit) * (1.0 + rank / count) / 1e6, 3));
-            }
-            rank -= count;
+/// Interpolates within a bucket, as Prometheus does.
+fn quantile_ms(counts: [f64; BUCKETS_MAX], quantile: f64) -> Option<f64> {
+    let mut rank = quantile * counts.iter().sum::<f64>();
+    for (bit, count) in (0..).zip(counts) {
+        if 0.0 < count && rank <= count {
+            return Some(rounded(2_f64.powi(bit) * (1.0 + rank / count) / 1e6, 3));
         }
-        None
+        rank -= count;
     }
+    None
 }
 
 /// The requests that a member failed to serve, or `None` if it reports no ledger.

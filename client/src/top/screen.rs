@@ -30,7 +30,7 @@ const SIZE: (usize, usize) = (80, 24);
 const KEY_WAIT: u8 = 1;
 /// Lines that stay when the members move: the summary and the headings.
 const FIXED: usize = 2;
-/// Last events below the members, where there is room.
+/// Lines of recent events below the members, where there is room.
 const EVENTS_SHOWN_MAX: usize = 8;
 
 /// A terminal that is ours.
@@ -110,7 +110,9 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
         let (width, height) = screen.size();
         let events = table::events(&cluster, SystemTime::now(), width);
         let lines = table::lines(&cluster, &health, width);
-        let mut warnings = [table::warnings(&health, width), table::strict(&health, width)].concat();
+        let mut warnings =
+            [table::mode(&health, width), table::warnings(&health, width), table::strict(&health, width)]
+                .concat();
         // A short terminal keeps half of its rows for members.
         warnings.truncate(height.saturating_sub(FIXED + 1) / 2);
         let picture = picture((&lines, &warnings, &events), (width, height), &mut at, has_colours);

@@ -33,6 +33,8 @@ struct Column {
 }
 
 const GAP: &str = "  ";
+const INDENT: &str = "    ";
+const WRAPPED_LINES_MAX: usize = 4;
 const UNKNOWN: &str = "–";
 const COLUMNS: [Column; 8] = [
     Column { heading: "member", rank: 0, is_number: false, cell: |member, _| member.address.to_string() },
@@ -72,7 +74,7 @@ pub fn lines(cluster: &Cluster, health: &Health, width: usize) -> Vec<Line> {
     lines
 }
 
-/// What happened last, the newest first: a line each, no wider than this.
+/// What happened last, the newest first, wrapped to this width.
 #[cfg_attr(
     not(all(unix, feature = "screen")),
     allow(dead_code, reason = "only the full screen shows events")
@@ -84,21 +86,43 @@ pub fn events(cluster: &Cluster, now: SystemTime, width: usize) -> Vec<Line> {
         let others = if event.others == 0 { String::new() } else { format!(" and {} more", event.others) };
         let (level, member, text) = (event.level.name(), event.member, shown(&event.text));
         let tone = level_tone(event.level);
-        Line { text: cut(&format!("{ago:>7} ago  {level:5}  {member}{others}: {text}"), width), tone }
+        wrapped(&format!("{ago:>7} ago  {level:5}  {member}{others}: {text}"), tone, width)
     };
-    cluster.events.iter().map(line).collect()
+    cluster.events.iter().flat_map(line).collect()
 }
 
-/// One line per current warning, cut to this width.
+/// The current warnings, wrapped to this width.
 pub fn warnings(health: &Health, width: usize) -> Vec<Line> {
-    let line = |warning: &Warning| Line {
-        text: cut(&format!("{}: {}", warning.level.name(), shown(&warning.text)), width),
-        tone: level_tone(warning.level),
+    let line = |warning: &Warning| {
+        wrapped(
+            &format!("{}: {}", warning.level.name(), shown(&warning.text)),
+            level_tone(warning.level),
+            width,
+        )
     };
-    health.warnings().iter().map(line).collect()
+    health.warnings().iter().flat_map(line).collect()
 }
 
-/// The layout register and the chains, cut to this width. Empty in the default mode.
+/// The mode, and the latency and hit ratio since the last refresh. Empty if no member reports its mode.
+pub fn mode(health: &Health, width: usize) -> Vec<Line> {
+    let Some(mode) = health.mode() else { return Vec::new() };
+    let traffic = health.traffic();
+    let known = |name: &str, text: Option<String>| Some(format!("{name} {}", text?));
+    let parts = [
+        known("p99", Some(traffic.latency_ms(0.99).map_or_else(|| UNKNOWN.to_owned(), milliseconds))),
+        known("writes", traffic.commit_ms(0.99).map(milliseconds)),
+        known("fsync", traffic.fsync_ms(0.99).map(milliseconds)),
+        known("hit ratio", traffic.hit_ratio().map(|ratio| format!("{:.0} %", ratio * 100.0))),
+        known("evictions/s", traffic.evictions_per_second().filter(|rate| 0.0 < *rate).map(per_second)),
+    ];
+    let figures = parts.into_iter().flatten().collect::<Vec<_>>().join(" · ");
+    [format!("mode: {mode}"), format!("latency: {figures}")]
+        .iter()
+        .flat_map(|text| wrapped(text, Tone::Plain, width))
+        .collect()
+}
+
+/// The layout register and the chains, wrapped to this width. Empty in the default mode.
 pub fn strict(health: &Health, width: usize) -> Vec<Line> {
     let Some(strict) = health.strict() else { return Vec::new() };
     let summary = format!(
@@ -124,7 +148,7 @@ pub fn strict(health: &Health, width: usize) -> Vec<Line> {
         format!("recovery: {} partitions{replay}", grouped(it.recovering))
     });
     let texts = [summary, format!("voters: {}", or_unknown(&voters))].into_iter().chain(recovery);
-    texts.map(|text| Line { text: cut(&text, width), tone: Tone::Plain }).collect()
+    texts.flat_map(|text| wrapped(&text, Tone::Plain, width)).collect()
 }
 
 fn level_tone(level: Level) -> Tone {
@@ -203,8 +227,11 @@ fn rate(figures: &Figures) -> Option<String> {
 }
 
 fn reply(figures: &Figures) -> Option<String> {
-    let millis = figures.reply?.as_secs_f64() * 1e3;
-    Some(if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") })
+    Some(milliseconds(figures.reply?.as_secs_f64() * 1e3))
+}
+
+fn milliseconds(millis: f64) -> String {
+    if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") }
 }
 
 fn memory(member: &Member, health: &Health) -> String {
@@ -259,6 +286,19 @@ fn duration(time: Duration) -> String {
 fn padded(cell: &str, place: usize, width: usize) -> String {
     let blanks = " ".repeat(width.saturating_sub(width_of(cell)));
     if COLUMNS[place].is_number { blanks + cell } else { cell.to_owned() + &blanks }
+}
+
+/// Breaks a text at spaces into at most [`WRAPPED_LINES_MAX`] lines, and indents all but the first.
+fn wrapped(text: &str, tone: Tone, width: usize) -> Vec<Line> {
+    let (mut lines, mut rest) = (Vec::new(), text.to_owned());
+    while width < width_of(&rest) && lines.len() + 1 < WRAPPED_LINES_MAX {
+        let spaces = rest.match_indices(' ').map(|(at, _)| at).filter(|at| !rest[..*at].trim().is_empty());
+        let Some(at) = spaces.take_while(|at| width_of(&rest[..*at]) <= width).last() else { break };
+        lines.push(Line { text: rest[..at].trim_end().to_owned(), tone });
+        rest = format!("{INDENT}{}", rest[at..].trim_start());
+    }
+    lines.push(Line { text: cut(&rest, width), tone });
+    lines
 }
 
 /// As much of a text as there is room for.

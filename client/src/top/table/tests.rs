@@ -163,3 +163,13 @@ fn strict_mode_adds_the_register_and_its_voters() {
         ]
     );
 }
+
+#[test]
+fn long_lines_wrap_up_to_a_limit() {
+    let texts = |text: &str, width| -> Vec<String> {
+        wrapped(text, Tone::Plain, width).into_iter().map(|line| line.text).collect()
+    };
+    assert_eq!(texts("  3 s ago  one two three", 14), ["  3 s ago  one", "    two three"]);
+    assert_eq!(texts("a b c d e f g h i j", 5), ["a b c", "    d", "    e", "    …"]);
+    assert_eq!(texts("unbreakable", 6), ["unbre…"]);
+}

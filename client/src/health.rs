@@ -1,0 +1,59 @@
+//! `violet-client health`: one verdict for scripts and people, by the rules that `top` and the web page use.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::report::{Failure, Report};
+use serde_json::json;
+use violet_client::Client;
+use violet_client::overview::{Cluster, Health, Warning, Watcher};
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The longest `--wait`: a day.
+const WAIT_SECONDS_MAX: u64 = 86_400;
+
+/// Its options.
+#[derive(Debug, clap::Args)]
+pub struct HealthArguments {
+    /// Poll for up to this many seconds until the cluster is healthy
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=WAIT_SECONDS_MAX))]
+    wait: u64,
+}
+
+/// Polls until there is no problem or the wait is over, and reports the last poll.
+pub fn run(report: &mut Report, arguments: &HealthArguments, client: &mut Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + Duration::from_secs(arguments.wait);
+    loop {
+        // A watcher keeps its first list of members if no node answers, and that must fail here.
+        let mut watcher = Watcher::default();
+        let polled = watcher.look(client).map_err(Failure::from);
+        let is_final = match &polled {
+            Ok(_) => watcher.health().warnings().is_empty(),
+            Err(failure) => !failure.may_pass(),
+        };
+        if is_final || deadline <= Instant::now() {
+            return print(report, &polled?, watcher.health());
+        }
+        thread::sleep(POLL_EVERY);
+    }
+}
+
+fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), Failure> {
+    let (problems, mode) = (health.warnings(), health.mode());
+    let verdict = if problems.is_empty() { "healthy" } else { "unhealthy" };
+    let mut text = format!("{verdict}: {} of {} members alive", cluster.alive(), cluster.expected());
+    text.extend(mode.iter().map(|mode| format!("; mode: {mode}")));
+    for Warning { name, level, text: cause, remedy, .. } in &problems {
+        text += &format!("\n{} [{name}] {cause}\n  {remedy}", level.name());
+    }
+    let object = json!({
+        "outcome": if problems.is_empty() { "success" } else { "unhealthy" },
+        "healthy": problems.is_empty(),
+        "mode": mode,
+        "members_alive": cluster.alive(),
+        "members_expected": cluster.expected(),
+        "settled": cluster.is_settled(),
+        "problems": problems.iter().map(Warning::to_json).collect::<Vec<_>>(),
+    });
+    report.verdict(problems.is_empty(), &text, object)
+}

@@ -1,0 +1,267 @@
+//! The rules that turn the members' reports into problems, each with its remedy. `violet-client health`, `top` and the web
+//! page all show these.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{Health, Report};
+use crate::overview::{Level, State, Strict, Voter};
+
+/// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
+const FILL_SHARE_MAX: f64 = 0.85;
+/// Members that one warning names. The rest are counted.
+const MEMBERS_NAMED_MAX: usize = 3;
+
+/// A current condition that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Warning {
+    /// A stable identifier, such as `under-replicated`.
+    pub name: &'static str,
+    /// The severity.
+    pub level: Level,
+    /// A one-line description.
+    pub text: String,
+    /// What the operator should do.
+    pub remedy: &'static str,
+}
+
+impl Warning {
+    /// The form that it has in `cluster.json`.
+    #[must_use]
+    pub fn to_json(&self) -> Value {
+        json!({ "name": self.name, "level": self.level.name(), "text": self.text, "remedy": self.remedy })
+    }
+}
+
+/// A rule's name, its description, the details if it applies, and the remedy.
+type Rule = (&'static str, &'static str, Option<String>, &'static str);
+
+impl Health {
+    /// At most one warning of each kind, the most severe first.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        let errors = self.faults().into_iter().chain(self.strict_faults()).chain(self.data_faults());
+        let rules =
+            errors.map(|rule| (Level::Error, rule)).chain(self.risks().map(|rule| (Level::Warn, rule)));
+        rules
+            .filter_map(|(level, (name, what, detail, remedy))| {
+                Some(Warning { name, level, text: format!("{what}: {}", detail?), remedy })
+            })
+            .collect()
+    }
+
+    /// Members, disks and links that do not work.
+    fn faults(&self) -> [Rule; 5] {
+        let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
+        let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
+        let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
+        let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
+        [
+            ("impaired", "impaired", impaired, remedy_for_impairment(cause.unwrap_or_default())),
+            (
+                "member-down",
+                "members down",
+                absent(State::Down),
+                "Restart them, or check the network. If one is gone for good, run `violet-client forget`.",
+            ),
+            (
+                "member-silent",
+                "members that did not answer this poll",
+                absent(State::Silent),
+                "Check that they run, and that UDP passes between them and this host.",
+            ),
+            (
+                "no-statistics",
+                "members that refused this poll",
+                self.affected(|report| report.lacks_statistics.then(String::new)),
+                "Give all nodes the same client key and access settings, and pass that key to this command.",
+            ),
+            (
+                "tcp-blocked",
+                "TCP is blocked, although UDP passes, to",
+                listed(blocked.iter().map(ToString::to_string)),
+                TCP_REMEDY,
+            ),
+        ]
+    }
+
+    /// Partitions that strict mode does not serve.
+    fn strict_faults(&self) -> [Rule; 6] {
+        let counted = |count: fn(&Strict) -> u64| {
+            self.affected(|report| Some(format!(" ({})", positive(report.strict.as_ref().map(count))?)))
+        };
+        [
+            (
+                "missing-segment",
+                "a recovery is blocked",
+                self.strict().and_then(|strict| strict.backups.as_ref()?.missing.clone()),
+                "Start the stopped nodes. If their disks are gone, run `violet-client recover` to see the loss.",
+            ),
+            (
+                "no-quorum",
+                "no voter majority reachable from",
+                self.affected(|report| (!report.strict.as_ref()?.has_quorum).then(String::new)),
+                "Start the voters or repair the network. If they are gone for good, run `violet-client recover`.",
+            ),
+            (
+                "lost",
+                "lost partitions (see violet-client recover) on",
+                counted(|it| it.lost),
+                "Start any stopped members. If that does not help, `violet-client recover` shows what may be lost, \
+                 and `--accept-loss` brings the partitions back.",
+            ),
+            (
+                "unavailable",
+                "unavailable partitions on",
+                counted(|it| it.unavailable),
+                "Start the members that are down, or repair the network.",
+            ),
+            (
+                "read-only",
+                "read-only partitions on",
+                counted(|it| it.read_only),
+                "Their chains have a single member. Start the members that are down, or add nodes.",
+            ),
+            (
+                "foreign-register",
+                "members of another layout register seen by",
+                counted(|it| it.foreign_members),
+                "Compare strict.voters in `violet-client stats`, and stop the nodes that do not belong.",
+            ),
+        ]
+    }
+
+    /// Records that are missing or refused.
+    fn data_faults(&self) -> [Rule; 3] {
+        let skewed = self.affected(|report| {
+            let offset = report.clock_offset_ms.map(|offset| format!(" ({offset:+} ms)"));
+            (!report.clock_within_limit?).then(|| offset.unwrap_or_default())
+        });
+        [
+            (
+                "incomplete",
+                "incomplete partitions (out of memory or disk)",
+                self.affected(|report| Some(format!(" ({})", positive(report.incomplete)?))),
+                ROOM_REMEDY,
+            ),
+            (
+                "disk-full",
+                "no disk space for new keys on",
+                self.affected(|report| report.is_disk_full.then(String::new)),
+                "Free disk space, delete keys, raise disk-mib or add nodes.",
+            ),
+            (
+                "clock-offset",
+                "clock offset over the limit",
+                skewed,
+                "Correct the system time, and restart the node.",
+            ),
+        ]
+    }
+
+    /// Conditions under which the cluster serves, but may not survive the next failure.
+    fn risks(&self) -> [Rule; 8] {
+        let backups = self.strict().and_then(|strict| strict.backups.as_ref());
+        let few = backups.filter(|it| it.members < it.count.saturating_add(2));
+        let few = few.map(|it| {
+            format!("{} active, {} needed to survive a failure", it.members, it.count.saturating_add(2))
+        });
+        let one_site = self.strict().filter(|it| it.site_has_voter_majority);
+        let full = self.affected(|report| {
+            let is_cache = report.mode.is_some_and(|mode| mode.is_cache);
+            let (live, capacity) = report.fill.filter(|(_, capacity)| 0 < *capacity && !is_cache)?;
+            let share = live as f64 / capacity as f64;
+            (FILL_SHARE_MAX < share).then(|| format!(" ({:.0} %)", share * 100.0))
+        });
+        let unready = self.affected(|report| {
+            Some(format!(" ({})", report.unready.as_ref().filter(|_| report.impairment.is_none())?))
+        });
+        [
+            (
+                "voter-unreachable",
+                "unreachable voters",
+                self.unreachable_voters(),
+                "Restart them, or run `violet-client forget` so that another member votes.",
+            ),
+            (
+                "voter-sites",
+                "one site has a majority of the voters",
+                one_site.map(|_| "its loss stops the cluster".into()),
+                "Run nodes in at least three sites, and restart those that are down.",
+            ),
+            (
+                "orphaned",
+                "orphaned partitions (all replicas lost)",
+                positive(self.orphaned_partitions()),
+                "Restart their members with their data directories. If the data is gone, forget those members and \
+                 restore a backup.",
+            ),
+            (
+                "under-replicated",
+                "under-replicated partitions",
+                positive(self.under_replicated_partitions()),
+                "Repair ends this by itself. If the count does not fall, restart the members that are down, and check \
+                 TCP and free memory.",
+            ),
+            ("few-members", "too few members for the backups", few, "Restart members or add nodes."),
+            ("memory-full", "memory nearly full", full, ROOM_REMEDY),
+            (
+                "failover-capacity",
+                "the remaining nodes could not absorb the failure of",
+                self.affected(|report| (!report.failover_fits?).then(String::new)),
+                ROOM_REMEDY,
+            ),
+            (
+                "not-ready",
+                "not ready",
+                unready,
+                "A join, sync or leave ends by itself. For any other reason, read the node's log.",
+            ),
+        ]
+    }
+
+    fn unreachable_voters(&self) -> Option<String> {
+        let voters = self.strict()?.voters.iter().filter(|voter| !voter.is_reachable);
+        Some(voters.map(Voter::name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    }
+
+    /// Lists the members for which `detail` returns a suffix, or `None` if there are none.
+    fn affected(&self, detail: impl Fn(&Report) -> Option<String>) -> Option<String> {
+        listed(
+            self.reports.iter().filter_map(|(address, report)| Some(format!("{address}{}", detail(report)?))),
+        )
+    }
+}
+
+const TCP_REMEDY: &str =
+    "Open the members' port for TCP as well as UDP. Repair, rebalancing and large values need it.";
+const ROOM_REMEDY: &str = "Add nodes, delete keys, or raise memory-mib (disk-mib with values=disk).";
+
+fn remedy_for_impairment(cause: &str) -> &'static str {
+    match cause {
+        "disk-stalled" => {
+            "Check or replace the disk. The node returns to service when its fsyncs are fast again."
+        }
+        "read-only" => "Free space on the filesystem, or put the data directory back.",
+        "replication-stalled" => TCP_REMEDY,
+        "damaged" => {
+            "Check the disk. The node repairs itself from other copies, and logs the keys that have none."
+        }
+        _ => "Read the node's log.",
+    }
+}
+
+fn positive(count: Option<u64>) -> Option<String> {
+    count.filter(|count| 0 < *count).map(|count| count.to_string())
+}
+
+/// The first few of some members, and how many more there are.
+fn listed(mut members: impl Iterator<Item = String>) -> Option<String> {
+    let named = members.by_ref().take(MEMBERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
+    match members.count() {
+        0 => (!named.is_empty()).then_some(named),
+        more => Some(format!("{named} and {more} more")),
+    }
+}

@@ -1,0 +1,153 @@
+//! `violet-client health` names each cause on real processes, and finds nothing in a healthy cluster of any mode.
+
+mod cluster;
+mod latency;
+
+use crate::fixture::{Process, TIMEOUT, wait_until};
+use cluster::Cluster;
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use violet_cli_support::signals::uninterrupted;
+
+const STRICT: &str = "--data=DATA --consistency=strict --durability=sync";
+const BACKUPS: &str = "--data=DATA --replicas=1 --backups=2";
+
+/// Writes keys of 8 KiB until a condition holds, and ignores refusals.
+fn fill_until(cluster: &Cluster, mut is_done: impl FnMut() -> bool) {
+    let (mut client, mut keys) = (cluster.client(), 0_u32..);
+    wait_until("the cluster to fill", || {
+        keys.by_ref().take(100).for_each(|key| _ = client.put(&key.to_le_bytes(), &[7; 8 << 10], 0));
+        is_done()
+    });
+}
+
+#[test]
+fn a_healthy_cluster_names_its_mode() {
+    for (count, flags, mode) in [
+        (1, "", "1 of 1 members alive; mode: available, 3 replicas, memory only"),
+        (2, "--data=DATA --values=disk --replicas=2", "available, 2 replicas, buffered log, values on disk"),
+        (3, STRICT, "strict, 3 replicas, fsync before reply"),
+        (4, BACKUPS, "strict, 1 master and 2 backups, buffered log"),
+    ] {
+        let cluster = Cluster::healthy(count, flags);
+        let verdict = cluster.await_healthy();
+        assert!(verdict.starts_with("healthy: ") && verdict.ends_with(&format!("{mode}\n")), "{verdict}");
+        let mode = mode.rsplit("mode: ").next().expect("a part");
+        cluster.await_admin(0, "/cluster.json", mode);
+        wait_until("top to name the mode", || {
+            String::from_utf8_lossy(&cluster.run(&["top", "--once"]).stdout)
+                .contains(&format!("\nmode: {mode}\n"))
+        });
+    }
+}
+
+#[test]
+fn a_full_cache_is_healthy() {
+    let cluster = Cluster::healthy(3, "--when-full=evict --replicas=2");
+    fill_until(&cluster, || 2_000.0 < cluster.total("violet_records_evicted_total"));
+    assert!(cluster.await_healthy().ends_with("mode: cache (evicts when full), 2 replicas, memory only\n"));
+}
+
+#[test]
+fn no_answer_is_not_the_same_as_unhealthy() {
+    let output = Cluster::new(1, "").run(&["--deadline-ms=200", "health"]);
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(3), &b""[..]));
+    assert_eq!(Cluster::new(1, "").run(&["health", "--wait=86401"]).status.code(), Some(2));
+}
+
+#[test]
+fn blocked_tcp_is_named_before_any_transfer_needs_it() {
+    let mut cluster = Cluster::new(3, "");
+    cluster.set_fault("tcp", true);
+    (0..3).for_each(|node| cluster.start(node, &[]));
+    cluster.await_problem("tcp-blocked", &cluster.addresses[1].to_string(), "for TCP");
+    cluster.await_admin(0, "/stats", "no answer over TCP");
+    cluster.await_admin(0, "/metrics", "\nviolet_members_tcp_unreachable 2\n");
+    cluster.set_fault("tcp", false);
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_replacement_that_cannot_refill_leaves_partitions_under_replicated_and_tells_systemd() {
+    let mut cluster = Cluster::healthy(3, "");
+    fill_until(&cluster, || 1_000.0 < cluster.total("violet_keys"));
+    cluster.nodes[2] = None;
+    cluster.await_problem("member-down", &cluster.addresses[2].to_string(), "forget");
+
+    cluster.set_fault("tcp", true);
+    let manager = UnixDatagram::bind(cluster.file("notify")).expect("a socket");
+    manager.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    cluster.nodes[2] = Some(Process::spawn(cluster.command(2).env("NOTIFY_SOCKET", cluster.file("notify"))));
+    let mut messages = std::iter::repeat_with(|| {
+        let mut message = [0; 8_192];
+        let length = uninterrupted(|| manager.recv(&mut message)).expect("a message");
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    });
+    let first = messages.find(|it| it == "READY=1" || it.contains("TCP")).expect("the iterator is endless");
+    assert!(first.starts_with("STATUS=Not ready: ") && first.contains("EXTEND_TIMEOUT_USEC"), "{first}");
+    std::thread::scope(|scope| {
+        // The queue of the socket is short.
+        let ready = scope.spawn(|| messages.find(|it| it == "READY=1"));
+        cluster.await_problem("under-replicated", "partitions", "TCP");
+        cluster.await_problem("not-ready", "TCP", "log");
+        cluster.set_fault("tcp", false);
+        ready.join().expect("it was told");
+    });
+    drop(manager);
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_stalled_disk_is_named() {
+    let cluster = Cluster::healthy(3, "--data=DATA");
+    cluster.set_fault("fsync1", true);
+    cluster.client().put(b"key", b"value", 0).expect("stored");
+    cluster.await_problem("impaired", &format!("{} (its disk is stalled", cluster.addresses[1]), "disk");
+    cluster.set_fault("fsync1", false);
+    cluster.await_healthy();
+}
+
+#[test]
+fn a_strict_minority_has_unavailable_partitions() {
+    let mut cluster = Cluster::healthy(3, STRICT);
+    (cluster.nodes[1], cluster.nodes[2]) = (None, None);
+    cluster.addresses.truncate(1);
+    cluster.await_problem("unavailable", "(64)", "Start the members");
+    cluster.await_problem("no-quorum", &cluster.addresses[0].to_string(), "violet-client recover");
+}
+
+#[test]
+fn a_strict_cluster_that_crashed_without_fsyncs_needs_recover() {
+    let mut cluster = Cluster::healthy(3, "--data=DATA --consistency=strict");
+    cluster.client().put(b"key", b"value", 0).expect("stored");
+    cluster.nodes.iter().flatten().for_each(|node| node.signal(rustix::process::Signal::STOP));
+    cluster.nodes.fill_with(|| None);
+    (0..3).for_each(|node| cluster.start(node, &[]));
+    cluster.await_problem("lost", "(64)", "violet-client recover");
+    cluster.await_admin(0, "/readyz", "64 partitions are lost until `violet-client recover`");
+}
+
+#[test]
+fn voters_in_one_site_are_named() {
+    let mut cluster = Cluster::new(3, STRICT);
+    (0..3).for_each(|node| cluster.start(node, &["--site", ["east", "east", "west"][node]]));
+    cluster.await_problem("voter-sites", "its loss stops the cluster", "three sites");
+}
+
+#[test]
+fn too_little_room_to_lose_a_node_is_named() {
+    let cluster = Cluster::healthy(3, "--replicas=2");
+    fill_until(&cluster, || cluster.total("violet_failover_fits") < 3.0);
+    cluster.await_problem("failover-capacity", "127.0.0.1:", "Add nodes");
+}
+
+#[test]
+fn a_member_with_another_client_key_is_named() {
+    let mut cluster = Cluster::new(2, "");
+    fs::write(cluster.file("key"), "0123456789abcdef0123456789abcdef").expect("a file");
+    let key = cluster.file("key");
+    cluster.start(0, &[]);
+    cluster.start(1, &["--client-key-file", &key.to_string_lossy()]);
+    let other = cluster.addresses.pop().expect("two members");
+    cluster.await_problem("no-statistics", &other.to_string(), "client key");
+}
