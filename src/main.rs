@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
 use cli::notify::{self, Phase, Startup};
 use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{home, keygen, log_command, print_command, recorded, resolve};
+use cli::{check, home, keygen, log_command, print_command, readiness, recorded, resolve, serve_flags};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
@@ -22,7 +22,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use violet::admin::access;
 use violet::admin::{Admin, Options, profile as profiles};
-use violet::config::{AfterLeave, Config, SETTINGS, Setting};
+use violet::config::{AfterLeave, Config};
 use violet::local_cluster;
 use violet::node::{Admission, Node};
 use violet::server::allocator::{self, Allocator};
@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         Err(error) => return usage::end("violet", &error),
     };
     let result = match matches.subcommand() {
+        Some(("serve", matches)) if matches.get_flag("check") => check::run(matches),
         Some(("serve", matches)) => {
             serve(matches).inspect_err(|failure| notify::status(&failure.to_string()))
         }
@@ -73,10 +74,11 @@ fn command_line() -> Command {
     Command::new("violet")
         .about("A replicated key-value store over UDP")
         .max_term_width(80)
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(violet_cli_support::release::VERSION)
+        .long_version(violet_cli_support::version_with_commit!())
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(serve_command())
+        .subcommand(serve_flags::command())
         .subcommand(cluster_command())
         .subcommand(profile_command())
         .subcommand(log_command::command())
@@ -88,51 +90,6 @@ fn command_line() -> Command {
 fn fail(line: &str) -> ExitCode {
     notice(&line.replace('\n', " "));
     ExitCode::from(usage::WRONG_USAGE)
-}
-
-fn serve_command() -> Command {
-    let config = Arg::new("config")
-        .long("config")
-        .value_name("file")
-        .help("TOML file with settings, NAME = VALUE. Environment and flags override it.")
-        .value_parser(home::path());
-    let parent = Arg::new("exit-with-parent")
-        .long("exit-with-parent")
-        .value_name("pid")
-        .help("Exit when this process is no longer the parent.")
-        .value_parser(value_parser!(u32))
-        .hide(true);
-    let index = Arg::new("index")
-        .long("index")
-        .value_name("number")
-        .help("Listen on the address at this zero-based position in --servers.")
-        .value_parser(value_parser!(usize));
-    Command::new("serve")
-        .about("Run one node in the foreground")
-        .arg(config)
-        .arg(index)
-        .arg(parent)
-        .args(SETTINGS.iter().map(setting_flag))
-}
-
-fn setting_flag(setting: &Setting) -> Arg {
-    let default = if setting.default.is_empty() { "none" } else { setting.default };
-    let help = format!(
-        "{} [default: {default}; allowed: {}; env: {}]",
-        setting.doc,
-        setting.allowed(),
-        setting.env()
-    );
-    let (group, place) = setting.group();
-    // The settings table rejects bad values, including negative numbers, because it has the range.
-    Arg::new(setting.name)
-        .long(setting.name)
-        .help_heading(group)
-        .display_order(place)
-        .value_name(setting.unit)
-        .help(help)
-        .action(ArgAction::Set)
-        .allow_negative_numbers(true)
 }
 
 fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
@@ -184,7 +141,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());
     }
-    warn(&config, &members);
+    check::warn(&config, &members);
     unknown.iter().for_each(|why| notice(&format!("{why}; the lookup will be retried")));
     settings::unknown_variables().for_each(|line| notice(&line));
     let silence = if startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
@@ -192,7 +149,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     drop(progress);
     if is_admitted {
         announce(&server, &config, &members);
-        notify::send(notify::READY);
+        readiness::report(server.node())?;
         if config.after_leave == AfterLeave::Exit {
             signals.forever().any(is_shutdown);
         } else if await_leave(&server, || signals.pending().any(is_shutdown)) {
@@ -275,30 +232,6 @@ fn reload(matches: &ArgMatches) {
 /// Prints one line on stderr.
 fn notice(line: &str) {
     eprintln!("violet: {}", text::shown(line));
-}
-
-/// What the user should know about the settings.
-fn warn(config: &Config, members: &[SocketAddr]) {
-    if startup::has_development_key(config) {
-        eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
-    }
-    for line in [
-        startup::open_access_warning(config),
-        startup::open_memcached_warning(config),
-        config.durability_warning(),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        notice(&line);
-    }
-    settings::guessable_keys(config).for_each(|line| notice(&line));
-    if let Some(line) = startup::unlisted(config, members) {
-        notice(&line);
-    }
-    if let Some(line) = startup::ephemeral_port_warning(config) {
-        notice(&line);
-    }
 }
 
 /// Prints the ready line.

@@ -10,6 +10,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use super::dump::{DumpArguments, KeyFile, LoadArguments, RestoreArguments, SnapshotArguments};
+use super::health::HealthArguments;
 use super::replicas::ReplicasArguments;
 use super::top::TopArguments;
 use super::watch::{FollowArguments, HotArguments, SlowArguments};
@@ -50,7 +51,7 @@ most 1,000 bytes; context and value together are at most 9,998 bytes.
 
 Exit codes:
   0  success
-  1  no such key
+  1  no such key, or health found a problem
   2  invalid arguments, server list or input, or a file I/O error
   3  timeout or unreachable server, including a leave, forget, dump, load,
      snapshot, restore, recovery, activation or replication change that did not
@@ -63,7 +64,8 @@ Exit codes:
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]
-#[command(name = "violet-client", version, after_help = AFTER_HELP, max_term_width = 80)]
+#[command(name = "violet-client", after_help = AFTER_HELP, max_term_width = 80)]
+#[command(version = violet_cli_support::release::VERSION, long_version = violet_cli_support::version_with_commit!())]
 pub struct Arguments {
     /// A file with one HOST:PORT per line, or HOST:PORT[,HOST:PORT...]
     #[arg(long, short, env = "VIOLET_SERVERS", global = true, value_name = "LIST")]
@@ -210,6 +212,10 @@ pub enum Command {
     ///
     /// Press `q` to quit. If standard output is not a terminal, each refresh is appended as plain text.
     Top(TopArguments),
+    /// Check the cluster, and name each problem with its remedy (Violet only)
+    ///
+    /// The exit code is 0 if the cluster is healthy, 1 if it has a problem, and 3 if no node answers.
+    Health(HealthArguments),
     /// Delete all data on the listed servers
     Wipeout(Reach),
     /// Stop a server immediately, as if it had crashed

@@ -130,8 +130,8 @@ fn java_builds_as_a_jar_with_a_named_package_needs_java() {
 }
 
 #[test]
-fn the_python_package_has_the_version_of_the_crate() {
-    let line = format!("\nversion = \"{}\"\n", env!("CARGO_PKG_VERSION"));
+fn the_python_package_has_the_version_of_the_release() {
+    let line = format!("\nversion = \"{}\"\n", violet_cli_support::release::VERSION);
     assert!(include_str!("../python/pyproject.toml").contains(&line));
 }
 

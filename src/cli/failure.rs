@@ -48,6 +48,8 @@ pub(crate) enum Failure {
     Home(PathBuf, #[source] HomeError),
     #[error("config: {reason}")]
     ConfigFile { reason: String },
+    #[error("{0}; the node would wait for this name")]
+    Unresolved(String),
     #[error("{0}: the variable is not UTF-8")]
     NonUtf8Variable(String),
     #[error("--index and --listen both set the listen address; use only one")]

@@ -3,6 +3,7 @@
 #[macro_use]
 pub mod print;
 
+pub mod check;
 pub mod failure;
 pub mod home;
 pub mod keygen;
@@ -10,7 +11,9 @@ pub mod log_command;
 pub mod log_dump;
 pub mod notify;
 pub mod print_command;
+pub mod readiness;
 pub mod recorded;
 pub mod resolve;
 mod salvage_target;
+pub mod serve_flags;
 pub mod settings;

@@ -11,7 +11,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 use violet_cli_support::text;
 
-/// The node accepts requests.
+/// The start is complete.
 pub const READY: &str = "READY=1";
 /// The node is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
@@ -37,7 +37,6 @@ pub enum Phase {
 
 impl Phase {
     fn message(&self) -> String {
-        let extended = |line| format!("{}\nEXTEND_TIMEOUT_USEC={}", status_line(line), EXTENSION.as_micros());
         match self {
             Self::Loading => extended("Loading the data directory"),
             Self::AwaitingMembers => {
@@ -123,7 +122,18 @@ pub fn status(line: &str) {
     let _ = try_send(&status_line(line));
 }
 
-fn status_line(line: &str) -> String {
+/// A status that also extends the start timeout.
+pub fn extended(line: &str) -> String {
+    format!("{}\nEXTEND_TIMEOUT_USEC={}", status_line(line), EXTENSION.as_micros())
+}
+
+/// Whether a service manager listens.
+pub fn has_manager() -> bool {
+    socket_name().is_some()
+}
+
+/// The message that sets the status.
+pub fn status_line(line: &str) -> String {
     "STATUS=".chars().chain(text::shown(line).chars().take(STATUS_CHARACTERS_MAX)).collect()
 }
 

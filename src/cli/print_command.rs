@@ -14,6 +14,15 @@ const CONFIG: &str = include_str!("../packaging/violet.toml");
 const LOCKED: [&str; 3] =
     ["admin-commands = \"key\"", "verify-source = \"on\"", "peer-encryption = \"require\""];
 
+/// The first and the last line of the part of [`CONFIG`] that a purpose replaces.
+const STORAGE: (&str, &str) = ("# Choose the mode", "memory-mib = 160\n");
+/// The values of `--for`, and their settings.
+const PURPOSES: [(&str, &str); 3] = [
+    ("cache", include_str!("../packaging/configs/cache.toml")),
+    ("sessions", include_str!("../packaging/configs/sessions.toml")),
+    ("records", include_str!("../packaging/configs/records.toml")),
+];
+
 const FILES: [EmbeddedFile; 6] = [
     ("systemd", "systemd unit, /etc/systemd/system/violet.service", || {
         include_str!("../packaging/violet.service").to_owned()
@@ -36,10 +45,21 @@ pub fn command() -> Command {
         .long("locked")
         .help("Require the cluster key for admin commands and encryption between members, and verify client addresses.")
         .action(ArgAction::SetTrue);
+    let purpose = Arg::new("for")
+        .long("for")
+        .value_name("purpose")
+        .help("Choose the mode for a cache, a session store or a system of record.")
+        .value_parser(PURPOSES.map(|(name, _)| name));
     Page::augment_subcommands(Command::new("print").subcommands(files))
-        .mut_subcommands(|file| if file.get_name() == "config" { file.arg(&locked) } else { file })
+        .mut_subcommands(
+            |file| if file.get_name() == "config" { file.args([&purpose, &locked]) } else { file },
+        )
         .about("Print a configuration file, shell completions or the man page; without arguments, list them")
-        .after_help("Options of config:\n      --locked  Enable access control, and require encryption between members")
+        .after_help(
+            "Options of config:\n      \
+             --for <purpose>  cache, sessions (a session store) or records (a system of record)\n      \
+             --locked         Enable access control, and require encryption between members",
+        )
         .disable_help_subcommand(true)
 }
 
@@ -47,9 +67,8 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let name = matches.subcommand_name();
     let file = FILES.iter().find(|(file, ..)| Some(*file) == name);
-    let is_locked = matches.subcommand_matches("config").is_some_and(|config| config.get_flag("locked"));
     let text = match (name, file) {
-        _ if is_locked => locked_config().into_bytes(),
+        _ if let Some(options) = matches.subcommand_matches("config") => config(options).into_bytes(),
         (None, _) => manual::list(command_line()),
         (Some(_), Some((_, _, text))) => text().into_bytes(),
         (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line()),
@@ -58,6 +77,14 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn locked_config() -> String {
-    LOCKED.iter().fold(CONFIG.to_owned(), |config, line| config.replace(&format!("# {line}"), line))
+fn config(options: &ArgMatches) -> String {
+    let mut config = CONFIG.to_owned();
+    let purpose = options.get_one::<String>("for");
+    if let Some((_, settings)) = PURPOSES.iter().find(|(name, _)| purpose.is_some_and(|it| it == name)) {
+        let [start, end] =
+            [STORAGE.0, STORAGE.1].map(|line| config.find(line).expect("CONFIG has this line"));
+        config.replace_range(start..end + STORAGE.1.len(), settings);
+    }
+    let locked = LOCKED.iter().filter(|_| options.get_flag("locked"));
+    locked.fold(config, |config, line| config.replace(&format!("# {line}"), line))
 }

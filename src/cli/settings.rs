@@ -14,6 +14,8 @@ use violet_client::members::key;
 
 /// Longest file of settings, and longest script or scenario.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
+/// Where systemd puts the unit's copies of the secrets.
+const CREDENTIALS: &str = "/run/credentials/violet.service";
 /// No key is longer.
 const KEY_FILE_BYTES_MAX: usize = 4_096;
 
@@ -38,6 +40,7 @@ pub fn load(matches: &ArgMatches) -> Result<(Config, Option<String>), Failure> {
             unresolved.set(Some(format!("advertise: {value}: {why}")));
             Ok(String::new())
         }
+        Ok(value) if matches.get_flag("check") && setting.is_path() => Ok(credential_source(value, path)),
         result => result,
     };
     let mut config = Config::load_resolving(file, environment, flag, resolve_or_defer)?;
@@ -51,6 +54,17 @@ pub fn load(matches: &ArgMatches) -> Result<(Config, Option<String>), Failure> {
         }
     }
     Ok((config, unresolved.take()))
+}
+
+/// Outside the unit, a check reads the file that systemd will copy at the next start. That is beside the settings file.
+fn credential_source(path: String, settings: Option<&PathBuf>) -> String {
+    let is_outside = std::env::var_os("CREDENTIALS_DIRECTORY").is_none();
+    match (Path::new(&path).strip_prefix(CREDENTIALS), settings) {
+        (Ok(name), Some(settings)) if is_outside => {
+            settings.with_file_name(name).to_string_lossy().into_owned()
+        }
+        _ => path,
+    }
 }
 
 /// Expands `~` in a path and looks up a host name in `listen` or `advertise`.

@@ -210,10 +210,7 @@ impl Server {
     ) -> Result<Self, StartError> {
         // Until the controller's first tick.
         allocator::purge_at_once(true);
-        let workers =
-            if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
-        memory::check(&Config { workers, ..config.clone() })
-            .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
+        let workers = worker_count(config)?;
         let heartbeat = RefCell::new(HeartbeatSender::new(config, &boot, clock));
         claim::run(config, &mut boot, clock, &heartbeat)?;
         let few_descriptors =
@@ -647,6 +644,17 @@ fn inline_batch(setting: OrAuto) -> usize {
         OrAuto::Auto if cores() == 1 => usize::MAX,
         OrAuto::Auto => INLINE_BATCH,
     }
+}
+
+/// The number of workers that these settings give.
+///
+/// # Errors
+/// [`StartError`] if `memory-mib` is too small for them.
+pub fn worker_count(config: &Config) -> Result<usize, StartError> {
+    let workers = if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
+    memory::check(&Config { workers, ..config.clone() })
+        .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;
+    Ok(workers)
 }
 
 /// Cores that this process may use.

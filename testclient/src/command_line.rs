@@ -10,7 +10,7 @@ use crate::{agents, endure, flame, grid_command, load_command, plan, reports};
 
 /// Conformance checker and load generator for any key-value server that speaks the UDP course protocol.
 #[derive(Debug, Parser)]
-#[command(version, about, max_term_width = 80)]
+#[command(version, long_version = violet_cli_support::version_with_commit!(), about, max_term_width = 80)]
 pub struct Arguments {
     /// What to do.
     #[command(subcommand)]

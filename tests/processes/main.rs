@@ -9,6 +9,8 @@ mod encryption;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 #[cfg(target_os = "linux")]
+mod health;
+#[cfg(target_os = "linux")]
 #[path = "../../testclient/src/endure/held_back.rs"]
 mod held_back;
 mod kept_data;
@@ -17,6 +19,7 @@ mod memcached;
 mod packaging;
 mod page;
 mod profile;
+mod purposes;
 mod reports;
 mod suspended;
 mod tls;

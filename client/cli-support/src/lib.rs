@@ -8,6 +8,7 @@ pub mod manual;
 pub mod ports;
 mod print;
 pub mod process;
+pub mod release;
 pub mod signals;
 pub mod text;
 #[cfg(feature = "cli")]

@@ -33,7 +33,7 @@ pub fn name_of<'a>(record: &'a Copied<'_>) -> &'a [u8] {
 
 /// Appends the line before all others.
 pub fn begin(out: &mut Vec<u8>) {
-    let release = env!("CARGO_PKG_VERSION");
+    let release = violet_cli_support::release::VERSION;
     out.extend_from_slice(format!("{{\"violet_dump\":{FORM},\"release\":\"{release}\"}}\n").as_bytes());
 }
 

@@ -46,6 +46,12 @@ impl Setting {
         (group.map_or("Tuning", |(group, _)| group), place.unwrap_or(usize::MAX))
     }
 
+    /// Its one-line description if it is among the settings that `violet serve -h` shows.
+    #[must_use]
+    pub fn summary(&self) -> Option<&'static str> {
+        COMMON.iter().find(|(name, _)| *name == self.name).map(|(_, summary)| *summary)
+    }
+
     /// Sets it in `config`; `false` if the value is not allowed.
     pub fn apply(&self, config: &mut super::Config, value: &str) -> bool {
         (self.set)(config, value)
@@ -64,6 +70,28 @@ impl Setting {
 pub struct UnknownSetting {
     suggestion: Option<&'static str>,
 }
+
+/// The settings that most deployments need.
+const COMMON: [(&str, &str); 18] = [
+    ("listen", "Address for clients and members, UDP and TCP"),
+    ("advertise", "Address that others use, if it differs"),
+    ("servers", "Seed members: a file, or HOST:PORT,..."),
+    ("cluster-key-file", "Secret that all members share"),
+    ("admin", "Address for metrics and the status page"),
+    ("admin-token-file", "Secret for that port"),
+    ("admin-commands", "Who may wipe or stop the node: open|key|off"),
+    ("allow-clients", "Networks that may send requests"),
+    ("client-key-file", "Secret that clients must have"),
+    ("verify-source", "Prevent UDP amplification: on|off"),
+    ("data", "Data directory; without it, memory only"),
+    ("consistency", "available|strict"),
+    ("durability", "buffered|sync"),
+    ("replicas", "Copies of each key"),
+    ("site", "This node's failure domain"),
+    ("memcached", "Address for memcached clients"),
+    ("memory-mib", "Memory for data and buffers"),
+    ("when-full", "refuse|evict"),
+];
 
 /// Help headings and their settings, in display order. All other settings appear under "Tuning".
 pub(super) const GROUPS: &[(&str, &[&str])] = &[

@@ -28,7 +28,8 @@ pub struct Manifest {
 
 impl Manifest {
     pub fn encode(&self) -> String {
-        let (Self { time, members, keys, bytes, sha256 }, release) = (self, env!("CARGO_PKG_VERSION"));
+        let (Self { time, members, keys, bytes, sha256 }, release) =
+            (self, violet_cli_support::release::VERSION);
         with_hash(&format!(
             "{{\"violet_snapshot\":{FORMAT},\"release\":\"{release}\",\"time\":\"{time}\",\"members\":{members},\
              \"keys\":{keys},\"records_bytes\":{bytes},\"records_sha256\":\"{sha256}\""

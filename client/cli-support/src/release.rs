@@ -1,0 +1,28 @@
+//! The version of Violet's programs. The two published crates have their own, which follows their API.
+
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use git_version::git_version;
+
+/// The release, as the workspace's manifest has it.
+pub const VERSION: &str = "0.2.0";
+
+/// The text of `--version`: the release, and the commit if the source is a Git checkout.
+///
+/// Use it only in a binary crate, because a new commit recompiles the crate in which it expands.
+#[cfg(feature = "cli")]
+#[macro_export]
+macro_rules! version_with_commit {
+    () => {{
+        let commit =
+            $crate::release::git_version!(args = ["--always", "--abbrev=8", "--exclude=*"], fallback = "");
+        $crate::release::with_commit(commit)
+    }};
+}
+
+/// See [`version_with_commit`].
+#[doc(hidden)]
+#[must_use]
+pub fn with_commit(commit: &str) -> &'static str {
+    if commit.is_empty() { VERSION } else { format!("{VERSION} ({commit})").leak() }
+}

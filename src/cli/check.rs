@@ -1,0 +1,66 @@
+//! `violet serve --check`, and the warnings that it shares with a real start.
+//!
+//! Invariant: it runs the validation of a real start, but binds no port and changes no file, so it works beside a running node.
+
+use super::failure::Failure;
+use super::{resolve, settings};
+use crate::notice;
+use clap::ArgMatches;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitCode;
+use violet::admin::Options;
+use violet::config::Config;
+use violet::server::credentials::Credentials;
+use violet::server::{Clock, startup, worker_count};
+
+/// Fails as a start would. A host name that does not resolve is an error here, because the node would wait for it.
+pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+    let (mut config, _) = settings::load(matches)?;
+    let (boot, unknown) =
+        resolve::try_boot(matches, &mut config, Clock::start())?.map_err(Failure::Unresolved)?;
+    Options::new(&config, &Credentials::load(&config)?)?.check(config.admin)?;
+    worker_count(&config)?;
+    if let Some(data) = &config.data {
+        check_directory(data)
+            .map_err(|error| Failure::File(format!("data: {}", data.display()).into(), error))?;
+    }
+    warn(&config, &boot.members);
+    unknown.iter().for_each(|why| notice(&format!("warning: servers: {why}")));
+    settings::unknown_variables().for_each(|line| notice(&line));
+    println!("violet: the settings are valid");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A start creates a missing directory. Permissions are not checked, since the node may run as another user.
+fn check_directory(path: &Path) -> io::Result<()> {
+    match path.ancestors().find(|ancestor| ancestor.exists()) {
+        Some(existing) if !existing.is_dir() => Err(ErrorKind::NotADirectory.into()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// What the user should know about the settings.
+pub fn warn(config: &Config, members: &[SocketAddr]) {
+    if startup::has_development_key(config) {
+        eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
+    }
+    for line in [
+        startup::open_access_warning(config),
+        startup::open_memcached_warning(config),
+        config.durability_warning(),
+    ]
+    .into_iter()
+    .flatten()
+    {
+        notice(&line);
+    }
+    settings::guessable_keys(config).for_each(|line| notice(&line));
+    if let Some(line) = startup::unlisted(config, members) {
+        notice(&line);
+    }
+    if let Some(line) = startup::ephemeral_port_warning(config) {
+        notice(&line);
+    }
+}
