@@ -6,6 +6,8 @@
 //!
 //! Invariant: once a node has joined, its cluster time never moves back and never lags a stored version for long. So a
 //! cluster whose data carries versions from the future continues from there at the normal rate.
+//!
+//! Down members still count for the median, so a wrong clock cannot win by outliving them.
 
 use crate::ids::Version;
 use crate::time::{Duration, Instant};

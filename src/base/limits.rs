@@ -2,6 +2,10 @@
 //!
 //! Work above one of these limits continues in the next batch; none may change a result. They are values rather than
 //! constants so that the simulator can shrink them until its few keys exceed them.
+//!
+//! No test exceeds these bounds, which are constants elsewhere: strict mode's batches of proposals, assignments and
+//! copies, and its freeze timeouts; the outbox; the total of queued bulk requests; an old `load` client's wait for the
+//! disk; and the counters for proxied clients.
 
 /// The limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,9 @@
 //! A node as a state machine: membership, replication, the request path and the control plane.
 //!
 //! It does no I/O. Time comes in as `now`, and packets leave by the [`outbox`]. See "Crates" in docs/contributing.md.
+//!
+//! The core is one crate because further boundaries cost several percent of a request's instructions. Like each
+//! `lib.rs`, this one imports the lower modules that its crate uses, so `crate::log` is the same module everywhere.
 
 #[macro_use]
 extern crate violet_base;

@@ -5,6 +5,10 @@
 //! no new space. While writes fail for lack of space, or the directory is moved away, the node is read-only:
 //! its memory may hold the only copy of the data. The process exits if the directory itself is deleted, and after any other
 //! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
+//!
+//! `O_DIRECT` is not used, because this thread would wait for every write.
+//!
+//! A read-only node serves reads of the partitions in which it has skipped no write, and confirms no handoff.
 
 mod inventory;
 mod progress;

@@ -9,6 +9,9 @@
 //!
 //! Invariants: nobody is throttled unless there is other traffic to protect. Every isolation expires, and only overload
 //! that is seen after that starts the next one. This file does no I/O.
+//!
+//! Isolated sources cannot use the last quarter of the write burst. Isolation ends after 2 s regardless of load, or
+//! after up to 8 s for a flood that keeps returning.
 
 mod tally;
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! Invariant: the connection that is closed is the oldest of the source that has the most, so one host's idle connections
 //! displace each other rather than the handshakes of other hosts.
+//!
+//! At most 64 of these connections may buffer more than 4 KiB.
 
 use crate::time::Instant;
 use std::collections::BTreeMap;

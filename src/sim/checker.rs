@@ -2,6 +2,27 @@
 //!
 //! Invariant: every run gets the same checks, those of docs/guarantees.md. A request escapes one only through a named
 //! [`Exemption`], and is then counted. [`super::convergence`] checks the final state of the nodes.
+//!
+//! A run of the default mode must meet these requirements:
+//!
+//! - Regular register: a GET returns the last acknowledged write or a concurrent one.
+//! - At-most-once: a retry does not take effect again, and gets the same reply.
+//! - Total order: one order of the mutations explains the status of every REMOVE, and every GET that overlaps no
+//!   mutation.
+//! - Durability: final reads return the last write that still has a copy.
+//! - Convergence: when all nodes report `settled`, every key has all its copies.
+//! - Item commands: one order of a key's commands explains their replies. A read that overlaps a write may see either
+//!   state.
+//! - Expiry: an item lives for its last TTL, and is neither served nor renewed 150 ms later. Both bounds widen by the
+//!   RTT and the run's clock error.
+//! - Siblings: a value stays until a writer who has read it replaces it, and then stays away.
+//! - Flush and eviction: no GET returns a write that was acknowledged before an acknowledged `flush_all`. Only records
+//!   below the cluster's own floor may be missing, and no older value takes their place.
+//! - Snapshots: one that completes holds each key's newest write acknowledged before it began, or a later one, unless
+//!   that write was lost or only nodes that took no part held it.
+//!
+//! No node may panic, and no read may return a value that was never written. No node may address a frame to itself,
+//! except on an address that another member had before.
 
 mod exemptions;
 mod order;

@@ -1,6 +1,9 @@
 //! The product features of a run. A seed draws each one independently, so that runs cover their combinations.
 //!
 //! Invariant: a node accepts every combination. A draw that the mode or the profile rules out gets the default, and shifts no other.
+//!
+//! With `--plain` or `--timeline` the seed draws no features. In the default mode the `upgrades` profile has no items,
+//! eviction or flushes, because they end rollback.
 
 use super::profile::{FaultProfile, Variant};
 use super::swarm::Options;

@@ -2,6 +2,9 @@
 //!
 //! While no data is lost, strict mode must count each acknowledged increment once and in real-time order, and an expired
 //! item must stay absent. The default mode must do the same without faults.
+//!
+//! Wipeouts, flushes and evictions count as faults here. Nothing may expire early, and every item must expire in the
+//! end. Expiry is not checked in `guests`, `clocks` and `everything`, which move the median clock.
 
 use super::checker::Violation;
 use super::world::World;

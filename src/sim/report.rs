@@ -1,4 +1,9 @@
 //! What is printed of many runs, and of one that failed.
+//!
+//! In the summary, a read counts as exempt if it was allowed to be stale, even if it was not. In a run that passes, all
+//! `stale reads` are exempt; their times are the age of the missed write. `unanswered` requests timed out during a
+//! fault, and a key has an `undecided order` if the search for one gave up. Datagrams are `blocked` by a network
+//! partition and `lost` otherwise. Equal `trace` hashes mean identical runs.
 
 use super::checker::Coverage;
 use super::command;

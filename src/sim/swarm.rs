@@ -4,6 +4,16 @@
 //! node and checks the history.
 //!
 //! Invariant: the same seed and options give the same run.
+//!
+//! A simulated data set is too small to reach production limits. About one run in three therefore shrinks the batch
+//! sizes of repair and the pending-request table, which exercises paging and backpressure.
+//!
+//! Only targeted tests cover what these runs leave out:
+//!
+//! - They send no append, prepend, replace or decrement, do not pipeline memcached commands, and do not check which
+//!   keys a cache evicts.
+//! - Link latency is constant within a run. Only scripts and `endure bad-node` change it suddenly.
+//! - After a clock has been shifted or frozen, they check expiry only to within that shift.
 
 mod aftermath;
 mod expiry;

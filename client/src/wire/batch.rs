@@ -13,6 +13,27 @@
 //! reply did not fit or was not ready in time; retry that request.
 //!
 //! [`crate::Client::get_many`] and the other multi-key methods build batches automatically.
+//!
+//! At their coordinator, requests for one key start in batch order, though a retry can be overtaken. At any other node,
+//! and in strict mode, they may take effect in either order: a read usually misses the write before it. A batch is
+//! fastest at the coordinator of all its keys.
+//!
+//! Two kinds of request ID avoid IP fragments. The limit is big-endian:
+//!
+//! ```text
+//! split reply    f5 56 42 74 63 68 limit(2) unique(8)
+//! limited read   f5 56 52 65 61 64 limit(2) unique(8)
+//! ```
+//!
+//! With the first, a node splits a batch reply into datagrams of at most `limit` bytes (at least 512). Each is a
+//! complete reply with this ID, and its value may be padded: stop at place `ff`. Only a single entry can exceed the
+//! limit, unless the batch also has the key `pieces`; `batch/pieces.rs` has that layout. The same ID splits the texts
+//! of GetStats, GetMembershipList and Locate, and limits a page of the placement table. An encrypted reply leaves room
+//! for its 37 added bytes; an encrypted request grows by 65.
+//!
+//! The second is for a single GET, item Get or Scan. A reply within the limit arrives as usual. A longer one arrives in
+//! pieces, as entry 0 of a batch reply whose ID is of the first kind and ends in the same ten bytes. One that exceeds a
+//! batch becomes "invalid value". Servers without these features see an ordinary ID, and ignore the key.
 
 pub mod pieces;
 

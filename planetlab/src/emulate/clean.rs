@@ -1,4 +1,6 @@
 //! `violet-testbed clean`: removes what a run left that was killed, by that run's own record and nothing else.
+//!
+//! It works even if `--dir` was deleted, from a copy of that record in `/run/violet-testbed`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -6,6 +6,10 @@
 //!
 //! [`Session`] is a world that is up; [`made`] removes what a killed program left. Deliberately not here: what runs in
 //! the world, and commands for users.
+//!
+//! A packet above a link's `mtu` is fragmented, or dropped with an ICMP error if its DF bit is set. After a link
+//! change, queued packets leave at the new rate. Packets in flight keep their arrival time and can be overtaken.
+//! Pausing or crashing a host signals all processes of its namespace, except `sshd` and the testbed's own.
 
 #[cfg(target_os = "linux")]
 #[macro_use]

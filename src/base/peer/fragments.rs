@@ -6,6 +6,9 @@
 //!
 //! Invariant: a body can be reassembled if each group loses at most one fragment. Each fragment is an authenticated frame, so
 //! only members can occupy the buffer. Fragments are not retransmitted: the sender retries the whole request.
+//!
+//! Frames are split above 1,232 bytes. Nearly full ones are padded to one length, so that UDP GSO can send them in one
+//! pass through the network stack. TCP would need a warm connection per pair, and adds head-of-line blocking.
 
 use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX};
 use crate::ids::{Generation, MemberId};

@@ -18,6 +18,11 @@
 //! derived from the cluster key with BLAKE3. A process may accept a second key, for online key rotation.
 //!
 //! Sequence numbers are per sender, receiver and lane. [`crate::cluster::Peer::accept`] rejects replayed and stale frames.
+//!
+//! Strict mode adds frame kind 60 to version 4, and `backups` adds bulk request 21. Version 6 also has padded
+//! fragments, the item verbs 10 and 11, backups' reports of disk space, log scans (bulk request 48), bulk tags that
+//! cover only the envelope of a streamed frame, and in strict mode the copy of client sessions to a newcomer, a write's
+//! epoch and the comparison of copies. The `_SINCE` constants name the other additions.
 
 mod cipher;
 pub mod encrypted;

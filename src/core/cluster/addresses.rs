@@ -2,6 +2,9 @@
 //!
 //! IPv4 addresses are packed into integers, which compare much faster. That matters in large clusters. Most lookups are for
 //! clients, which a one-hash Bloom filter rejects without a search.
+//!
+//! A datagram from a member's address must be a frame. A raw reply is also a valid raw request, so two nodes could
+//! otherwise loop, and status 5 would read as WIPEOUT.
 
 use std::net::{SocketAddr, SocketAddrV4};
 

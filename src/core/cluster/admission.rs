@@ -7,6 +7,8 @@
 //! Invariant: a challenge proves only the generation that echoes the nonce sent to its advertised address.
 //!
 //! A starting node checks [`Applicants::is_refused_by`]. This module sends nothing and is not on the request path.
+//!
+//! The frame key keeps the founding replica count when that count is changed.
 
 use crate::ids::{Generation, MemberId};
 use crate::peer::FrameVersions;

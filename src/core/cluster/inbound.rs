@@ -1,6 +1,8 @@
 //! An anti-replay window and a minimum-delay clock filter for one peer's frames. Clocks need not be synchronized.
 //!
 //! Invariant: no frame is accepted twice, and a stale one only if the sender's clock appears to have frozen.
+//!
+//! Delay is measured against the sender's fastest frames, and is stale above `stale-after-ms`.
 
 use super::peer::FrameLane;
 use crate::ids::Generation;

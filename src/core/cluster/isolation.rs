@@ -13,6 +13,10 @@
 //!
 //! Only the minority does this, or both sides of an even split; the majority keeps serving. Partitions too short to detect
 //! and writes accepted by the minority are not covered: reads may be stale until the hints arrive.
+//!
+//! Survivors of a mass crash hold requests in the same way until the dead members are removed from the layout. A node
+//! that has removed more members than it can reach may be the minority of a network partition. It keeps pinging them
+//! for an hour, and for `await-members-s` it does not reply "no such key" in partitions that only they held.
 
 use super::ClusterView;
 use crate::time::{Duration, Instant};

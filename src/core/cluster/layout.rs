@@ -10,6 +10,9 @@
 //!
 //! Invariant: no member stops writing to a replica while a live member may still read from it. Garage's layout trackers do
 //! the same with numbered layouts; here a hash replaces the number.
+//!
+//! If changes overlap, the only former replicas that serve are those of the oldest layout, because all members know
+//! that one.
 
 use super::REPLICAS_MAX;
 use super::placement::PartitionTable;

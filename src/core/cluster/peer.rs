@@ -2,6 +2,9 @@
 //!
 //! All views share it, and it changes with every frame. Invariant: only a fresh, unreplayed frame of the peer's current
 //! generation ends its silence or updates its status.
+//!
+//! A peer is silent after `suspect-after-ms` without a frame despite pings, or a third of that for a client's retry.
+//! Timeouts are added to the minimum RTT, which excludes queueing.
 
 use super::ejection::Lateness;
 use super::inbound::Inbound;

@@ -54,6 +54,11 @@
 //! more. Fallback replicas are not chosen by site.
 //!
 //! Out of scope: liveness, moving data when the table changes, and weights for machines of different sizes.
+//!
+//! **Copysets** are not used, so a coordinator shares partitions with every other member and a batch fans out to all of
+//! them. Copysets would save packets, but they concentrate loss: a crash of several nodes loses keys less often, and
+//! then loses far more. When 5 of 15 nodes fail, this placement loses under 4% of the keys, and groups of three lose up
+//! to 21%. Copysets also move more data on a join, and limit parallel recovery.
 
 mod bids;
 mod leaders;

@@ -2,6 +2,8 @@
 //!
 //! A heartbeat is a signed greeting, not a gossip frame, so the member stays down and gets no requests. Invariant: only replay
 //! progress produces one, so a stalled process is as silent as a dead one.
+//!
+//! The greeting has a `heartbeat` line, which older releases ignore.
 
 use super::claim::ASKS_PER_ROUND_MAX;
 use crate::config::Config;

@@ -1,8 +1,12 @@
-//! Defers the eviction of a member that replays its log: each of its [heartbeats](super::heartbeat) restarts the
+//! Keeps a member that replays its log in the layout: each of its [heartbeats](super::heartbeat) restarts the
 //! `forget-after-ms` timer. In all other respects the member is down.
 //!
-//! Invariant: a heartbeat counts only while the members agree on the layout. If one evicts the loading member all the same,
-//! the others follow within `forget-after-ms`, so layouts converge. See "Slow starts" in docs/internals/membership.md.
+//! Invariant: a heartbeat counts only while the members agree on the layout. If one removes the loading member from the
+//! layout all the same, the others follow within `forget-after-ms`, so layouts converge. See "Slow starts" in
+//! docs/internals/membership.md.
+//!
+//! Until a node has found its stored ID, its heartbeats identify it by `node-id` or by address, so they do not yet
+//! cover a node that has moved and has no `node-id`. They never extend `await-members-s`.
 
 use super::{Control, EVICTED_WITHIN};
 use crate::cluster::{ClusterView, Member, MemberState};

@@ -5,6 +5,8 @@
 //! [`NOTICES_MAX`] notices, because after a network partition the [members' challenge](super::duplicates) may end the other twin.
 //!
 //! Invariant: only the winner answers a notice, and only the loser exits.
+//!
+//! If each twin has its own side of a network partition, both may exit when it heals.
 
 use super::Control;
 use crate::cluster::{Member, MemberState};

@@ -3,6 +3,13 @@
 //! All times are cluster time. [`super::returns`] acts on this.
 //!
 //! Invariant: [`Absence::shared_until`] precedes every write that only this node's side of the outage may have.
+//!
+//! What a returning node keeps without pruning depends on the outage:
+//!
+//! - If it was paused, or cut off alone: everything from its first write that skipped a member.
+//! - If it was on a side with other members: everything written from 5 s before the outage.
+//! - If it was apart again before the cluster had synced: everything from 5 s before the first network partition.
+//! - If it was the target of a `load` or `restore`, or part of a merge, during the outage: everything.
 
 use super::sweep::DEPARTURE_MARGIN;
 use crate::ids::MemberId;

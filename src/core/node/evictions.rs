@@ -1,9 +1,11 @@
-//! Tells a member that returns from an eviction to fence itself.
+//! Tells a member that returns after its removal from the layout to fence itself.
 //!
-//! Writes bypass an evicted member and leave no hints for it. It usually knows that, because it was restarted, paused or
-//! isolated. A member that could receive but not send has no such evidence, so the members that evicted it must say so.
+//! Writes bypass a removed member and leave no hints for it. It usually knows that, because it was restarted, paused or
+//! isolated. A member that could receive but not send has no such evidence, so the members that removed it must say so.
 //!
 //! Invariant: only a majority that was not fenced meanwhile sends the notice, so a minority cannot stop the other side.
+//!
+//! Until the notice arrives, or anti-entropy repairs its partitions, such a member can serve overwritten values.
 
 use super::Node;
 use crate::cluster::Turn;
@@ -20,7 +22,7 @@ impl Node {
     pub(crate) fn note_evictions(&self, evicted: impl Iterator<Item = MemberId>, is_majority: bool) {
         let round = self.states.round();
         let mut evictions = self.evictions.lock();
-        // A strict node serves only under a lease.
+        // A strict node needs no notice: every request checks the epoch of its chain.
         if is_majority && self.strict().is_none() && !inject!(self.replica, evicted_members_are_not_told) {
             evictions.extend(evicted.map(|id| (id, round)));
         } else {

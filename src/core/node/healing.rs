@@ -5,6 +5,10 @@
 //! against them and syncs. Members that are all damaged count as one good copy if they have lost different periods.
 //!
 //! Invariant: the log stays marked until the node is in sync, so a crash starts the healing over.
+//!
+//! If all copies have lost the same period, the members wait for the operator. A period is an estimate, and can miss
+//! old records that compaction or repair had moved there. Members that are all damaged also cannot prune, so a key
+//! returns if one of them has lost both its tombstone and the entry of that tombstone's collection.
 
 use super::Node;
 use super::persisted_state::PersistedState;

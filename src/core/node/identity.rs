@@ -1,6 +1,10 @@
 //! What makes a process a certain member, and what its data directory remembers of that.
 //!
 //! Invariant: the ID is fixed before the node is built ([`crate::control::claim`]) and never changes while it runs.
+//!
+//! Seeds and clients know only addresses. Gossip frames and administrative TCP connections therefore use the ID that
+//! derives from the receiver's address. Replication frames and transfers use the real ID, so a node on a reused address
+//! never answers for its predecessor.
 
 use super::Node;
 use crate::cluster::MemberState;

@@ -8,6 +8,8 @@
 //!
 //! Invariant: a record is discarded only if another member vouches for its partition and was in contact with the
 //! directory's writer after the record was written. So a lone node and a wholly restored cluster keep everything.
+//!
+//! A repeated check keeps the writes that the node accepted while it ran alone for more than 5 s.
 
 use super::Node;
 use super::sweep::{COLLECTING_WITHIN, DEPARTURE_MARGIN};

@@ -5,6 +5,9 @@
 //! [prune](crate::replica::prune).
 //!
 //! Invariant: until then this node ends no sync, and no record or hint leaves it for repair.
+//!
+//! The larger side of a network partition, and either side of an even split, prunes only against a member that was in
+//! sync and had refused no recent write. A gap in that member's copy would otherwise cost a key its last copies.
 
 use super::Node;
 use super::absences::{Absence, Absences, Cause, Coverage, OUTAGE_MIN, Stage};

@@ -5,6 +5,10 @@
 //! cluster of its own, under its member ID.
 //!
 //! Invariant: where a floor is involved, only members with the same scope compare or copy records.
+//!
+//! A cache that is over half full evicts all its keys when it joins a larger one, because its next eviction would
+//! otherwise take all older keys of that cluster. Release `111c48e` takes the highest floor in a log, so a node whose
+//! floor falls compacts its whole log to allow a rollback.
 
 use super::Node;
 use super::persisted_state::PersistedState;

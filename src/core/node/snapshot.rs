@@ -1,4 +1,6 @@
 //! Answers the bulk requests of `violet-client snapshot` from the pinned log. The caller supplies the reads.
+//!
+//! Nodes decode their own logs, so the client does not depend on the log format.
 
 use super::Node;
 use crate::ids::MemberId;

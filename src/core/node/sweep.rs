@@ -1,4 +1,11 @@
 //! Tombstone GC and hint expiry. Ages are measured in cluster time ([`crate::clock`]).
+//!
+//! See "Tombstone GC" in docs/internals/repair.md for the conditions. Steady expiry keeps digests from being equal, so
+//! with record format 2 a node that is out of memory settles for replicas that report being in sync.
+//!
+//! Every replica creates the tombstone of an expired item itself, so that kind needs no equal digests. It is collected
+//! 5 s after the item's write if all members are in sync. A node that is short of memory waits only for
+//! `stale-after-ms`, after which no frame with an older value can arrive.
 
 use super::Node;
 use crate::cluster::{Member, MemberState, Turn};

@@ -6,6 +6,11 @@
 //! docs/internals/membership.md.
 //!
 //! Invariant: a node withdraws only for members that do better, so a fault that all share removes none.
+//!
+//! Because the controller samples counters, it does not matter in which call a thread hangs. The members fsync before
+//! they report their latency, since an idle disk proves nothing. For a blocked link, both ends test TCP with three
+//! other members, and the end with more silent links is at fault. After `forget-after-ms` a withdrawn node also
+//! announces that it is leaving, which takes it out of the layout in every release.
 
 mod cover;
 mod disks;

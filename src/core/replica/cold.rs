@@ -2,6 +2,11 @@
 //!
 //! Invariant: an unreadable value keeps its record. It is never reported as missing, and another replica's copy, an
 //! overwrite or a delete replaces it.
+//!
+//! A failed read is damage only if the record still points there; otherwise compaction has reused the slot. The node
+//! answers "unknown", so another replica serves the request. If none has the value, a client of this node gets code 4.
+//! Another front end treats the node as down, and reports a miss if a majority lacks the key. Transfers of the
+//! partition fail until the record is replaced.
 
 use super::Replica;
 use crate::log::ReadSlot;

@@ -5,6 +5,10 @@
 //! To a peer that is the same as network delay. Replicated writes are not marked, so all replicas fsync in parallel.
 //!
 //! Invariant: no datagram that reports or reveals a change leaves before the change is fsynced.
+//!
+//! The default mode's chains and witnesses are off, because their last node replies before the others have fsynced. A
+//! bulk response with records waits for the fsync too, for up to 10 s, after which its connection is closed. One
+//! without records does not, so a client can learn that a node's disk has failed.
 
 use crate::log::Log;
 use crate::metrics::Metric;

@@ -4,6 +4,9 @@
 //! - A partition is *orphaned* while all its earlier replicas are down: they may return with data that no live node has.
 //! - A copy's *origin* is the cluster time at which its line of descent started from nothing. A copy inherits the origin
 //!   of the replicas it was synced from. A key that is absent from it was deleted only if it was written after the origin.
+//!
+//! An orphaned partition is cleared when its earlier replicas return and hand it off, or after 24 times `hint-keep-s`.
+//! Origins are rounded up, which errs towards keeping records.
 
 use crate::ids::MemberId;
 use crate::peer::PartitionSet;

@@ -4,6 +4,9 @@
 //! present. Members [merge](super::floors) their floors. Local LRU would not work, because anti-entropy copies victims back.
 //!
 //! Invariant: no record at or below the floor is visible, and none is left after a sweep. So no tombstone is needed.
+//!
+//! A node without memory samples its records, and raises the floor past the oldest 1/32. The activation of record
+//! format 2 is the floor 1, which drops nothing but spreads and persists in the same way.
 
 use super::Replica;
 use super::floors::Floors;

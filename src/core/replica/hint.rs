@@ -4,6 +4,10 @@
 //! once the replica is reachable. Their total size is bounded. Invariant: only an acknowledgement of its version or a
 //! newer one completes a hint, and a hint is dropped (and counted) before it outlives the tombstones that could
 //! supersede it.
+//!
+//! If there is no fallback replica, the coordinator keeps the hint. After delivery a fallback replica drops its record,
+//! which would be stale at the next outage. A full replica refuses a hint, and the sender keeps the record. For 30 s
+//! after a restart, a fallback replica counts its records as hints, so their target stays fenced until it has them.
 
 use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::peer::Write;

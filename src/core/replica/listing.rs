@@ -1,6 +1,8 @@
 //! The source side of a partition transfer: answers bulk requests for digests, keys and records.
 //!
 //! Invariant: a response never reports a range as finished unless it listed all of it.
+//!
+//! Release `5895255` cannot page, so its request fails for a leaf with more than 4,385 keys.
 
 use super::Replica;
 use super::cold::IsUnreadable;

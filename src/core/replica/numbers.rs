@@ -6,6 +6,8 @@
 //!
 //! Invariant: a result stays at least as long as its completion record, unless the table has overflowed. Age is counted in
 //! calls of [`Numbers::age`], so no clock jump shortens it.
+//!
+//! The retry of a command whose result was dropped learns only that it was applied.
 
 use super::Replica;
 use crate::ids::{Form, RequestKey};

@@ -5,6 +5,11 @@
 //!
 //! Invariant: each partition replays its entries in log order, so after each window the engine holds what sequential
 //! replay would. See "Replay" in docs/internals/log.md.
+//!
+//! Within a window, a write may precede the delete that made room for it, so a window takes at most half of the free
+//! record memory. After each one, replay checks only the total cost of the records, which never exceeds what the node
+//! once held. After `memory-mib` was lowered, an earlier state may not fit although the last one does. The node then
+//! replays the log without the superseded records.
 
 use super::Replica;
 use crate::cluster::ClusterView;

@@ -5,6 +5,11 @@
 //! ```
 //!
 //! Release `111c48e` sees an ordinary token, so it stores, serves and compares these items. Any new value clears the state.
+//!
+//! The ID is 53 bits of the hash of the request that wrote the value. A retry can therefore be answered without a
+//! stored token, and JavaScript and PHP keep it exact. It is not the record's version, because a touch changes that and
+//! must keep the token. The meta protocol shows only 32 bits, because meta-memcache drops a larger token and then
+//! writes unconditionally.
 
 use super::numbers::short_token;
 

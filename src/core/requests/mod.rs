@@ -17,6 +17,10 @@
 //! Imports point only down this table, which `tests/tidy.rs` checks.
 //!
 //! Invariant: the loss ledger counts each request exactly once, as answered, forwarded, or dropped for one reason.
+//!
+//! The stages differ by protocol. The default one deduplicates in a reply cache per node, evaluates under the key's
+//! lock (items optimistically), keeps tombstones and commits by the write rule. The strict one has completion records
+//! and a lock per partition, drops tombstones and commits at the tail.
 
 pub mod access;
 pub mod available;

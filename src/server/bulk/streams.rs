@@ -2,6 +2,9 @@
 //!
 //! Such a frame would take a thousand UDP fragments, and be lost with any two in a group. Invariant: delivery is best effort,
 //! as for a datagram. A frame that finds the queue full is dropped, and the core retransmits it.
+//!
+//! A frame takes this path above 65,000 bytes. It travels alone, and its length is 0 if it does not fit the field. A
+//! master appends to its segment backups by datagram, so the `backups` mode has no such values.
 
 use mio::Waker;
 use std::net::SocketAddr;

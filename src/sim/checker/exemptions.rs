@@ -2,6 +2,14 @@
 //!
 //! Invariant: an exemption depends on the settings and on the faults that happened, never on the fault profile. Packet
 //! loss of any kind, timeout settings and controller preemption exempt nothing.
+//!
+//! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
+//! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
+//! expired one.
+//!
+//! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
+//! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
+//! expired one.
 
 use super::Model;
 use crate::sim::fault_log::{FaultLog, Outage, OutageKind, Partition, Window};
@@ -16,33 +24,48 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(500);
 /// A reason why a guarantee does not apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exemption {
-    /// Every copy of the write was destroyed.
+    /// Every copy of the write was destroyed. Reads may miss it.
     CopiesLost,
-    /// Every node with the write or its completion record was unavailable.
+    /// Every node with the write or its completion record is paused, has withdrawn, has a CPU-starved worker, is
+    /// unreachable or has been back for under 500 ms. So is a fallback replica without a hint, for 3 s after all
+    /// replicas restarted empty. GETs must wait for a stopped node with a data directory.
+    ///
+    /// Reads may miss the write, a retry may execute again, and a REMOVE's status may be wrong. The status can also be
+    /// wrong if every replica is unavailable, syncing or ejected.
     CopiesUnavailable,
-    /// The requests may have been on different sides of a network partition.
+    /// The requests may have been on different sides of a network partition, which lasts until the failure detectors
+    /// notice the heal. Writes made during it count as unavailable, but GETs must see writes of their own side.
     OtherSide,
-    /// A partition has healed, and the hints of a write made during it have not arrived.
+    /// A partition has healed, and the hints of a write made during it have not arrived. Reads may miss such writes,
+    /// except the majority's if the partition was two-way and longer than 1.8 s.
     HintsPending,
-    /// The sides of a partition have evicted each other and not merged yet.
+    /// The sides of a partition have removed each other from the layout, and the merged layout has not settled. Reads
+    /// may miss writes made since the partition began, or return "no such key".
     SidesEvicted,
-    /// A node started while the members that it knew were unavailable, and has not merged with the others yet.
+    /// A node started while the members that it knew were unavailable, and has not merged with the others yet. Also the
+    /// first 500 ms after a running spare meets the cluster. Reads may miss writes, a retry may execute again, and a
+    /// REMOVE's status may be wrong.
     SeparateClusters,
-    /// Both sides of a partition wrote the key, and a full node or a cache let the older value win.
+    /// On full nodes or caches, a key was written during a network partition. The other side refreshed it by a read, or
+    /// wrote it while it was also deleted. That side's older value may win, also against a flush.
     LostConflict,
-    /// Concurrent mutations had different coordinators, so neither saw the other.
+    /// In a run with faults, concurrent mutations had different coordinators. A REMOVE's status, a condition or a
+    /// counter may ignore the other mutation.
     TwoCoordinators,
-    /// A VM has resumed and cannot know of its pause yet.
+    /// A VM has resumed and cannot know of its pause yet. Reads may miss writes made since it was paused, and a queued
+    /// retry may get a different reply.
     VmPause,
-    /// The majorities did not both consist of the key's own replicas.
+    /// Under `quorum`, most replicas lack the write, or a replica is unavailable during the read. Reads may miss it.
     SloppyQuorum,
-    /// One copy of the request was shed, and the client sent it again under a new ID.
+    /// One copy of the request was shed, and the client sent it again under a new ID. Both IDs may execute.
     ShedRetry,
-    /// A session had freed the record when a node was rolled back to a release without sessions.
+    /// A client session had freed the record when a node was rolled back to a release without them. A duplicate of the
+    /// write may execute.
     Rollback,
-    /// A REMOVE found nothing, and its coordinator failed.
+    /// A REMOVE found nothing, and a node that may have coordinated it failed. A retry may execute again.
     UnreplicatedMiss,
-    /// A node was wiped since the write.
+    /// A node was wiped since the write. Reads may return "no such key", or under `quorum` an older value. A cache can
+    /// keep a key that is read between the WIPEOUT commands of its replicas.
     Wipeout,
 }
 

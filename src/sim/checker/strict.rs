@@ -5,6 +5,10 @@
 //!
 //! Invariant: no fault exempts a request. Only a recovery, in which an operator accepts the loss, splits the history of the
 //! keys that it names: the next part begins with any earlier value or with none.
+//!
+//! A search that gives up fails the run. A mutation has no effect if it was answered "out of space", and is never
+//! answered "overloaded". A retry that spans a recovery may execute again, and item commands around one are exempt as
+//! `copies-lost`.
 
 mod search;
 #[cfg(test)]

@@ -1,6 +1,19 @@
 //! What a run with `consistency=strict` adds: an operator who recovers lost chains and voters, and claims about availability.
 //!
 //! Invariant: the operator accepts a loss only after all members that can run have been in contact for some seconds.
+//!
+//! In half of the seeds, further faults are timed to hit layout changes. Clients send no WIPEOUT, and `upgrades` has no
+//! older releases. Snapshots begin only while the cluster is settled, and never with `backups`. Beside linearizability,
+//! a run must meet these requirements:
+//!
+//! - Replication: an acknowledged PUT is on two nodes. This is checked if it was sent once and overlaps no other
+//!   mutation or crash.
+//! - Availability: `calm` and `skewed` answer every request. Other runs answer at least half of those that are 3 s
+//!   clear of any fault, except with overload, size-dependent loss, bad disks or full nodes.
+//! - Convergence: every node has a voter majority, chains equal the placement, replicas are identical, and final reads
+//!   are answered.
+//! - Durability: a run with `sync` needs no recovery unless a disk was lost, damaged, restored or replaced, or a member
+//!   was forgotten. `rolling` never needs one, nor do pauses and network partitions alone with `backups`.
 
 use super::Stage;
 use crate::config::Durability;

@@ -5,6 +5,10 @@
 //! also has all that was acknowledged in it. Each digest then names the segment before, back to the first.
 //!
 //! Invariant: a plan without a gap has every acknowledged entry, whichever backups have answered.
+//!
+//! A copy proves the head only if its node has lost nothing since it was opened: it kept running, stopped cleanly, or
+//! has `durability=sync`. A torn copy counts only together with the other copies, or when all members have answered;
+//! the longest wins.
 
 use super::message::{Condition, CopyInfo};
 use super::{Id, SegmentNumber};

@@ -4,6 +4,10 @@
 //! its start, so a round without entries still proves that the master was not deposed when it began.
 //!
 //! Invariant: entries that a failed head has not committed go to the next one, in order.
+//!
+//! One round runs at a time, which batches under load. Entries that wait for it may take 1/8 of the log buffer, and
+//! replies 1/16; further ones are dropped, and the client retries. A segment has 1/128 of `memory-mib`, and at most
+//! 8 MiB.
 
 use super::closed::ClosedSegments;
 use super::message::Ack;

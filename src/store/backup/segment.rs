@@ -2,6 +2,13 @@
 //! segments" in docs/reference/formats.md.
 //!
 //! Invariant: a chunk's checksum covers its log, segment and offset, so it is valid in one place only.
+//!
+//! ```text
+//! chunk   payload_bytes(3) kind(1) checksum(8) payload
+//! ```
+//!
+//! The checksum is XXH3-64, and also covers the chunk's length and kind. Release `111c48e` reads an end mark as a torn
+//! chunk. In this mode the strict entry of the node's own log ends with the byte 1.
 
 use super::{Backup, Name, SegmentNumber, Size, to_bytes};
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,9 @@
 //!
 //! Invariant: nothing is acknowledged, stored or deleted for a master once its log is fenced. A fence is not persisted,
 //! because appends name the process that they are for.
+//!
+//! A backup acknowledges from its write buffer, which has 3/16 of the log buffer; above that the master sends the chunk
+//! again. One thread writes the buffers and another fsyncs, so an fsync delays no acknowledgement.
 
 mod damage;
 mod disk;

@@ -2,6 +2,12 @@
 //!
 //! Invariant: an entry records a result, not an operation. Siblings are logged after merging, so a release with
 //! different merge rules still restores the same state.
+//!
+//! The kinds of record format 2 leave the header's log format at 1. They are written only from the activation on, or in
+//! strict mode, and of them only a counter's result may be skipped.
+//!
+//! An entry other than an item must stay below 512 KiB. That is not enforced; the cluster state does so by limiting its
+//! list of absent members.
 
 use crate::ids::{Form, RequestKey, Version};
 use violet_client::members::item::Item;

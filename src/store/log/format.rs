@@ -10,6 +10,16 @@
 //! The check of a batch covers all of its bytes and its [`Place`]: which log, which start of a process began the segment, and where in
 //! the log the batch stands. So a torn write, a flipped bit, a page that is left from the slot's last use and a write that went
 //! elsewhere are all found.
+//!
+//! ```text
+//! header   "VltLogSg" format(4) oldest_reader_format(4) log_id(8) segment(8) generation(8) checksum(8)
+//! batch    checksum(8) "VltB" entry_bytes(4) durable_position(8) first_segment(8) epoch(8)
+//!          latest_version_time(8) wiped_at(8) flags(1) parity(7) entries
+//! flags    1 last of its segment, 2 gap, 4 torn tail, 8 salvaged
+//! ```
+//!
+//! Sizes are in bytes, integers are little-endian, and checksums are XXH3-64. Release `111c48e` writes zeros for the
+//! parity.
 
 use super::parity::{PARITY_BYTES, WORD_BYTES, parity_of, suspects};
 use super::{Geometry, Integrity, SEGMENT_BYTES};

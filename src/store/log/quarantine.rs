@@ -2,6 +2,9 @@
 //!
 //! A reader that finds damage quarantines the slot. The writer appends nothing more to it, compaction moves its live records,
 //! and the writer then recreates the file.
+//!
+//! Until the file is recreated, the damage stays in place, so that the next process would find it too. A shutdown waits
+//! up to 5 s for the repair.
 
 use super::{Location, Log};
 use std::collections::{BTreeSet, VecDeque};

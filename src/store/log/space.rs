@@ -2,6 +2,10 @@
 //!
 //! Invariant: writes stop while the buffered entries and one segment's live records still fit, so compaction can always
 //! make progress within `disk-mib`.
+//!
+//! New keys may fill 75% of the usable slots and overwrites 85%, so there is always garbage to reclaim. Compaction
+//! starts when the log has twice the live data, or earlier near `disk-mib`. It spares segments younger than
+//! `reply-window-ms` unless the disk is nearly full. A strict node then first logs its completion records again.
 
 use super::{Geometry, SEGMENT_BYTES};
 

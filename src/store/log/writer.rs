@@ -3,6 +3,9 @@
 //! Invariant: a rollover first fsyncs the next segment's header, then the old segment's last batch, which marks that
 //! a successor exists, and only then writes entries to the new segment. Recovery thus detects any missing segment,
 //! including the newest, and does not mistake a crash during rollover for loss.
+//!
+//! A new process rewrites and fsyncs the last pages, which it may have read from the page cache only. It continues in
+//! the same segment if half is free, so that a crash loop does not use up slots.
 
 mod full;
 mod pinning;

@@ -35,6 +35,9 @@
 //! Deliberately not here: the network, and any defence against contexts that are made up or belong to another key: a
 //! client that hands one in may overwrite the key anyway. A context from the far future is refused
 //! ([`CONTEXT_AHEAD_NANOS_MAX`]).
+//!
+//! WIPEOUT filters by a set's version, which is that of its newest write, so a newer set brings its older values with
+//! it.
 
 mod encoding;
 

@@ -1,4 +1,29 @@
 //! The fuzz targets, shared by the libFuzzer driver and the seeded property tests. See docs/internals/fuzzing.md.
+//!
+//! No input may cause a panic, run for 10 seconds, or hold more heap than 1 MiB plus 160 bytes per input byte (`log`
+//! may also hold two segments). Targets compute valid MACs and checksums for mutated data, so that inputs reach the
+//! code behind those checks. Seeds come from the project's encoders. The further properties are:
+//!
+//! - `wire`: a corrupt payload is dropped, never executed as raw.
+//! - `batch`: the decoder enforces the encoder's limits.
+//! - `peer`: a flipped bit fails the MAC; fragments in any order yield the frame once.
+//! - `bulk`: a flipped bit fails the MAC; read sizes do not matter.
+//! - `log`: a corrupt write is never read; a writer can resume every log that loads. Fuzz builds use 64 KiB segments,
+//!   so an input from `make test` (8 MiB) may replay differently.
+//! - `state`: the client can restore every sibling set that the server accepts.
+//! - `dump`: the fast path agrees with the JSON parser; errors are one line.
+//! - `http`: only probes pass without the token; the body has no effect.
+//! - `backup`: a segment with a flipped bit is refused; every page that a backup sends decodes.
+//! - `memcached-text`, `memcached-binary`: the parsers advance, keep the limits, and give the same result however TCP
+//!   splits the input.
+//! - `memcached-login`: the same; no login without the password; a read-only user only reads.
+//! - `credentials`: every accepted line can log in; an invalid certificate is reported.
+//! - `encryption`: an altered, reflected or replayed message does not decrypt; a handshake without the key yields no
+//!   data and is bounded.
+//!
+//! To add a target, write a module with `seeds` and `check`, and list it in `TARGETS` and in the Makefile's
+//! `FUZZ_TARGET`. Reduce each finding to a test in `tests/fuzz/regressions.rs`. `cargo test --test formats fuzz::` runs
+//! the targets on deterministic mutations.
 
 mod allocator;
 mod backup;

@@ -7,6 +7,10 @@
 //!
 //! A member that has received no ID generates one. Invariant: a member's ID only decreases, so all converge on the
 //! lowest. The high bits of an ID say how the cluster was [founded](Founded).
+//!
+//! Those bits are `0xfffffffe` if it was founded with items, and `0xffffffff` while that is undecided. The ID carries
+//! this because every release stores and gossips it. A merge keeps the lower ID, so an older cluster wins over a new
+//! one, and both win over nodes that have reached too few seeds to decide.
 
 use super::compare::{Comparison, KIND_FOCA};
 use super::{FocaRuntime, Membership, Name, SEED_GRACE, Standing};

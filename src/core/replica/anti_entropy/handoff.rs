@@ -1,6 +1,10 @@
 //! Partition handoff, and the watermark for tombstone GC.
 //!
 //! Invariant: a leftover partition is dropped only if all its replicas are reachable and have just confirmed its digest.
+//!
+//! The confirmations must be less than 1 s old. If a joining node is full, the former replicas therefore keep their
+//! copies. A former replica gets no deletes, so a replica that has collected tombstones does not copy from it again
+//! what it once had.
 
 use super::{Local, State, status_of};
 use crate::cluster::Turn;

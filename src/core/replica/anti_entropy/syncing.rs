@@ -1,6 +1,8 @@
 //! The sync barrier: determines from when comparisons count, and reports completed syncs to the state machine.
 //!
 //! Invariant: a comparison counts only once all live members use this layout, or [`CONFIRM_WITHIN`] has expired.
+//!
+//! `stale-after-ms` must then pass too, so that writes under the earlier layout have arrived or expired.
 
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;

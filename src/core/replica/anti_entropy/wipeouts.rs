@@ -1,4 +1,8 @@
 //! Detects a replica that was wiped while this node was not. It accepts no older record, so repair cannot refill it.
+//!
+//! WIPEOUT sets a version floor, below which the node rejects records from both frames and repair. It does not confirm
+//! the handoff of a partition with such records, so the old holder keeps them. A node that was absent while all other
+//! replicas were wiped drops the same records when it returns.
 
 use super::AntiEntropy;
 use crate::cluster::ClusterView;

@@ -2,6 +2,15 @@
 //!
 //! Invariant: every thread checks before it handles anything, and a heartbeat advances past a gap only after the node is
 //! fenced. So no thread serves between the end of a pause and the fence.
+//!
+//! A node learns of a pause in three ways:
+//!
+//! - SIGSTOP, CPU starvation or a host suspend leaves a gap in a heartbeat on `CLOCK_BOOTTIME`.
+//! - With overloaded workers, a ping waits in the receive queue for twice `fence-after-ms`, so its sender may consider
+//!   the node deaf.
+//! - After a VM was paused with its clocks, peer frames seem to arrive too early.
+//!
+//! Pending writes continue after the fence, since old versions lose anyway.
 
 use super::{ReplicaStates, SyncReason};
 use crate::time::{Duration, Instant};

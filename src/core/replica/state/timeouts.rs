@@ -2,6 +2,8 @@
 //!
 //! Invariant: a node fences itself after a shorter pause than the silence after which any peer skips it. Members report
 //! their `suspect-after-ms`, and each node lowers its own `fence-after-ms` as far as needed.
+//!
+//! `suspect-after-ms` is raised to at least 175 ms, and `fence-after-ms` is capped at 6/7 of the peers' lowest value.
 
 use crate::time::Duration;
 

@@ -11,6 +11,15 @@
 //! The [result](Numbers) of a counter command is freed with its record, or else paced by a second bucket.
 //!
 //! Invariant: within the reply window, a recorded request is never admitted again.
+//!
+//! A record's digest covers more than the request ID because some clients reuse request IDs. The coordinator is charged
+//! for all replicas, because they cannot refuse a record. With unequal nodes or a skewed load a replica's table can
+//! still fill. It then drops records (`completions_dropped`), and for one window queries its peers before each write.
+//! While the cache borrows memory, a write that does not fit on its coordinator is shed instead of refused.
+//!
+//! A coordinator looks a write up before shedding it. If the retry of an executed write got "overloaded", most clients
+//! would resend it under a new ID and it would execute twice. For the same reason, a restarted node that has not joined
+//! yet drops the retries of the writes in its log.
 
 mod sessions;
 mod table;

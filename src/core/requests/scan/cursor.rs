@@ -3,6 +3,13 @@
 //! ```text
 //! 1(1) partition(2) width(2) position(8), then for each source: member(8) stamp(4)
 //! ```
+//!
+//! Only a partition that exceeds a page is split, and the cursor then has an index position. A cursor in key order
+//! would be valid on every replica, but the index is a hash table, so each page would walk the whole partition.
+//!
+//! A copy's *stamp* changes with a restart, fence, wipeout, layout or epoch, and when the copy drops live keys. The
+//! partition then starts over. A rehash restarts only that copy; indexes double, so steady writes cannot keep a scan
+//! from ending.
 
 use crate::ids::MemberId;
 use crate::peer::scan::Stamp;

@@ -1,6 +1,14 @@
 //! Chooses the copies to list, from the members' surveys.
 //!
 //! Invariant: the sources of a partition have every key that a GET could have found during the survey.
+//!
+//! In the default mode a replica that is in sync can still lack keys, so the plan lists the best copy and every serving
+//! copy with another digest. Fallback and syncing replicas are never listed, because they can have deleted keys. The
+//! plan needs a majority of the members, since the other side of a network partition could have further keys. It also
+//! needs enough complete replicas to include every write that the write rule has acknowledged, and it fails for an
+//! orphaned partition.
+//!
+//! In strict mode the survey is the epoch check of a read, and the tail lists.
 
 use super::Scanner;
 use super::cursor::{SOURCES_MAX, Source};

@@ -1,6 +1,25 @@
 //! What a change does to a record. [`evaluate`] is pure: it reads neither the store nor a clock.
 //!
 //! Invariant: only the node that orders a key's writes evaluates them. It replicates the result, not the command.
+//!
+//! # Adding a verb
+//!
+//! 1. Add a `Verb` at the end of the enum and of `Verb::ALL` in `client/src/wire/item.rs`. The client's `Operation`
+//!    enum is exhaustive and public, so it must not gain variants.
+//! 2. Give it a case in `apply_verb`, for a present and for a missing item. `Verb` is non-exhaustive, so the compiler
+//!    does not ask for these. Without a case, the verb acts like `Replace`.
+//! 3. Check the functions that classify verbs. By default a verb is conditional (`is_conditional`), reads the stored
+//!    value (`needs_value`) and returns no number. A counter must be in `Verb::counts`. If the verb can grow a value,
+//!    reserve memory in `Coordinator::room_for`.
+//! 4. Expose it in the client libraries (Rust: a `Command`, encoded in `client/src/prepared.rs`), or in a parser in
+//!    `src/core/memcached`. An older front end answers "unknown command", and an older coordinator drops it.
+//! 5. Add a row to `tests/embedded/operations/table.rs`, which runs it through every entry point and mode:
+//!    `cargo test --test embedded operations`. In `memcached.rs` beside the table, encode and decode the verb, or make
+//!    `encode_text` return `None` for it.
+//! 6. Describe it in `docs/reference/protocol.md`.
+//!
+//! Any other request for a key is an `Action` in `op/mod.rs`. Decode it in `op/decode.rs`, and route it in
+//! `FrontEnd::route` and `Strict::start`. A command without a key goes in `entry/commands.rs`.
 
 mod extended;
 

@@ -3,6 +3,16 @@
 //!
 //! Invariant: unless an operator accepts a loss, a chain resumes only from a copy that its members' logs show to have every
 //! acknowledged write. Copies resume together only if they are equal and cannot change meanwhile.
+//!
+//! A *position* is a write's epoch and sequence number. Only members that had `durability=sync` or stopped cleanly can
+//! show that nothing is missing from the highest whole copy. The chain resumes:
+//!
+//! - at once, if one of their logs is whole;
+//! - if two logs are damaged or torn but have a position after their last gap, and the copy has reached both positions;
+//! - if one log is like that, all members and former members have reported, and the copy has reached the positions of
+//!   the members;
+//! - if all logs have a gap after their last position, all members have reported, they are at least two, and one's copy
+//!   has reached all their positions.
 
 use super::chains::{CHAIN_MAX, Chain, Chains, Choice, Epoch, Id, Ids, Process, Update};
 use super::link::Sequence;

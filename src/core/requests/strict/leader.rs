@@ -1,6 +1,10 @@
 //! What the leader proposes: which members are active, and which of them vote.
 //!
 //! Invariant: the active members can all reach each other, and a majority of any new voters is active.
+//!
+//! The leader waits briefly while another member is about to time out. Otherwise a chain whose members fail together
+//! would shrink to the last one detected, and depend on its return. A restarted process leaves its chains. A chain with
+//! no active member stays as it is and waits for one.
 
 use super::Strict;
 use super::chains::{Chain, Chains, Id, Process, Update, Voters};

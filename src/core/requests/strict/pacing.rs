@@ -4,6 +4,15 @@
 //! an even load. Each member also meters what it applies, and reports an overload until it is back at its own rate.
 //!
 //! Invariant: admission depends on rates and never on a table's size, so no write waits for records to expire.
+//!
+//! There are two leaky buckets. One counts the records that no client session will free, at 4,840 per second and MiB;
+//! an increment counts three times. Records get half of the unused memory, and at most `reply-cache-mib`. The other
+//! counts all records, because the log names no client sessions and a replay also restores the freed ones. It has the
+//! same rate per MiB of the unused memory plus an eighth of `memory-mib`, and at most 4/3 of the first one's highest
+//! rate.
+//!
+//! A member reports an overload at 5/4 of these rates, undivided by the chain length. Its heads then hold the writes of
+//! client sessions and drop others.
 
 use super::completions::{Completions, SWEEPS_PER_WINDOW};
 use crate::config::Config;

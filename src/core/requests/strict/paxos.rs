@@ -4,6 +4,9 @@
 //! of the next decision, any change of the voters is safe. There is no log: a node that is behind copies the whole value.
 //!
 //! Invariant: at most one change is decided per epoch, provided that an [`Acceptor`] is fsynced before its vote is sent.
+//!
+//! The protocol is CASPaxos with the voters inside the value. It is written here instead of taken from a Raft library
+//! because the model checker needs state that is `Clone` and `Hash`.
 
 use super::chains::{Change, Id};
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,9 @@
 //! travels its chain alone.
 //!
 //! Invariant: a grouped read has seen no unconfirmed write, and every member has vouched for its epoch after it began.
+//!
+//! The epoch check takes one round trip, and no value crosses the chain. Reading before the check is safe: the value
+//! was committed, and no later chain had answered when the read began.
 
 use super::Strict;
 use super::bundles::Output;

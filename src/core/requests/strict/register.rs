@@ -4,6 +4,13 @@
 //! Paxos keeps the register safe when there are two.
 //!
 //! Invariant: a vote leaves only after it is fsynced, and only from the directory that the register lists for the voter.
+//!
+//! A voter leads while a majority of voters name it as their lowest candidate.
+//!
+//! A voter is a member ID together with the ID of its log, so a node with a new directory does not vote until the
+//! others have made it a voter again. Nor does one whose log has a gap that may hide a vote. A torn tail keeps the
+//! vote: it loses one only if the node crashes before it logs the decision and that batch is then corrupted. The first
+//! value needs the vote of every seed.
 
 use super::Strict;
 use super::chains::{Chains, Change, Epoch, Founding, Id, Proposal, Update};

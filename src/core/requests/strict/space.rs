@@ -1,6 +1,9 @@
 //! Admission control. A member cannot skip a write, so the head refuses what any member may have no space for. Members
 //! report that in their heartbeats, and take what is already under way from their memory reserve. So that it fits, heads keep
 //! little in flight to a member that is nearly full.
+//!
+//! A member that still cannot apply a write leaves the chain, if two others remain. A full node has a reserve of 1/64
+//! of `memory-mib` to rejoin its chains; beyond that the partition stays under-replicated.
 
 use super::Strict;
 use super::chains::{Chains, Id};

@@ -2,6 +2,9 @@
 //!
 //! Compaction must copy an epoch before it can free it. Writes therefore wait only for a compaction that is due, and the
 //! live data may not grow into the room for that copy.
+//!
+//! The writer keeps these slots free: three, plus an eighth of the log, plus the oldest epoch or a quarter of the live
+//! data, whichever is more.
 
 use super::{EPOCH_SHARE, Geometry, Pressure, SPARE_SHARE, SPARE_SLOTS, Writer};
 use crate::time::Instant;

@@ -8,6 +8,9 @@
 //! A record of up to [`HEAD_BYTES_MAX`] is only a head. A longer one adds pieces whose sizes are powers of two.
 //! Header flags select the optional fields, so a record pays only for those it has: the hash of a sibling set, or the
 //! expiry of an item. The head of a [large](super::large) value holds only that value's number.
+//!
+//! The header has 26 bytes. A head is rounded up to 8 bytes and at least 64. A piece has 256 to 8,192 bytes, and takes
+//! 8 bytes of links.
 
 use super::min_tree::NEVER;
 use super::pool::PAGE_BYTES;

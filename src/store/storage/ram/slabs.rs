@@ -3,6 +3,10 @@
 //! Each size class is a dense array of cells over pages. Freeing a cell moves the class's last cell into the hole, so
 //! only the last page of a class is partly filled, and an empty page can serve any class or shard. Freeing a record
 //! copies at most its own size.
+//!
+//! The price is that a value can be read only under its shard's lock, so every reply copies it once. A log-structured
+//! allocator reaches the same density only when its cleaner moves many times as many bytes. Chains of fixed blocks move
+//! nothing, but take about a fifth more memory for small records.
 
 use super::large::LargeValues;
 use super::layout::{

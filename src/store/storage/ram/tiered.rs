@@ -2,6 +2,12 @@
 //!
 //! It is [`Ram`] with other read and write paths, so the default mode pays nothing for it. It does no I/O: a read of a
 //! cold value returns a [`ColdValue`], and the caller [installs](Tiered::install) the bytes.
+//!
+//! A value is *hot* once the disk thread has written it and stored its location in the record. It becomes *cold* when
+//! the cache, a CLOCK with read counts, drops it. A cold record keeps the location, the length and a hash, and takes 73
+//! bytes with its key. New keys leave an eighth of the record memory to the cache, and overwrites a sixteenth, so a
+//! read always finds room. A restarted node has an empty cache. PUT and REMOVE need no read, unless a sibling set must
+//! be merged with the old value.
 
 use super::pool::Limit;
 use super::shard::Totals;

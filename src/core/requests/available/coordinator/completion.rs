@@ -6,6 +6,9 @@
 //! state none is sent.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
+//!
+//! A request counts as delayed after `fence-after-ms`, or a third of that if it was forwarded. Such a request is
+//! dropped if a queried member does not answer.
 
 use super::Coordinator;
 use crate::cluster::Turn;

@@ -3,6 +3,8 @@
 //! A failed condition is a read of the record, so its reply waits until all replicas have that record.
 //!
 //! Invariant: a condition is evaluated only against a copy that may serve reads.
+//!
+//! A fallback replica therefore evaluates none: it would take older keys for missing.
 
 use super::Coordinator;
 use super::write_op::{Counted, WriteOp};

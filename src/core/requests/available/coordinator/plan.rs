@@ -5,6 +5,9 @@
 //! record, the status depends on whether another holder had a value.
 //!
 //! Invariant: a reply that reveals a record waits until every replica has that record.
+//!
+//! A REMOVE of an absent key writes no tombstone if the cluster has one member, memory is low, the disk is full, or the
+//! node is over its tombstone budget. The budget is waived while a recently heard member is unreachable.
 
 use super::Coordinator;
 use super::write_op::{Found, Kind, WriteOp};

@@ -5,6 +5,8 @@
 //!
 //! Invariants: the client gets "out of space" only after every target has confirmed the undo or, after `UNDO_TRIES_MAX`
 //! retries, a compensating tombstone has been written. No rollback begins if a second coordinator may commit the write.
+//!
+//! Nor does one begin if a condition may have failed because of the write.
 
 use super::Coordinator;
 use super::replicate::After;

@@ -6,6 +6,12 @@
 //!
 //! Invariant: a late holder is skipped only if [`may_skip`](crate::replica::state::Rules::may_skip) gives a [`Skip`]
 //! reason or the holder has confirmed the fence.
+//!
+//! The fence notice follows after `suspect-after-ms`. It is small, so it arrives where only large frames are lost.
+//!
+//! Under load, `hint-after-ms` and `hedge-after-ms` grow up to `suspect-after-ms`, so that timeouts do not add more
+//! load. Requests for a congested member are shed instead of rerouted: nodes could disagree on congestion and choose
+//! different coordinators.
 
 use super::Coordinator;
 use super::replicate::After;

@@ -9,6 +9,13 @@
 //! end, which relays it unless it has already replied.
 //!
 //! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
+//!
+//! This path is taken if the coordinator is at least 2 ms away, and costs sending each witness the value twice.
+//! Coordinating at the nearest replica would be as fast, but a retry through another node would get a second version.
+//! REMOVE takes the normal path, because its status depends on the stored record.
+//!
+//! A witness reserves memory for the write. A node is no witness for `reply-window-ms` after an absence, because it
+//! could mistake a retry for a new write.
 
 use super::FrontEnd;
 use crate::cluster::Turn;

@@ -1,4 +1,7 @@
 //! Approximates LRU with `when-full=evict`: a hit in the older half of the records writes its record again.
+//!
+//! This begins once any member is nearly full. The new version lies up to 2 s in the past, so that a write through
+//! another coordinator wins during a failover.
 
 use super::FrontEnd;
 use crate::cluster::Turn;

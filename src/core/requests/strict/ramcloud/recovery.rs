@@ -2,6 +2,10 @@
 //! its own log, and claims the partitions in the register once the backups have fsynced them.
 //!
 //! Invariant: a partition is served only after the register has granted its claim, and a dead log is deleted only after that.
+//!
+//! Shares are balanced by bytes and by keys. Backups read each segment once, and send each assignee its entries. If an
+//! assignee dies, its share is assigned again, and its own log is recovered like any other. A cold start is one
+//! recovery of all logs.
 
 use super::replay::{Progress, Replay};
 use super::survey::Survey;

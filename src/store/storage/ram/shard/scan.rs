@@ -2,6 +2,9 @@
 //!
 //! A cursor is a position in the partition's index plus a stamp that changes with every rehash. A page therefore
 //! costs time in proportion to its own size, whatever the size of the partition.
+//!
+//! The shard's lock is released after each page, so a scan is not a snapshot. A stale stamp restarts it, and a record
+//! that exists throughout is thus visited at least once.
 
 use super::{Shard, entry_of};
 use crate::storage::digest::{ALL_LEAVES, leaf_of};
