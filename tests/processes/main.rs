@@ -1,6 +1,7 @@
 //! Black-box tests of the `violet` binary. Some also run `violet-client`, which `cargo test --workspace` builds.
 
 mod access;
+mod alerts;
 mod command_line;
 mod contention;
 #[cfg(target_os = "linux")]
