@@ -15,14 +15,32 @@ import time
 import traceback
 from pathlib import Path
 
-from . import container, control_plane, encryption, manifests, network, scenarios, wide_area
-from .commands import SCRATCH, CheckError, run
+from . import (
+    alerts,
+    conflicts,
+    container,
+    control_plane,
+    dependency,
+    encryption,
+    manifests,
+    modes,
+    network,
+    scenarios,
+    wide_area,
+)
+from .commands import SCRATCH, CheckError, attempt, run
 from .pods import PodRunner
 from .release import Context
 from .report import Report
 
 PARTS = {
     "manifests": manifests.check,
+    "conflicts": conflicts.check,
+    "dependency": dependency.check,
+    "alerts": alerts.check,
+    "modes": modes.check,
+    "flush": modes.flush,
+    "service-upgrade": scenarios.service_upgrade,
     "named-ids": scenarios.named_ids,
     "stored-ids": scenarios.stored_ids,
     "scaling": scenarios.scaling,
@@ -32,7 +50,21 @@ PARTS = {
     "tls": encryption.tls,
     "wide-area": wide_area.check,
 }
-SYSTEM_TOOLS = ("ip", "nft", "openssl", "unshare", "nsenter", "setpriv", "chroot", "mount", "ldd", "git", "tar")
+SYSTEM_TOOLS = (
+    "ip",
+    "nft",
+    "openssl",
+    "unshare",
+    "nsenter",
+    "setpriv",
+    "chroot",
+    "mount",
+    "ldd",
+    "git",
+    "tar",
+    "busybox",
+    "promtool",
+)
 #: Each link of this chain is killed when its parent dies.
 ISOLATE = "setpriv --pdeathsig=KILL unshare --net --mount --pid --mount-proc --kill-child"
 
@@ -56,6 +88,8 @@ def main() -> int:
     programs = {arguments.binaries / one for one in container.PROGRAMS}
     programs |= {previous / one for one in container.PREVIOUS_PROGRAMS}
     missing += sorted(str(program) for program in programs if not program.is_file())
+    if (busybox := shutil.which("busybox", path=path)) and attempt("ldd", busybox).returncode == 0:
+        missing.append("a statically linked busybox")
     if os.geteuid() != 0:
         missing.append("root, to create namespaces")
     if missing:
@@ -88,8 +122,10 @@ def _set_up(binaries: Path, previous: Path, logs: Path) -> Context:
     SCRATCH.mkdir()
     container.build_image(container.IMAGE, binaries, container.PROGRAMS)
     container.build_image(container.PREVIOUS_IMAGE, previous, container.PREVIOUS_PROGRAMS)
+    container.build_shell_image(Path(shutil.which("busybox") or "busybox"))
     network.start_router()
     api = control_plane.start(logs)
+    control_plane.install_crds()
     client = network.Namespace("10.244.1.1")
     client.accept_only_replies()
     return Context(api, PodRunner(api, logs), client, Report())

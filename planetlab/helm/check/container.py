@@ -21,6 +21,14 @@ PROGRAMS = ("violet", "violet-client", "violet-testclient")
 PREVIOUS_TAG = "previous"
 PREVIOUS_IMAGE = SCRATCH / "previous-image"
 PREVIOUS_PROGRAMS = ("violet", "violet-client")
+#: Stands in for the backup Job's shellImage.
+SHELL_IMAGE = SCRATCH / "shell-image"
+
+
+def build_shell_image(busybox: Path) -> None:
+    """Lays out an image with only /bin/busybox, which must be static."""
+    (SHELL_IMAGE / "bin").mkdir(parents=True)
+    shutil.copy(busybox, SHELL_IMAGE / "bin")
 
 
 def build_image(image: Path, binaries: Path, programs: tuple[str, ...]) -> None:
@@ -40,14 +48,14 @@ def build_image(image: Path, binaries: Path, programs: tuple[str, ...]) -> None:
 
 
 class Container:
-    """The filesystem, environment and user of a pod's only container."""
+    """The filesystem, environment and user of one of a pod's containers."""
 
-    def __init__(self, api: Api, pod: Json, network: Namespace) -> None:
-        self.spec: Json = pod["spec"]["containers"][0]
-        self._directory = SCRATCH / "pods" / pod["metadata"]["uid"]
+    def __init__(self, api: Api, pod: Json, spec: Json, network: Namespace) -> None:
+        self.spec = spec
+        self._directory = SCRATCH / "pods" / pod["metadata"]["uid"] / spec["name"]
         self._files = self._directory / "files"
         self._root = self._directory / "root"
-        self._variables = environment.resolve(api, pod, network.address)
+        self._variables = environment.resolve(api, pod, spec, network.address)
         self.hosts_file = self._files / "etc/hosts"
         self._mount_all(api, pod)
         security = pod["spec"]["securityContext"] | self.spec["securityContext"]
@@ -85,16 +93,15 @@ class Container:
 
     def _mount_all(self, api: Api, pod: Json) -> None:
         image = PREVIOUS_IMAGE if self.spec["image"].endswith(f":{PREVIOUS_TAG}") else IMAGE
+        if "/busybox:" in self.spec["image"]:
+            image = SHELL_IMAGE
         shutil.copytree(image, self._files, symlinks=True, copy_function=os.link)
         self._root.mkdir()
         self._mount(self._files, "/", self.spec["securityContext"].get("readOnlyRootFilesystem", False))
         self._mount(Path("/proc"), "/proc", is_read_only=False)
         for device in ("/dev/null", "/dev/urandom"):
             self._mount(Path(device), device, is_read_only=False)
-        sources = {
-            volume["name"]: volumes.prepare(api, pod, volume, self._directory / "volumes" / volume["name"])
-            for volume in pod["spec"].get("volumes", [])
-        }
+        sources = {volume["name"]: volumes.prepare(api, pod, volume) for volume in pod["spec"].get("volumes", [])}
         for mount in self.spec.get("volumeMounts", []):
             source = sources[mount["name"]] / environment.expand(mount.get("subPathExpr", ""), self._variables)
             self._mount(source, mount["mountPath"], mount.get("readOnly", False))

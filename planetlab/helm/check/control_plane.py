@@ -14,7 +14,7 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 #: The Kubernetes nodes and their zones.
 ZONES = {f"host-{number}": f"zone-{'abc'[number % 3]}" for number in range(6)}
 #: Volumes are never reused, so this covers all claims of a run even if they land on one node.
-VOLUMES_PER_NODE = 24
+VOLUMES_PER_NODE = 44
 #: Without the node lifecycle controller, which would evict all pods for lack of kubelet heartbeats.
 CONTROLLERS = (
     "statefulset,daemonset,job,endpointslice,disruption,garbagecollector,serviceaccount,"
@@ -66,6 +66,12 @@ def start(logs: Path) -> Api:
     # Until then, the scheduler could use only some of the nodes.
     wait_until("all volumes are available", are_volumes_available, every=1)
     return api
+
+
+def install_crds() -> None:
+    """Installs stand-ins for the Prometheus Operator's CRDs."""
+    run("kubectl", "apply", "-f", Path(__file__).with_name("prometheus-crds.yaml"))
+    run("kubectl", "wait", "--for=condition=Established", "crd", "--all")
 
 
 def create_namespace(api: Api, name: str, level: str) -> None:

@@ -3,18 +3,13 @@
 import re
 import secrets
 import ssl
-from pathlib import Path
 
 from .commands import CHART, SCRATCH, attempt, run
 from .container import PREVIOUS_TAG
 from .probes import http_get
-from .release import Context, Release
+from .release import NO_PODS, Context, Release, previous_chart
 
-#: The last release without encryption.
-PREVIOUS_RELEASE = "111c48e"
 NODES = 3
-#: No node matches, so a release gets its objects but runs no pod.
-NO_PODS = "--set=nodeSelector.absent=label"
 OWN_KEYS = "--set=security.existingSecret=keys"
 WIDE_AREA = "--set=wideArea.enabled=true,wideArea.hosts.host-0.site=paris"
 #: The ways in which `helm upgrade` treats the values of the last revision.
@@ -25,7 +20,7 @@ UNENCRYPTED = "violet_peer_unencrypted_total"
 
 def defaults(context: Context) -> None:
     """The value of peer-encryption after each kind of installation, upgrade and rollback."""
-    release, previous = Release(context, "defaults", level="privileged"), _previous_chart()
+    release, previous = Release(context, "defaults", level="privileged"), previous_chart()
 
     def expect(mode: str, what: str) -> None:
         found = _installed_mode(release)
@@ -66,7 +61,7 @@ def defaults(context: Context) -> None:
 def rollout(context: Context) -> None:
     """Follows "Encryption between pods" in docs/kubernetes.md under load, from the previous release's chart."""
     release, expect = Release(context, "rollout"), context.report.expect
-    release.helm("install", "violet", str(_previous_chart()), f"--set=image.tag={PREVIOUS_TAG}")
+    release.helm("install", "violet", str(previous_chart()), f"--set=image.tag={PREVIOUS_TAG}")
     release.wait_settled(NODES)
     load = release.start_load()
 
@@ -128,17 +123,6 @@ def tls(context: Context) -> None:
     )
     release.kubectl("delete", "secret", "tls", "client", "metrics")
     release.uninstall()
-
-
-def _previous_chart() -> Path:
-    """Extracts the previous release's chart from the git history."""
-    chart, root = SCRATCH / "previous-chart", CHART.parents[2]
-    chart.mkdir(exist_ok=True)
-    # The check runs as root, which need not own the checkout.
-    git = ("git", "-c", f"safe.directory={root}", "-C", str(root))
-    run(*git, "archive", f"--output={chart}.tar", f"{PREVIOUS_RELEASE}:{CHART.relative_to(root)}")
-    run("tar", "-xf", f"{chart}.tar", "-C", chart)
-    return chart
 
 
 def _installed_mode(release: Release) -> str:

@@ -9,14 +9,14 @@ from .commands import CheckError
 IMAGE_ENVIRONMENT = {"PATH": "/usr/bin", "VIOLET_DATA": "/var/lib/violet"}
 
 
-def resolve(api: Api, pod: Json, address: str) -> dict[str, str]:
-    """Returns the variables of the pod's only container."""
+def resolve(api: Api, pod: Json, container: Json, address: str) -> dict[str, str]:
+    """Returns the variables of one of the pod's containers."""
     metadata, spec = pod["metadata"], pod["spec"]
     if spec["enableServiceLinks"]:
         raise CheckError("service links are not emulated")
     fields = {"metadata.name": metadata["name"], "spec.nodeName": spec["nodeName"], "status.podIP": address}
     variables: dict[str, str] = {}
-    for entry in spec["containers"][0].get("env", []):
+    for entry in container.get("env", []):
         match entry.get("valueFrom"):
             case None:
                 value = expand(entry.get("value", ""), variables)

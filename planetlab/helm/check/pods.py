@@ -9,7 +9,9 @@ import threading
 import time
 from pathlib import Path
 
+from . import volumes
 from .api import Api, Json
+from .commands import CheckError
 from .container import Container
 from .dns import Dns
 from .network import Namespace, PodAddresses
@@ -81,7 +83,8 @@ class Pod:
         is_on_host = self.manifest["spec"].get("hostNetwork", False)
         network = runner.hosts[self.node] if is_on_host else Namespace(runner.addresses.allocate(self.name))
         self.address = network.address
-        self.container = Container(runner.api, self.manifest, network)
+        self._initialize(network)
+        self.container = Container(runner.api, self.manifest, self.manifest["spec"]["containers"][0], network)
         runner.dns.add(self.container.hosts_file)
         process = self.container.start(self.log)
         self.started, self.is_running = time.monotonic(), True
@@ -93,11 +96,20 @@ class Pod:
         self.deleted.wait()
         runner.dns.remove(self.container.hosts_file)
         self.container.delete()
+        volumes.delete(self.manifest)
         if not is_on_host:
             network.delete()
             runner.addresses.free(network.address)
         final = {"gracePeriodSeconds": 0, "preconditions": {"uid": self.manifest["metadata"]["uid"]}}
         runner.api.send("DELETE", self._path, final)
+
+    def _initialize(self, network: Namespace) -> None:
+        """Runs the init containers, which no scenario expects to fail."""
+        for spec in self.manifest["spec"].get("initContainers", []):
+            container = Container(self._runner.api, self.manifest, spec, network)
+            if container.start(self.log).wait() != 0:
+                raise CheckError(f"the init container {spec['name']} of {self.name} failed; see {self.log}")
+            container.delete()
 
     def _supervise(self, process: subprocess.Popen[bytes]) -> None:
         """Probes the container until the pod is deleted or the container ends."""

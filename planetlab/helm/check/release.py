@@ -5,16 +5,33 @@ import dataclasses
 import json
 import subprocess
 from collections.abc import Callable
+from pathlib import Path
 
 from . import control_plane
 from .api import Api, Json
-from .commands import CHART, CheckError, attempt, output, run, wait_until
+from .commands import CHART, SCRATCH, CheckError, attempt, output, run, wait_until
 from .container import IMAGE
 from .load import Load
 from .metrics import Metrics
 from .network import Namespace
 from .pods import Pod, PodRunner
 from .report import Report
+
+#: The last release without encryption.
+PREVIOUS_RELEASE = "111c48e"
+#: No node matches, so a release gets its objects but runs no pod.
+NO_PODS = "--set=nodeSelector.absent=label"
+
+
+def previous_chart() -> Path:
+    """Extracts the previous release's chart from the git history."""
+    chart, root = SCRATCH / "previous-chart", CHART.parents[2]
+    chart.mkdir(exist_ok=True)
+    # The check runs as root, which need not own the checkout.
+    git = ("git", "-c", f"safe.directory={root}", "-C", str(root))
+    run(*git, "archive", f"--output={chart}.tar", f"{PREVIOUS_RELEASE}:{CHART.relative_to(root)}")
+    run("tar", "-xf", f"{chart}.tar", "-C", chart)
+    return chart
 
 
 @dataclasses.dataclass
@@ -45,11 +62,13 @@ class Release:
         """Changes values, and keeps the others."""
         self.helm("upgrade", "violet", str(CHART), "--reuse-values", *options)
 
-    def uninstall(self) -> None:
-        """Removes the release, and checks what remains and that no container crashed."""
+    def uninstall(self, keeps: str = "") -> None:
+        """Removes the release, and checks that nothing but `keeps` remains and that no container crashed."""
         self.helm("uninstall", "violet")
         kinds = "statefulsets,daemonsets,pods,services,configmaps,secrets,poddisruptionbudgets"
-        wait_until("the release's objects are gone", lambda: not self.kubectl("get", kinds, "-o", "name"), every=1)
+        wait_until(
+            "the release's objects are gone", lambda: self.kubectl("get", kinds, "-o", "name").strip() == keeps, every=1
+        )
         crashes = self._crashes()
         self.context.report.expect(not crashes, f"uninstalled; {len(crashes)} containers crashed {' '.join(crashes)}")
 

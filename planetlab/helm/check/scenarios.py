@@ -5,12 +5,12 @@ import json
 import secrets
 import time
 
-from .commands import SCRATCH, attempt, output
+from .commands import CHART, SCRATCH, attempt, output
 from .control_plane import ZONES
 from .load import COLD_KEYS
 from .metrics import MEMBERS_DOWN, Metrics
 from .pods import Pod
-from .release import Context, Release
+from .release import NO_PODS, Context, Release, previous_chart
 from .workload import cold_key
 
 NODES = 5
@@ -81,6 +81,35 @@ def own_secrets(context: Context) -> None:
         (with_key, without_key) == (0, 4), f"violet-client exits {with_key} with the client key, {without_key} without"
     )
     release.kubectl("delete", "secret", "keys", "client")
+    release.uninstall()
+
+
+def service_upgrade(context: Context) -> None:
+    """The client Service's ports under client-side apply, as in Helm 3, which merges ports by their number alone."""
+    release, options = Release(context, "service-upgrade"), (NO_PODS, "--server-side=false")
+    upgrade = ("upgrade", "violet", str(CHART), *options)
+
+    def expect(what: str, *wanted: str) -> None:
+        ports = context.api.get(f"/api/v1/namespaces/{release.namespace}/services/violet")["spec"]["ports"]
+        found = sorted(f"{port['port']}/{port['protocol']}" for port in ports)
+        context.report.expect(found == sorted(wanted), f"{what}: {found}")
+
+    def expect_refused(value: str) -> None:
+        error = attempt("helm", "--namespace", release.namespace, *upgrade, f"--set={value}").stderr
+        context.report.expect("delete the Service" in error, f"{value} is not applied in place")
+
+    release.helm("install", "violet", str(previous_chart()), *options)
+    release.helm(*upgrade)
+    expect("an upgrade from the previous chart", "4410/UDP")
+    expect_refused("service.tcp=true")
+    release.kubectl("delete", "service", "violet")
+    release.helm(*upgrade)
+    expect("a new Service", "4410/UDP", "4410/TCP")
+    release.helm(*upgrade, "--set=memcached.enabled=true")
+    expect("memcached on", "4410/UDP", "4410/TCP", "11211/TCP")
+    release.helm(*upgrade, "--set=memcached.enabled=false")
+    expect("memcached off", "4410/UDP", "4410/TCP")
+    expect_refused("service.port=4411")
     release.uninstall()
 
 

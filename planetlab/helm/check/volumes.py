@@ -2,6 +2,7 @@
 
 import base64
 import os
+import shutil
 from pathlib import Path
 
 from .api import Api, Json
@@ -13,8 +14,22 @@ def host_path(node: str, path: str) -> Path:
     return SCRATCH / "hosts" / node / path.lstrip("/")
 
 
-def prepare(api: Api, pod: Json, volume: Json, directory: Path) -> Path:
-    """Returns the directory to mount. Volumes that end with the pod are created at `directory`."""
+def claim_path(api: Api, namespace: str, claim: str) -> Path:
+    """Returns where a bound claim is stored."""
+    bound = api.get(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}")["spec"]["volumeName"]
+    return Path(api.get(f"/api/v1/persistentvolumes/{bound}")["spec"]["local"]["path"])
+
+
+def delete(pod: Json) -> None:
+    """Removes the volumes that end with the pod."""
+    shutil.rmtree(_pod_path(pod), ignore_errors=True)
+
+
+def prepare(api: Api, pod: Json, volume: Json) -> Path:
+    """Returns the directory to mount, which the pod's containers share."""
+    directory: Path = _pod_path(pod) / volume["name"]
+    if directory.exists():
+        return directory
     namespace = f"/api/v1/namespaces/{pod['metadata']['namespace']}"
     group = pod["spec"]["securityContext"].get("fsGroup", 0)
     match volume:
@@ -23,10 +38,11 @@ def prepare(api: Api, pod: Json, volume: Json, directory: Path) -> Path:
             _project(directory, {key: text.encode() for key, text in entries.items()}, mode, group)
         case {"secret": {"secretName": name, "defaultMode": mode}}:
             entries = api.get(f"{namespace}/secrets/{name}")["data"]
+            if items := volume["secret"].get("items"):
+                entries = {item["path"]: entries[item["key"]] for item in items}
             _project(directory, {key: base64.b64decode(text) for key, text in entries.items()}, mode, group)
         case {"persistentVolumeClaim": {"claimName": name}}:
-            bound = api.get(f"{namespace}/persistentvolumeclaims/{name}")["spec"]["volumeName"]
-            directory = Path(api.get(f"/api/v1/persistentvolumes/{bound}")["spec"]["local"]["path"])
+            directory = claim_path(api, pod["metadata"]["namespace"], name)
             (directory / "lost+found").mkdir(parents=True, exist_ok=True)
             _own(directory, group, 0o2775)
         case {"hostPath": {"path": path, "type": "Directory"}}:
@@ -38,6 +54,10 @@ def prepare(api: Api, pod: Json, volume: Json, directory: Path) -> Path:
         case _:
             raise CheckError(f"this volume is not emulated: {volume}")
     return directory
+
+
+def _pod_path(pod: Json) -> Path:
+    return SCRATCH / "pod-volumes" / str(pod["metadata"]["uid"])
 
 
 def _project(directory: Path, files: dict[str, bytes], mode: int, group: int) -> None:

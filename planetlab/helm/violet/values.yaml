@@ -11,12 +11,15 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# Replaces "violet" in names and labels. Needed if a parent chart depends on this one twice. Choose at installation.
+# A parent chart may also pass `enabled`, for its condition, and `global`. This chart reads neither.
+nameOverride: ""
 # Replaces the base name of all objects.
 fullnameOverride: ""
 clusterDomain: cluster.local
 
 ports:
-  # UDP for clients, replication and gossip; TCP for repair and tools.
+  # UDP for clients, replication and gossip; TCP for large values, repair and tools.
   violet: 4410
   # HTTP for probes, metrics and the status page.
   admin: 9410
@@ -31,6 +34,8 @@ resources:
 
 # Kubernetes does not allow changing these after installation.
 persistence:
+  # If false, the nodes have no volume and no log, as suits a cache. A restarted pod refills from the other replicas.
+  enabled: true
   # Allow about three times the memory limit, plus the writes of reply-window-ms.
   size: 2Gi
   # Empty selects the default class.
@@ -42,18 +47,20 @@ nodeIdFromName: true
 
 # Use the pod's topology.kubernetes.io/zone label as its site, so that a key's replicas go to different zones.
 # This has no effect unless the API server copies that label from the node (PodTopologyLabelsAdmission).
+# A site has at most 32 bytes. A pod that returns in another zone also moves the data of other pods.
 siteFromZone: true
 
 # Nodes that must see each other to found a new cluster. 0 means replicaCount, or a majority of wideArea.hosts.
 bootstrapExpect: 0
 
 security:
-  # A Secret with the entries cluster.key and admin.token. If empty, the chart generates one and keeps it across upgrades.
+  # A Secret with the entries cluster.key and admin.token, and backup.key for backup.enabled.
+  # If empty, the chart generates one and keeps it across upgrades.
   # Tools that render with `helm template`, such as Argo CD, need existingSecret: they would generate new keys each time.
   existingSecret: ""
   # A Secret with the entry client.key. If set, every client request must be authenticated with it.
   clientKeySecret: ""
-  # Addresses or CIDR networks that may send requests. Empty allows all.
+  # Addresses or CIDR networks that may send requests. Empty allows all. Include the pod network, for top, leave and backups.
   allowClients: []
   # Secrets to mount at /etc/violet/secrets/NAME, for settings such as tls-cert-file and memcached-auth-file.
   extraSecrets: []
@@ -73,6 +80,10 @@ settings:
 service:
   type: ClusterIP
   port: 4410
+  # Whether the port also carries TCP, which large values need: true, false or auto.
+  # To change this, or the port of a Service with TCP, delete the Service first.
+  # auto gives TCP to a new ClusterIP Service; some load balancers refuse two protocols. Set it yourself with Argo CD.
+  tcp: auto
   annotations: {}
   loadBalancerSourceRanges: []
 
@@ -81,10 +92,46 @@ service:
 memcached:
   enabled: false
   port: 11211
+  # Allow flush_all, which Django's cache.clear() sends. That needs admin-commands=open, which also lets every admitted native
+  # client stop a node, so security.clientKeySecret or networkPolicy must guard the native port.
+  allowFlush: false
+
+# Admits only this release's own pods and the peers listed here, such as {podSelector: {matchLabels: {app: shop}}}.
+# An empty list admits nobody. Egress is not restricted.
+networkPolicy:
+  enabled: false
+  # To ports.violet, over UDP and TCP.
+  clients: []
+  # To memcached.port.
+  memcachedClients: []
+  # To ports.admin. List Prometheus here.
+  monitoring: []
+
+# A CronJob that takes a snapshot with the read-only backup key; a dump if the nodes have settings.backups or no volume.
+backup:
+  enabled: false
+  # The PersistentVolumeClaim for the backups. It is yours, so that it outlives the release.
+  existingClaim: ""
+  schedule: "0 3 * * *"
+  timeZone: Etc/UTC
+  # After each successful backup, all but this many are deleted.
+  keep: 7
+  activeDeadlineSeconds: 21600
+  # Violet's image has no shell, so the Job copies /bin/busybox from this one. It must be statically linked.
+  shellImage: docker.io/library/busybox:1.37.0-musl
+  resources:
+    requests:
+      cpu: 250m
+    limits:
+      memory: 512Mi
+  # Only for `helm template`: the path of a backup in the claim, for which templates/restore-job.yaml renders a Job.
+  restore: ""
 
 podDisruptionBudget:
   enabled: true
   maxUnavailable: 1
+  # AlwaysAllow lets a drain remove unready pods even when the budget is spent, including one that is still catching up.
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 
 # Spreading of the StatefulSet's pods: Preferred, Required or Disabled.
 spread:
@@ -132,6 +179,9 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
+# Further volumes of the nodes' pods, such as a CSI secret store, and their mounts.
+extraVolumes: []
+extraVolumeMounts: []
 
 # Needs the Prometheus Operator's CRDs.
 serviceMonitor:
@@ -139,9 +189,17 @@ serviceMonitor:
   interval: 15s
   labels: {}
   # The endpoint's tlsConfig, which switches it to HTTPS. Needed with settings.admin-tls=require.
+  # With settings.tls-client-ca-file it must also have cert and keySecret.
   tlsConfig: {}
   # The name and key of a Secret entry with the token of settings.metrics-token-file. If empty, the admin token is used.
   credentials: {}
+
+# The rules of `violet print alerts`, restricted to this release's pods. Needs serviceMonitor.enabled.
+prometheusRule:
+  enabled: false
+  labels: {}
+  # Names of alerts to leave out.
+  disabled: []
 
 # Replaces the StatefulSet with a hostNetwork DaemonSet; see values-wide-area.yaml.
 wideArea:

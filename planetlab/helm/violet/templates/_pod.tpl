@@ -1,6 +1,7 @@
 {{/* The pod template of the StatefulSet and of the DaemonSet. Nothing in it may depend on replicaCount. */}}
 {{- define "violet.pod" -}}
 {{- $wide := .Values.wideArea.enabled -}}
+{{- $diskless := include "violet.diskless" . -}}
 {{- $scheme := empty (include "violet.adminTls" .) | ternary "" ", scheme: HTTPS" -}}
 metadata:
   labels:
@@ -57,7 +58,9 @@ spec:
         {{- toYaml .Values.securityContext | nindent 8 }}
       terminationMessagePolicy: FallbackToLogsOnError
       volumeMounts:
+        {{- if not $diskless }}
         - {name: data, mountPath: /var/lib/violet}
+        {{- end }}
         - {name: keys, mountPath: /etc/violet/keys, readOnly: true}
         {{- if .Values.security.clientKeySecret }}
         - {name: client-key, mountPath: /etc/violet/client, readOnly: true}
@@ -71,6 +74,9 @@ spec:
         - {name: config, mountPath: /etc/violet/config/violet.toml, subPathExpr: $(NODE_NAME).toml, readOnly: true}
         {{- else }}
         - {name: config, mountPath: /etc/violet/config, readOnly: true}
+        {{- end }}
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumes:
     - name: config
@@ -93,18 +99,21 @@ spec:
         secretName: {{ quote $name }}
         defaultMode: 288
     {{- end }}
-    {{- if and $wide .Values.wideArea.hostPath }}
+    {{- with .Values.extraVolumes }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- if and $wide (not $diskless) .Values.wideArea.hostPath }}
     - name: data
       hostPath:
         path: {{ .Values.wideArea.hostPath | quote }}
         type: Directory
-    {{- else if $wide }}
+    {{- else if and $wide (not $diskless) }}
     - name: data
       emptyDir: {}
     {{- end }}
 {{- end -}}
 
-{{/* What the server's pods share with the test client's. */}}
+{{/* What the server's pods share with those of the Jobs. */}}
 {{- define "violet.podBasics" -}}
 automountServiceAccountToken: false
 # Service links such as VIOLET_PORT would be read as settings.
@@ -132,8 +141,16 @@ tolerations:
 - --memcached={{ ternary "$(POD_IP)" "0.0.0.0" $wide }}:{{ .Values.memcached.port }}
 {{- end }}
 - --servers={{ include "violet.seeds" . }}
+{{- if (.Values.backup).enabled }}
+- --backup-key-file=/etc/violet/keys/backup.key
+{{- end }}
+{{- if include "violet.diskless" . }}
+{{- /* This overrides the image's VIOLET_DATA. */}}
+- --data=
+{{- else }}
 {{- /* The volume's root belongs to root and may hold lost+found, so the node creates its own directory. */}}
 - --data=/var/lib/violet/data
+{{- end }}
 {{- /* A process that exited after its leave would be restarted, and would join again. */}}
 - --after-leave=wait
 {{- if .Values.nodeIdFromName }}

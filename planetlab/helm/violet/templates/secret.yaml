@@ -10,7 +10,7 @@ metadata:
     {{- include "violet.labels" . | nindent 4 }}
 type: Opaque
 data:
-  {{- range list "cluster.key" "admin.token" }}
+  {{- range list "cluster.key" "admin.token" "backup.key" }}
   {{ . }}: {{ get $installed . | default (randAlphaNum 48 | b64enc) | quote }}
   {{- end }}
 {{- end }}

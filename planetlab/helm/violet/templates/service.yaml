@@ -21,9 +21,11 @@ spec:
   {{- end }}
   selector:
     {{- include "violet.selectorLabels" . | nindent 4 }}
-  # Violet's own port is UDP only: tools that use TCP connect to the members' own addresses.
   ports:
     - {name: violet-udp, port: {{ .Values.service.port }}, targetPort: violet-udp, protocol: UDP}
+    {{- if include "violet.serviceTcp" . }}
+    - {name: violet-tcp, port: {{ .Values.service.port }}, targetPort: violet-tcp, protocol: TCP}
+    {{- end }}
     {{- if (.Values.memcached).enabled }}
     - {name: memcached, port: {{ .Values.memcached.port }}, targetPort: memcached, protocol: TCP}
     {{- end }}

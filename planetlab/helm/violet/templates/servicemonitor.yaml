@@ -13,8 +13,7 @@ spec:
   # The headless Service, which also lists unready pods.
   selector:
     matchLabels:
-      app.kubernetes.io/name: violet
-      app.kubernetes.io/instance: {{ .Release.Name | quote }}
+      {{- include "violet.clusterLabels" . | nindent 6 }}
       app.kubernetes.io/component: members
   endpoints:
     - port: admin

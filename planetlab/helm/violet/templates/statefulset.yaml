@@ -18,6 +18,7 @@ spec:
       {{- include "violet.selectorLabels" . | nindent 6 }}
   template:
     {{- include "violet.pod" . | nindent 4 }}
+  {{- if not (include "violet.diskless" .) }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -31,4 +32,5 @@ spec:
         resources:
           requests:
             storage: {{ .Values.persistence.size }}
+  {{- end }}
 {{- end }}

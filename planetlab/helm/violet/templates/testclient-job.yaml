@@ -17,8 +17,7 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: violet
-        app.kubernetes.io/instance: {{ .Release.Name | quote }}
+        {{- include "violet.clusterLabels" . | nindent 8 }}
         app.kubernetes.io/component: testclient
     spec:
       {{- include "violet.podBasics" . | nindent 6 }}

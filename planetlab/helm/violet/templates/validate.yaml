@@ -1,5 +1,5 @@
 {{- /* Rules across several values, which values.schema.json could not report clearly. */ -}}
-{{- $nodes := ternary (len .Values.wideArea.hosts) (int .Values.replicaCount) .Values.wideArea.enabled -}}
+{{- $nodes := include "violet.nodes" . | int -}}
 {{- if and .Values.wideArea.enabled (not .Values.wideArea.hosts) -}}
 {{- fail "wideArea.hosts is empty; list the Kubernetes nodes with their sites, as in values-wide-area.yaml" -}}
 {{- end -}}
@@ -51,3 +51,55 @@
 {{- fail "the test client cannot pass verify-source; list its network and those of your clients in security.allowClients" -}}
 {{- end -}}
 {{- end -}}
+{{- if eq (int .Values.ports.violet) (int .Values.ports.admin) -}}
+{{- fail "ports.admin must differ from ports.violet" -}}
+{{- end -}}
+{{- $limitMib := include "violet.limitMib" . | int -}}
+{{- /* A full node's RSS is up to 8 MiB above memory-mib. NOTES.txt warns if only the socket buffers do not fit. */ -}}
+{{- if lt $limitMib (add (get $settings "memory-mib") 8) -}}
+{{- fail (printf "settings.memory-mib is %d, so a full node would exceed resources.limits.memory (%s) and be killed; remove the setting, or raise the limit to %dMi" (get $settings "memory-mib" | int) .Values.resources.limits.memory (add (get $settings "memory-mib") 42)) -}}
+{{- end -}}
+{{- if and (.Values.networkPolicy).enabled .Values.wideArea.enabled -}}
+{{- fail "a NetworkPolicy does not apply to the hostNetwork pods of wideArea; use a firewall on the hosts" -}}
+{{- end -}}
+{{- if and (.Values.prometheusRule).enabled (not .Values.serviceMonitor.enabled) -}}
+{{- fail "prometheusRule.enabled needs serviceMonitor.enabled, whose labels the rules select" -}}
+{{- end -}}
+{{- if (.Values.memcached).allowFlush -}}
+{{- if not .Values.memcached.enabled -}}
+{{- fail "memcached.allowFlush needs memcached.enabled" -}}
+{{- end -}}
+{{- if eq (get $settings "admin-commands") "off" -}}
+{{- fail "memcached.allowFlush opens administrative commands; remove settings.admin-commands=off" -}}
+{{- end -}}
+{{- if not (or .Values.security.clientKeySecret (.Values.networkPolicy).enabled) -}}
+{{- fail "memcached.allowFlush would let any native client stop the nodes; set security.clientKeySecret or networkPolicy.enabled" -}}
+{{- end -}}
+{{- end -}}
+{{- if and (.Values.backup).enabled (hasKey $settings "backup-key-file") -}}
+{{- fail "with backup.enabled the backup key is the entry backup.key of the release's Secret; remove settings.backup-key-file" -}}
+{{- end -}}
+{{- if and (or (.Values.backup).enabled (.Values.backup).restore) (not .Values.backup.existingClaim) -}}
+{{- fail "backup.existingClaim must name the PersistentVolumeClaim that holds the backups" -}}
+{{- end -}}
+{{- $volumes := list "data" "config" "keys" "client-key" -}}
+{{- range .Values.extraVolumes -}}
+{{- if or (has .name $volumes) (hasPrefix "extra-secret-" .name) -}}
+{{- fail (printf "extraVolumes: the name %s is taken" .name) -}}
+{{- end -}}
+{{- $volumes = append $volumes .name -}}
+{{- end -}}
+{{- range .Values.extraVolumeMounts -}}
+{{- if not (has .name $volumes) -}}
+{{- fail (printf "extraVolumeMounts: %s is not in extraVolumes" .name) -}}
+{{- end -}}
+{{- end -}}
+{{- /* All charts of a release share the map .Release, so each copy of this chart records its names there. */ -}}
+{{- range list (include "violet.name" . | printf "label %s") (include "violet.fullname" . | printf "name %s") -}}
+{{- if hasKey $.Release (print "violet " .) -}}
+{{- fail (printf "two dependencies on this chart have the %s; give each its own nameOverride" .) -}}
+{{- end -}}
+{{- $_ := set $.Release (print "violet " .) true -}}
+{{- end -}}
+{{- include "violet.checkMode" . -}}
+{{- include "violet.checkFiles" . -}}
