@@ -342,6 +342,7 @@ dist: ## Package static binaries in DIR/dist: archive, Debian package, container
 
 dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade
 	sh src/packaging/check.sh $(DIR)/dist $(DIST_PORT) $(OLD_DEB)
+	sh src/packaging/check-image.sh $(DIR)/dist $(DIST_PORT)
 
 .PHONY: dist-upgrade-check
 dist-upgrade-check: release = $(lastword $(RELEASE))

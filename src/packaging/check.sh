@@ -6,6 +6,7 @@ set -eu
 export LC_ALL=C
 
 packed=$(cd "$1" && pwd) port=$2 old=${3-}
+here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 # The process that runs, and the first one of a machine that it runs, with which all others there end.
 pid='' first=''
@@ -58,7 +59,10 @@ archive() {
 unit() {
   has systemd-analyze || { skip unit 'there is no systemd-analyze'; return; }
   sed "s|^ExecStart=|&$programs/|" "$work/archive/lib/systemd/system/violet.service" >"$work/violet.service"
-  systemd-analyze verify --man=no "$work/violet.service"
+  for name in violet-backup.service violet-backup.timer; do
+    sed "s|/usr/local/|$work/archive/|" "$work/archive/lib/systemd/system/$name" >"$work/$name"
+  done
+  systemd-analyze verify --man=no "$work/violet.service" "$work/violet-backup.service" "$work/violet-backup.timer"
   # Ten times the figure that it prints.
   security=$(systemd-analyze security --offline=true --threshold=20 --no-pager "$work/violet.service") ||
     { echo "$security"; exit 1; }
@@ -98,7 +102,7 @@ service() {
   if [ "$tries" -lt 60 ]; then
     if machine systemctl start violet && machine violet-client put greeting again &&
       machine systemctl restart violet && [ "$(machine violet-client get greeting)" = again ] &&
-      machine systemctl stop violet; then
+      machine sh -s "$port" <"$here/check-service.sh" && machine systemctl stop violet; then
       echo 'service: works'
     else
       machine journalctl --no-pager --unit violet

@@ -11,6 +11,8 @@ programs=$1 to=$2
 here=$(cd "$(dirname "$0")" && pwd)
 version=$("$programs/violet" --version)
 version=${version#violet }
+# The commit may follow the number.
+version=${version%% *}
 maintainer=${DEB_MAINTAINER:-The Violet authors <violet@example.org>}
 machine=$(uname -m)
 case $machine in
@@ -112,7 +114,7 @@ install_programs() {
   done
 }
 
-# tree PREFIX: everything at its place below /usr or /usr/local.
+# tree DIRECTORY PREFIX: everything at its place below PREFIX, which is /usr or /usr/local.
 tree() {
   mkdir -p "$1/bin" "$1/lib/systemd/system" "$1/lib/sysctl.d" "$1/share/man/man1" "$1/share/doc/violet" \
     "$1/share/bash-completion/completions" "$1/share/zsh/site-functions" "$1/share/fish/vendor_completions.d"
@@ -124,13 +126,16 @@ tree() {
     "$programs/$program" print completions fish >"$1/share/fish/vendor_completions.d/$program.fish"
   done
   "$programs/violet" print systemd >"$1/lib/systemd/system/violet.service"
+  install -D -m 755 "$here/backup/backup.sh" "$1/lib/violet/backup"
+  sed "s|/usr/lib/violet/|$2/lib/violet/|" "$here/backup/violet-backup.service" >"$1/lib/systemd/system/violet-backup.service"
+  install -m 644 "$here/backup/violet-backup.timer" "$1/lib/systemd/system/"
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
 }
 
 archive() {
   name=violet-$version-$machine-linux
-  tree "$stage/$name"
+  tree "$stage/$name" /usr/local
   cp "$here/../../LICENSE" "$stage/$name/"
   fill_in "$here/README.txt" >"$stage/$name/README"
   tar_of "$stage" 0 "$name" | gzip -9n >"$to/$name.tar.gz"
@@ -144,7 +149,7 @@ debian_documents() {
     echo 'The licences of the statically linked components are in /usr/share/doc/violet/NOTICES.'
   } >"$1/copyright"
   rm "$1/LICENSE"
-  printf 'violet (%s) unstable; urgency=medium\n\n  * See upgrades.md in this directory.\n\n -- %s  %s\n' \
+  printf 'violet (%s) unstable; urgency=medium\n\n  * See changelog.md and upgrades.md in this directory.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -u -R -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$1/changelog.gz"
 }
 
@@ -154,7 +159,7 @@ debian_package() {
     return
   fi
   root=$stage/deb
-  tree "$root/usr"
+  tree "$root/usr" /usr
   # Where Debian has them.
   mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
   mkdir -p "$root/etc/violet" "$root/usr/lib/violet" "$root/DEBIAN"

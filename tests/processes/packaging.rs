@@ -73,6 +73,41 @@ fn the_unit_waits_for_ready_and_confines_the_node() {
     assert!(settings.contains("data = \"/var/lib/violet\""), "{settings}");
 }
 
+#[test]
+fn the_unit_passes_on_every_secret_and_needs_only_the_cluster_key() {
+    let unit = printed(&["systemd"]);
+    let loaded: Vec<&str> = unit.lines().filter_map(|line| line.strip_prefix("LoadCredential=")).collect();
+    for entry in &loaded {
+        let (name, path) = entry.split_once(':').expect("NAME:PATH");
+        assert_eq!(path, format!("/etc/violet/{name}"));
+        let is_optional = unit.contains(&format!("\nSetCredential={name}:\\n\n"));
+        assert_eq!(is_optional, name != "cluster.key", "{name}");
+    }
+    // One for each setting that names a file of secrets. The CAs of clients are public.
+    let reference = repository_file("docs/reference/settings.md");
+    let settings = reference.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let secrets = settings.filter(|name| name.ends_with("-file") && *name != "tls-client-ca-file");
+    assert_eq!(loaded.len(), secrets.count());
+}
+
+fn repository_file(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path)
+}
+
+/// A chart cannot read files outside its directory.
+#[test]
+fn the_chart_has_current_copies_and_the_programs_version() {
+    let chart = "planetlab/helm/violet";
+    for (directory, name) in [("src/server/admin/print", "alerts.yml"), ("src/packaging/backup", "backup.sh")]
+    {
+        let (source, copy) = (format!("{directory}/{name}"), format!("{chart}/files/{name}"));
+        assert!(repository_file(&source) == repository_file(&copy), "run: cp {source} {copy}");
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    let versions = format!("\nversion: {version}\nappVersion: \"{version}\"\n");
+    assert!(repository_file(&format!("{chart}/Chart.yaml")).contains(&versions));
+}
+
 /// The notifications that a service manager receives.
 fn messages(manager: &UnixDatagram) -> impl Iterator<Item = String> {
     manager.set_read_timeout(Some(PATIENCE)).expect("a socket");
