@@ -7,7 +7,9 @@ use anyhow::Result;
 use violet_client::{Format, Status};
 
 use crate::batch;
+use crate::load::phase::format_name;
 use crate::load::{Ask, Call};
+use crate::watch;
 
 /// How long a sign of life may take, try by try.
 const LIFE_WAITS: [Duration; 3] =
@@ -15,6 +17,9 @@ const LIFE_WAITS: [Duration; 3] =
 
 /// How long one that was silent before is waited for: it may have come back.
 const AGAIN_WAITS: [Duration; 1] = [Duration::from_millis(250)];
+
+/// Health checks that look for an invalid reply. A sign-extended checksum spoils only every second one.
+const DIAGNOSIS_PROBES: usize = 32;
 
 /// As [`alive`], when it is known which were alive before.
 ///
@@ -52,6 +57,25 @@ fn alive_within(servers: &[SocketAddr], format: Format, waits: &[Duration]) -> R
     };
     batch::run(servers, format, waits, servers.len().max(1), next, on_end)?;
     Ok(alive)
+}
+
+/// Asks the servers that gave no sign of life again. If one sends invalid replies, returns a line with their defect.
+///
+/// # Errors
+/// Sockets that cannot be opened.
+pub fn invalid_reply_text(servers: &[SocketAddr], alive: &[bool], format: Format) -> Result<Option<String>> {
+    let suspects = (0..servers.len()).filter(|&server| !alive[server]);
+    let mut queue = suspects.cycle().take(DIAGNOSIS_PROBES.max(servers.len()));
+    let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::IsAlive }, ()));
+    let (mut first, clients) = (None, DIAGNOSIS_PROBES.max(servers.len()));
+    batch::run_observed(servers, format, &AGAIN_WAITS, clients, next, |(), _| {}, &mut |unmatched| {
+        first.get_or_insert_with(|| (unmatched.from, watch::diagnose(format, unmatched)));
+    })?;
+    Ok(first.map(|(from, reply)| {
+        let server = from.map_or("a server".to_owned(), |from| from.to_string());
+        let (format, defect) = (format_name(format), reply.defect);
+        format!("{server} sends invalid {format} replies: {defect}; 'violet-testclient check' shows one")
+    }))
 }
 
 /// What is wrong with a list whose servers do not all answer: one line that names them, and what to look at.

@@ -12,9 +12,9 @@ use crate::load::phase::format_name;
 use crate::machine;
 use crate::report::{Preamble, Progress};
 use crate::settings::CheckArguments;
-use crate::stages::{Needs, Outcome, Runner, STAGES, Stage};
+use crate::stages::{Grading, Needs, Outcome, Runner, STAGES, Stage};
 use crate::values::Random;
-use crate::watch::{self, Life, Suspect};
+use crate::watch::{self, BadReply, Life, Suspect};
 use violet_measure::wiping::Wiping;
 use violet_results::table::Table;
 
@@ -63,7 +63,29 @@ pub struct StageRecord {
     /// The requests that may have killed a server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     suspects: Vec<Suspect>,
+    /// The invalid reply that failed the stage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bad_reply: Option<Box<BadReply>>,
+    /// The grading plans that check its subject in this format; `None` for a stage that a plan runs.
+    #[serde(flatten)]
+    grade: Option<Grade>,
     seconds: f64,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Grade {
+    graded: bool,
+    graded_by: Vec<&'static str>,
+}
+
+impl StageRecord {
+    fn has_failed(&self) -> bool {
+        matches!(self.verdict, Verdict::Fail | Verdict::Undecided)
+    }
+
+    fn is_ungraded(&self) -> bool {
+        self.grade.as_ref().is_some_and(|grade| !grade.graded)
+    }
 }
 
 #[derive(Serialize)]
@@ -79,10 +101,10 @@ struct CheckRecord {
 ///
 /// # Errors
 /// Wrong usage, or servers whose access control refuses this host, in one sentence.
-pub fn run(arguments: &CheckArguments) -> Result<bool> {
+pub fn run(arguments: &CheckArguments, grading: &Grading) -> Result<bool> {
     let chosen = chosen_stages(arguments)?;
     if arguments.list {
-        print_list(&chosen);
+        print_list(&chosen, grading);
         return Ok(true);
     }
     let servers = arguments.common.servers()?;
@@ -95,14 +117,22 @@ pub fn run(arguments: &CheckArguments) -> Result<bool> {
     let formats = choose_formats(&cluster, &mut progress)?;
     cluster.format = formats[0];
     cluster.wiping = learn_wiping(&cluster)?;
-    let records = run_all(&mut Runner::default(), &mut cluster, &chosen, &formats, &mut |sign| match sign {
-        Sign::Begun(stage) => progress.show(&format!("{stage} …")),
-        Sign::Ended(record) => lines(record).iter().for_each(|line| progress.line(line)),
-    });
+    let records = run_all(
+        &mut Runner::default(),
+        &mut cluster,
+        &chosen,
+        &formats,
+        Some(grading),
+        &mut |sign| match sign {
+            Sign::Begun(stage) => progress.show(&format!("{stage} …")),
+            Sign::Ended(record) => lines(record).iter().for_each(|line| progress.line(line)),
+        },
+    );
     still_there(clean_up(&mut cluster, formats[0])?).iter().for_each(|text| progress.line(text));
-    progress.line(&format!("\n{}\n", table(&records, &formats).text()));
+    progress.line(&format!("\n{}\n", table(&records, &formats, grading).text()));
     progress.line(&totals(&records));
-    let failed = records.iter().any(|record| matches!(record.verdict, Verdict::Fail | Verdict::Undecided));
+    ungraded_failures(&records).iter().for_each(|text| progress.line(text));
+    let failed = records.iter().any(StageRecord::has_failed);
     if let Some(path) = &arguments.common.run.json {
         let load_average_at_end = machine::load_average();
         violet_results::result_file::write_json(
@@ -116,14 +146,12 @@ pub fn run(arguments: &CheckArguments) -> Result<bool> {
 /// The formats to check: the one given, or else those in which a server answers.
 fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Format>> {
     if let Some(format) = cluster.options.common.run.format.map(Format::from) {
-        is_spoken(cluster, format)?;
+        detect(cluster, format)?;
         return Ok(vec![format]);
     }
-    let mut formats = Vec::new();
+    let mut detected = Vec::new();
     for format in [Format::Protobuf, Format::Raw] {
-        if is_spoken(cluster, format)? {
-            formats.push(format);
-        }
+        detected.push((format, detect(cluster, format)?));
         // Silence in the second format may mean that its probe has killed the server.
         if !cluster.watch.confirm(&cluster.live()) {
             progress.line(&format!(
@@ -133,6 +161,13 @@ fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Form
             return Ok(vec![format]);
         }
     }
+    // A server of one format may answer the other with nonsense, so only the best evidence counts.
+    let best = detected.iter().map(|&(_, evidence)| evidence).max().filter(|&best| best != Evidence::None);
+    let formats: Vec<Format> = detected
+        .into_iter()
+        .filter(|&(_, evidence)| Some(evidence) == best)
+        .map(|(format, _)| format)
+        .collect();
     progress.line(&match formats[..] {
         [] => "formats: no server answers in protobuf or raw".to_owned(),
         [one] => format!("formats: detected {} only; use --format to override", format_name(one)),
@@ -141,11 +176,30 @@ fn choose_formats(cluster: &Cluster, progress: &mut Progress) -> Result<Vec<Form
     Ok(if formats.is_empty() { vec![Format::Protobuf, Format::Raw] } else { formats })
 }
 
-/// Whether any server answers in this format. A refusal by access control is an error.
-fn is_spoken(cluster: &Cluster, format: Format) -> Result<bool> {
+/// How strongly replies suggest that the servers speak a format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    None,
+    /// A reply that does not look like the format.
+    AnyReply,
+    /// An invalid raw reply. The format has too little structure to be sure.
+    Plausible,
+    /// A valid reply, or a protobuf envelope with a defect.
+    Certain,
+}
+
+/// Probes the servers in one format. A refusal by access control is an error.
+fn detect(cluster: &Cluster, format: Format) -> Result<Evidence> {
     let lives = cluster.watch.probe(&cluster.live(), format, DETECTION_PATIENCE)?;
-    let is_spoken = lives.iter().any(|life| matches!(life, Life::Answers(_)));
-    watch::refusal(cluster.servers.iter().copied().zip(lives)).map_or(Ok(is_spoken), |why| Err(anyhow!(why)))
+    let evidence = lives.iter().map(|life| match life {
+        Life::Answers(_) => Evidence::Certain,
+        Life::Garbles(reply) if !reply.is_in_format => Evidence::AnyReply,
+        Life::Garbles(_) if format == Format::Raw => Evidence::Plausible,
+        Life::Garbles(_) => Evidence::Certain,
+        Life::Silent | Life::Closed { .. } => Evidence::None,
+    });
+    let evidence = evidence.max().unwrap_or(Evidence::None);
+    watch::refusal(cluster.servers.iter().copied().zip(lives)).map_or(Ok(evidence), |why| Err(anyhow!(why)))
 }
 
 /// Finds out whether the servers may be wiped.
@@ -175,7 +229,8 @@ fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize> {
 
 /// What to say of a run's own keys that were not removed.
 pub fn still_there(left: usize) -> Option<String> {
-    (0 < left).then(|| format!("{left} test keys may remain on the servers: their REMOVEs got no reply"))
+    (0 < left)
+        .then(|| format!("{left} test keys may remain on the servers: their REMOVEs got no valid reply"))
 }
 
 fn chosen_stages(arguments: &CheckArguments) -> Result<Vec<&'static Stage>> {
@@ -186,8 +241,8 @@ fn chosen_stages(arguments: &CheckArguments) -> Result<Vec<&'static Stage>> {
     Ok(STAGES.iter().filter(|stage| wanted.is_empty() || wanted.contains(&stage.name)).collect())
 }
 
-fn print_list(stages: &[&Stage]) {
-    let mut table = Table::new(&["stage", "needs", "shows that"], 3);
+fn print_list(stages: &[&Stage], grading: &Grading) {
+    let mut table = Table::new(&["stage", "needs", "shows that", "graded in"], 4);
     for stage in stages {
         let needs = match (stage.needs, stage.only) {
             (Needs::Nothing, None) => "",
@@ -196,7 +251,8 @@ fn print_list(stages: &[&Stage]) {
             (Needs::Suspend, _) => "--suspend",
             (Needs::Destructive, _) => "--destructive",
         };
-        table.row(vec![stage.name.to_owned(), needs.to_owned(), stage.about.to_owned()]);
+        let years = grading.years(stage.name, &[Format::Raw, Format::Protobuf]);
+        table.row(vec![stage.name.to_owned(), needs.to_owned(), stage.about.to_owned(), years]);
     }
     println!("{}", table.text());
 }
@@ -215,6 +271,7 @@ pub fn run_all(
     cluster: &mut Cluster,
     chosen: &[&'static Stage],
     formats: &[Format],
+    grading: Option<&Grading>,
     tell: &mut dyn FnMut(Sign<'_>),
 ) -> Vec<StageRecord> {
     let mut records = Vec::new();
@@ -229,9 +286,17 @@ pub fn run_all(
         tell(Sign::Begun(format!("{} {}", format_name(format), stage.name)));
         let started = Instant::now();
         let outcome = runner.run(cluster, stage);
-        let record = record(stage, format, outcome, std::mem::take(&mut cluster.notes), started);
+        let mut record = record(stage, format, outcome, std::mem::take(&mut cluster.notes), started);
+        record.grade = grading.map(|grading| {
+            let graded_by = grading.plans(stage.name, &[format]);
+            Grade { graded: !graded_by.is_empty(), graded_by }
+        });
         tell(Sign::Ended(&record));
+        let is_last = cluster.options.fail_fast && record.has_failed();
         records.push(record);
+        if is_last {
+            break;
+        }
     }
     records
 }
@@ -243,9 +308,13 @@ fn record(
     notes: Vec<String>,
     started: Instant,
 ) -> StageRecord {
+    let mut bad_reply = None;
     let (verdict, reason) = match finding {
         None => (Verdict::Pass, None),
         Some(Finding::Fail(text)) => (Verdict::Fail, Some(text)),
+        Some(Finding::BadReply(what, reply)) => {
+            (Verdict::Fail, Some(format!("{what}: {}", bad_reply.insert(reply).text())))
+        }
         Some(Finding::Undecided(text)) => (Verdict::Undecided, Some(text)),
         Some(Finding::Skip(text)) => (Verdict::Skipped, Some(text)),
     };
@@ -257,6 +326,8 @@ fn record(
         reason,
         notes,
         suspects,
+        bad_reply,
+        grade: None,
         seconds: started.elapsed().as_secs_f64(),
     }
 }
@@ -268,21 +339,24 @@ pub fn lines(record: &StageRecord) -> Vec<String> {
         (Verdict::Skipped, Some(reason)) => format!("({reason})"),
         _ => format!("{seconds:.2} s"),
     };
-    let mut lines = vec![format!("{:<9} {format:<8} {stage:<20} {reason}", verdict.word())];
+    let mark = if record.is_ungraded() { " [not graded]" } else { "" };
+    let mut lines = vec![format!("{:<9} {format:<8} {stage:<20} {reason}{mark}", verdict.word())];
     if let (Verdict::Fail | Verdict::Undecided, Some(reason)) = (verdict, &record.reason) {
         lines.extend(reason.lines().map(|line| format!("          {line}")));
     }
-    lines.extend(record.notes.iter().map(|note| format!("          note: {note}")));
+    for note in &record.notes {
+        lines.extend(format!("note: {note}").lines().map(|line| format!("          {line}")));
+    }
     lines
 }
 
 /// A row per stage, a column per format.
-fn table(records: &[StageRecord], formats: &[Format]) -> Table {
+fn table(records: &[StageRecord], formats: &[Format], grading: &Grading) -> Table {
     let names: Vec<&str> = formats.iter().map(|&format| format_name(format)).collect();
     let mut headings = vec!["stage"];
     headings.extend(&names);
-    headings.push("s");
-    let mut table = Table::new(&headings, 1 + names.len());
+    headings.extend(["s", "graded in"]);
+    let mut table = Table::new(&headings, 1 + names.len()).with_words_last();
     for stage in STAGES {
         let of_stage = || records.iter().filter(|record| record.stage == stage.name);
         if of_stage().next().is_none() {
@@ -294,9 +368,17 @@ fn table(records: &[StageRecord], formats: &[Format]) -> Table {
             record.map_or("-", |record| record.verdict.word()).to_owned()
         }));
         row.push(format!("{:.1}", of_stage().map(|record| record.seconds).sum::<f64>()));
+        row.push(grading.years(stage.name, formats));
         table.row(row);
     }
     table
+}
+
+/// Names the stages that did not pass and that no grading plan checks.
+fn ungraded_failures(records: &[StageRecord]) -> Option<String> {
+    let failures = records.iter().filter(|record| record.has_failed() && record.is_ungraded());
+    let names: Vec<String> = failures.map(|record| format!("{} ({})", record.stage, record.format)).collect();
+    (!names.is_empty()).then(|| format!("no grading plan checks {}", names.join(", ")))
 }
 
 fn totals(records: &[StageRecord]) -> String {

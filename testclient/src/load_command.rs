@@ -179,8 +179,12 @@ pub fn run(arguments: &LoadArguments) -> Result<bool> {
     };
     watch::check_access(&servers, format)?;
     let alive = alive::alive(&servers, format)?;
-    let silence = alive::silence_text(&servers, &alive, format);
+    let invalid = alive::invalid_reply_text(&servers, &alive, format)?;
+    let silence = invalid.clone().or_else(|| alive::silence_text(&servers, &alive, format));
     if !alive.contains(&true) {
+        if let Some(invalid) = invalid {
+            bail!(invalid);
+        }
         bail!("{}; start them, or correct the list", silence.unwrap_or_default());
     }
     let preamble = Preamble::new(seed, &servers);

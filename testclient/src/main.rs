@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         Err(error) => return usage::end("violet-testclient", &error),
     };
     let result = match arguments.command {
-        Command::Check(arguments) => check_command::run(&arguments),
+        Command::Check(arguments) => check_command::run(&arguments, &plan::grading()),
         Command::Grid(arguments) => grid_command::run(&arguments),
         Command::Load(arguments) => load_command::run(&arguments),
         Command::Endure(arguments) => endure::run(&arguments),

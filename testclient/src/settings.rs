@@ -70,9 +70,12 @@ pub struct CheckArguments {
     /// Runs only these stages, comma separated. Some also need --suspend or --destructive.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub stages: Vec<String>,
-    /// Lists the stages and exits.
+    /// Lists the stages, with the years in which the course grades them, and exits.
     #[arg(long)]
     pub list: bool,
+    /// Stops after the first stage that fails or is undecided.
+    #[arg(long)]
+    pub fail_fast: bool,
     /// Whether others' keys may go.
     #[command(flatten)]
     pub wiping: WipeArguments,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use violet_client::{Format, Key, Refusal, Status};
 
 use crate::access;
-use crate::load::{self, Ask, Call, End, Plan, Signals, Verdict, Workload};
+use crate::load::{self, Ask, Call, End, Plan, Signals, Unmatched, Verdict, Workload};
 use crate::tally::Tally;
 use crate::values::Random;
 
@@ -19,14 +19,15 @@ const OVERLOAD_RESTARTS_MAX: u32 = 10;
 const REMOVES: usize = 64;
 
 /// Draws calls from one source until it is dry.
-struct Batch<N, E, W> {
+struct Batch<'a, N, E, W> {
     next: N,
     on_end: E,
+    on_unmatched: &'a mut dyn FnMut(Unmatched<'_>),
     /// What the source calls each call that is under way.
     under_way: Vec<Option<W>>,
 }
 
-impl<N, E, W> Workload for Batch<N, E, W>
+impl<N, E, W> Workload for Batch<'_, N, E, W>
 where
     N: FnMut(&mut Vec<u8>) -> Option<(Call, W)>,
     E: FnMut(W, End<'_>),
@@ -43,6 +44,10 @@ where
         }
         end.verdict()
     }
+
+    fn on_unmatched(&mut self, unmatched: Unmatched<'_>) {
+        (self.on_unmatched)(unmatched);
+    }
 }
 
 /// Makes all calls that `next` yields, `clients` at a time, and hands each one's end to `on_end` with what `next` has
@@ -58,6 +63,22 @@ pub fn run<W>(
     next: impl FnMut(&mut Vec<u8>) -> Option<(Call, W)>,
     on_end: impl FnMut(W, End<'_>),
 ) -> Result<Tally> {
+    run_observed(servers, format, waits, clients, next, on_end, &mut |_| {})
+}
+
+/// As [`run`], and reports each datagram that answers no call.
+///
+/// # Errors
+/// Sockets that cannot be opened.
+pub fn run_observed<W>(
+    servers: &[SocketAddr],
+    format: Format,
+    waits: &[Duration],
+    clients: usize,
+    next: impl FnMut(&mut Vec<u8>) -> Option<(Call, W)>,
+    on_end: impl FnMut(W, End<'_>),
+    on_unmatched: &mut dyn FnMut(Unmatched<'_>),
+) -> Result<Tally> {
     let plan = Plan {
         servers: servers.to_vec(),
         format,
@@ -69,7 +90,7 @@ pub fn run<W>(
         redraw_server: false,
         seed: 0,
     };
-    let mut batch = Batch { next, on_end, under_way: (0..clients).map(|_| None).collect() };
+    let mut batch = Batch { next, on_end, on_unmatched, under_way: (0..clients).map(|_| None).collect() };
     load::run(&plan, &mut batch, &Signals::default()).context("cannot send requests")
 }
 
@@ -134,6 +155,13 @@ pub fn failure_text(status: Option<Status>) -> String {
     }
 }
 
+/// How long each attempt of a WIPEOUT waits. The 2016 graders add an attempt, because wiping can take a while.
+pub fn wipe_waits(format: Format) -> Vec<Duration> {
+    let mut waits = crate::load::course_policy(format).waits;
+    waits.push(Duration::from_secs(4));
+    waits
+}
+
 /// As [`wipe_out`], with the status of each failure, or `None` for a timeout.
 ///
 /// # Errors
@@ -143,15 +171,12 @@ pub fn failed_wipes(
     chosen: &[usize],
     format: Format,
 ) -> Result<Vec<(usize, Option<Status>)>> {
-    // The 2016 graders give this command a fourth attempt; a wipe-out can take a while.
-    let mut waits = crate::load::course_policy(format).waits;
-    waits.push(Duration::from_secs(4));
     let mut queue = chosen.iter();
     let mut failed = Vec::new();
     run(
         servers,
         format,
-        &waits,
+        &wipe_waits(format),
         chosen.len().max(1),
         |_| queue.next().map(|&server| (Call { server, ask: Ask::Wipeout }, server)),
         |server, end| match end.status() {

@@ -17,6 +17,27 @@ pub enum Field<'a> {
     Fixed32(u64, u32),
 }
 
+impl Field<'_> {
+    /// Its number in the schema.
+    pub fn number(&self) -> u64 {
+        let (Self::Varint(number, _)
+        | Self::Bytes(number, _)
+        | Self::Fixed64(number, _)
+        | Self::Fixed32(number, _)) = *self;
+        number
+    }
+
+    /// The low three bits of its tag.
+    pub fn wire_type(&self) -> u8 {
+        match self {
+            Self::Varint(..) => 0,
+            Self::Fixed64(..) => 1,
+            Self::Bytes(..) => 2,
+            Self::Fixed32(..) => 5,
+        }
+    }
+}
+
 /// Appends fields in the given order.
 pub fn push_fields(out: &mut Vec<u8>, fields: &[Field<'_>]) {
     for field in fields {
@@ -84,21 +105,38 @@ pub fn is_readable_by_proto2(datagram: &[u8]) -> bool {
 pub fn has_field(mut message: &[u8], wanted: u64) -> Option<bool> {
     let mut found = false;
     while !message.is_empty() {
-        let tag = take_varint(&mut message)?;
-        found |= tag >> 3 == wanted;
-        let skip = match tag & 7 {
-            0 => {
-                take_varint(&mut message)?;
-                0
-            }
-            1 => 8,
-            2 => usize::try_from(take_varint(&mut message)?).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        message = message.get(skip..)?;
+        found |= take_field(&mut message)?.number() == wanted;
     }
     Some(found)
+}
+
+/// The fields at the start of a message, and the bytes from the first one that cannot be read.
+pub fn read_fields(mut message: &[u8]) -> (Vec<Field<'_>>, &[u8]) {
+    let mut fields = Vec::new();
+    loop {
+        let mut rest = message;
+        match take_field(&mut rest) {
+            Some(field) if field.number() != 0 => fields.push(field),
+            _ => return (fields, message),
+        }
+        message = rest;
+    }
+}
+
+#[inline]
+fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
+    let tag = take_varint(message)?;
+    let number = tag >> 3;
+    Some(match tag & 7 {
+        0 => Field::Varint(number, take_varint(message)?),
+        1 => Field::Fixed64(number, u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?)),
+        2 => {
+            let length = usize::try_from(take_varint(message)?).ok()?;
+            Field::Bytes(number, message.split_off(..length)?)
+        }
+        5 => Field::Fixed32(number, u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?)),
+        _ => return None,
+    })
 }
 
 fn take_varint(message: &mut &[u8]) -> Option<u64> {

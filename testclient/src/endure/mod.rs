@@ -435,6 +435,9 @@ impl Record {
         let (verdict, reason) = match finding {
             None => (Verdict::Kept, None),
             Some(Finding::Fail(text)) => (Verdict::Broken, Some(text)),
+            Some(Finding::BadReply(what, reply)) => {
+                (Verdict::Broken, Some(format!("{what}: {}", reply.text())))
+            }
             Some(Finding::Undecided(text)) => (Verdict::Undecided, Some(text)),
             Some(Finding::Skip(text)) => (Verdict::Skipped, Some(text)),
         };

@@ -23,6 +23,7 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
         },
         stages: Vec::new(),
         list: false,
+        fail_fast: false,
         wiping: WipeArguments { wipe: true },
         destructive: true,
         suspend: true,
@@ -44,14 +45,21 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
             outcome = Err(anyhow!("before stage {}", stage.name));
             break;
         }
-        check_command::run_all(&mut runner, &mut cluster, &[stage], &[format], &mut |sign| match sign {
-            Sign::Begun(stage) => tell(Checked::Begun { stage }),
-            // A stage that does not apply here is told, but it is nothing that was checked.
-            Sign::Ended(record) => tell(Checked::Ended {
-                check: (record.verdict != Verdict::Skipped).then(|| check(record)),
-                lines: check_command::lines(record),
-            }),
-        });
+        check_command::run_all(
+            &mut runner,
+            &mut cluster,
+            &[stage],
+            &[format],
+            None,
+            &mut |sign| match sign {
+                Sign::Begun(stage) => tell(Checked::Begun { stage }),
+                // A stage that does not apply here is told, but it is nothing that was checked.
+                Sign::Ended(record) => tell(Checked::Ended {
+                    check: (record.verdict != Verdict::Skipped).then(|| check(record)),
+                    lines: check_command::lines(record),
+                }),
+            },
+        );
     }
     if order.removes_keys {
         cluster.remove_written()?;

@@ -9,15 +9,19 @@ use violet_results::result::Check;
 
 /// Runs stages. Those that do harm belong to other steps.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<()> {
-    let chosen: Vec<&'static Stage> = STAGES
+    run_stages(course, step, &chosen(kind), 1)
+}
+
+/// The stages of a step, in the order in which they run.
+pub fn chosen(kind: &step::Conformance) -> Vec<&'static Stage> {
+    STAGES
         .iter()
         .filter(|stage| match kind.stages.is_empty() {
             true => stage.needs == Needs::Nothing,
             false => kind.stages.iter().any(|name| name == stage.name),
         })
         .filter(|stage| !kind.without.iter().any(|name| name == stage.name))
-        .collect();
-    run_stages(course, step, &chosen, 1)
+        .collect()
 }
 
 /// Fills the cluster until it says that it is full, and looks what still works then.

@@ -266,6 +266,8 @@ impl<'a> Course<'a> {
         if alive != self.alive
             && let Some(text) = alive::silence_text(&servers, &alive, format)
         {
+            let invalid = alive::invalid_reply_text(&servers, &alive, format)?;
+            let text = invalid.clone().unwrap_or(text);
             self.say(&text);
             let name =
                 if self.alive.is_empty() { "all listed servers answer" } else { "all servers still answer" };
@@ -277,7 +279,7 @@ impl<'a> Course<'a> {
                     bail!("{text}; they use the other wire format, so pass --set format={word}");
                 }
                 self.alive = alive;
-                bail!("{text}; start them, or correct the list");
+                bail!(invalid.unwrap_or_else(|| format!("{text}; start them, or correct the list")));
             }
             self.say("continuing with the remaining servers");
         }

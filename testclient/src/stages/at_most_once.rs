@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use violet_client::{Key, Operation, Status, Value};
 
 use super::keys;
-use crate::cluster::{Cluster, Finding, Packet, StageResult, fail};
+use crate::cluster::{Cluster, Finding, Packet, StageResult, fail, precondition};
 use crate::load::course_policy;
 use crate::values::Sizes;
 
@@ -89,7 +89,7 @@ pub fn other_server(cluster: &mut Cluster) -> StageResult {
 fn at_once(cluster: &mut Cluster, way: Way) -> StageResult {
     for _ in 0..ROUNDS {
         for case in CASES {
-            prepare(cluster, case, way)?.finish(cluster, "immediately")?;
+            precondition("remove", prepare(cluster, case, way))?.finish(cluster, "immediately")?;
         }
     }
     Ok(())
@@ -108,7 +108,7 @@ pub fn after_many_puts(cluster: &mut Cluster) -> StageResult {
     let started = Instant::now();
     let others = keys::fresh(cluster, PUTS_BETWEEN, Sizes::UpTo(100));
     let live = cluster.live();
-    keys::put_all(cluster, &others, &live)?;
+    precondition("storage", keys::put_all(cluster, &others, &live))?;
     let took = started.elapsed();
     if WINDOW <= took {
         let seconds = took.as_secs_f64();
@@ -127,7 +127,7 @@ fn prepare_all(cluster: &mut Cluster) -> Result<Vec<Prepared>, Finding> {
         ways.push(Way::OtherServer);
     }
     let pairs = CASES.into_iter().flat_map(|case| ways.iter().map(move |&way| (case, way)));
-    pairs.map(|(case, way)| prepare(cluster, case, way)).collect()
+    precondition("remove", pairs.map(|(case, way)| prepare(cluster, case, way)).collect())
 }
 
 /// Everything up to the repetition.
@@ -158,16 +158,16 @@ fn prepare(cluster: &mut Cluster, case: Case, way: Way) -> Result<Prepared, Find
         let via = cluster.any();
         cluster.expect(via, operation, Status::Success)?;
     }
-    // Otherwise a lost write would later be blamed on the retry.
-    if let Some(value) = value_after {
-        cluster.get(server, key, value, 1)?;
-    }
     Ok(Prepared { case, way, key, socket, server, packet, status, value_after })
 }
 
 impl Prepared {
     /// The repetition, and what must be there after it.
     fn finish(self, cluster: &mut Cluster, when: &str) -> StageResult {
+        // Otherwise a lost write would be blamed on the retry.
+        if let Some(value) = self.value_after {
+            precondition("storage", cluster.get(self.server, self.key, value, 1))?;
+        }
         let new_socket = cluster.socket()?;
         let (socket, server) = match self.way {
             Way::SameSocket => (&self.socket, self.server),
@@ -194,7 +194,7 @@ pub fn racing(cluster: &mut Cluster) -> StageResult {
     for round in 0..RACES {
         let key = cluster.fresh_key();
         let via = cluster.any();
-        cluster.put(via, key, b"once", 1)?;
+        precondition("basics-random", cluster.put(via, key, b"once", 1))?;
         let packet = cluster.packet(Operation::Remove { key });
         let first = cluster.any();
         let second = if round % 2 == 0 { first } else { cluster.any_but(first).unwrap_or(first) };
@@ -227,7 +227,7 @@ pub fn id_reuse(cluster: &mut Cluster) -> StageResult {
         let via = cluster.any();
         let begun = Instant::now();
         let reply = cluster.deliver(&socket, via, &one)?;
-        cluster.insist(&one.what, via, &reply, Status::Success)?;
+        precondition("basics-random", cluster.insist(&one.what, via, &reply, Status::Success))?;
         if sent_again_after <= begun.elapsed() {
             // A second answer to it may be on its way, and would pass for one to the other request.
             continue;
@@ -236,12 +236,10 @@ pub fn id_reuse(cluster: &mut Cluster) -> StageResult {
         let reply = cluster.deliver(&socket, via, &two)?;
         cluster.insist(&two.what, via, &reply, Status::Success)?;
         let via = cluster.any();
-        cluster.get(via, first, b"one", 1)?;
-        if let Err(Finding::Fail(text)) = cluster.get(via, second, b"two", 1) {
-            return fail(format!(
-                "a PUT that reused another PUT's request id was acknowledged but not executed: {text}"
-            ));
-        }
+        precondition("storage", cluster.get(via, first, b"one", 1))?;
+        cluster.get(via, second, b"two", 1).map_err(|finding| {
+            finding.during("a PUT that reused another PUT's request id was acknowledged but not executed")
+        })?;
     }
     if tried == 0 {
         return Err(Finding::Undecided("no PUT was answered on the first attempt".to_owned()));

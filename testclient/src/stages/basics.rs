@@ -2,18 +2,43 @@
 
 use violet_client::{Format, Operation, Status};
 
-use crate::cluster::{Cluster, StageResult};
+use crate::cluster::{Cluster, Finding, StageResult};
+use crate::raw_datagram::replace_id;
+use crate::watch::has_high_checksum;
 
 /// Rounds through random servers, so that front end and owner are often different servers.
 const RANDOM_ROUNDS: usize = 8;
 
-/// Every server answers.
+/// Every server answers. In protobuf, it is asked with a checksum below 2^31 and with one above. The checksums of two
+/// plain replies then lie on both sides too, so signed arithmetic fails here and not at random in a later stage.
 pub fn alive(cluster: &mut Cluster) -> StageResult {
-    cluster.live().into_iter().try_for_each(|server| cluster.alive(server))
+    for server in cluster.live() {
+        health_check(cluster, server, false)?;
+        if cluster.format == Format::Protobuf {
+            health_check(cluster, server, true).map_err(|finding| match finding {
+                Finding::Undecided(text) => Finding::Undecided(format!(
+                    "{text}\nits checksum has bit 31 set; does the server compare checksums as signed 32-bit numbers?"
+                )),
+                other => other,
+            })?;
+        }
+    }
+    Ok(())
 }
 
-/// Value lengths of the graders; the raw generation also has 15,000 (2015), which 2016 servers refuse.
-const SIZES: [usize; 4] = [8, 32, 2_048, 10_000];
+fn health_check(cluster: &mut Cluster, server: usize, is_checksum_high: bool) -> StageResult {
+    let mut packet = cluster.packet(cluster.alive_operation());
+    // Drawing whole IDs would use up a varying number of the seed's random numbers.
+    while has_high_checksum(&packet.bytes) != is_checksum_high {
+        packet.id.0[1] = packet.id.0[1].wrapping_add(1);
+        replace_id(cluster.format, packet.id, &mut packet.bytes);
+    }
+    cluster.expect_packet(server, packet, cluster.alive_status()).map(drop)
+}
+
+/// Value lengths of the graders; the raw generation also has 15,000 (2015), which 2016 servers refuse. The length 200
+/// is negative as a signed byte.
+const SIZES: [usize; 5] = [8, 32, 200, 2_048, 10_000];
 
 /// PUT GET REMOVE GET through the first server.
 pub fn through_first(cluster: &mut Cluster) -> StageResult {
@@ -43,7 +68,7 @@ fn put_get_remove_get(
     let via = draw(cluster);
     cluster.remove(via, key)?;
     let via = draw(cluster);
-    cluster.get_nothing(via, key)
+    cluster.get_nothing(via, key).map_err(|finding| finding.during("after REMOVE"))
 }
 
 /// Any version comes back, also smaller than the one before, and the latest PUT wins.
@@ -56,7 +81,9 @@ pub fn versions(cluster: &mut Cluster) -> StageResult {
         let via = cluster.any();
         cluster.put(via, key, &value, version)?;
         let via = cluster.any();
-        cluster.get(via, key, &value, version)?;
+        let circumstances =
+            format!("after a PUT with version {version}, which must win because it is the latest");
+        cluster.get(via, key, &value, version).map_err(|finding| finding.during(&circumstances))?;
     }
     Ok(())
 }
@@ -69,7 +96,9 @@ pub fn overwrite(cluster: &mut Cluster) -> StageResult {
         let via = cluster.any();
         cluster.put(via, key, &value, version)?;
         let via = cluster.any();
-        cluster.get(via, key, &value, version)?;
+        cluster
+            .get(via, key, &value, version)
+            .map_err(|finding| finding.during("after overwriting a key"))?;
     }
     Ok(())
 }
@@ -78,7 +107,9 @@ pub fn overwrite(cluster: &mut Cluster) -> StageResult {
 pub fn remove(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let via = cluster.any();
-    cluster.expect(via, Operation::Remove { key }, Status::NoSuchKey)?;
+    cluster
+        .expect(via, Operation::Remove { key }, Status::NoSuchKey)
+        .map_err(|finding| finding.during("the key was never written"))?;
     for round in 0..3 {
         let value = cluster.random.bytes(40);
         let via = cluster.any();

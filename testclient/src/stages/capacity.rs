@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use violet_client::{Key, Operation, Status, Value};
 
-use super::keys;
 use super::wipeout::wipe_all;
-use crate::cluster::{Cluster, Finding, StageResult, fail};
+use super::{keys, storage};
+use crate::cluster::{Cluster, Finding, StageResult, fail, precondition};
 use crate::judge::writes::{self, Via};
 use crate::judge::{Asked, Judge, Observations, OperationKind};
 use crate::load::course_policy;
@@ -80,11 +80,11 @@ fn mebibytes(bytes: u64) -> String {
 
 /// The whole story.
 pub fn capacity(cluster: &mut Cluster) -> StageResult {
-    wipe_all(cluster)?;
+    precondition("wipeout", wipe_all(cluster))?;
     let count = (cluster.options.capacity_mib << 20) / VALUE_BYTES as u64;
     let small = keys::fresh(cluster, SMALL, Sizes::Fixed(SMALL_BYTES));
     let live = cluster.live();
-    keys::put_all(cluster, &small, &live)?;
+    storage::prepare(cluster, &small, &live)?;
     let large = keys::fresh(cluster, count, Sizes::Fixed(VALUE_BYTES));
     let filling = fill(cluster, &large)?;
     let outcome = check_full(cluster, &large, &filling, &small);

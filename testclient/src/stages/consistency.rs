@@ -6,10 +6,10 @@ use std::time::Duration;
 use violet_client::{Format, Status};
 
 use super::{keys, wipeout};
-use crate::cluster::{Cluster, Finding, StageResult};
+use crate::cluster::{Cluster, Finding, StageResult, precondition};
 use crate::judge::{Asked, Judge, Observations, OperationKind};
 use crate::load::course_policy;
-use crate::load::{self, Ask, Call, End, Plan, Signals, Verdict, Workload};
+use crate::load::{self, Ask, Call, End, Plan, Signals, Unmatched, Verdict, Workload};
 use crate::tally::Tally;
 use crate::values::{Random, Sizes};
 use crate::watch::{Ticket, Watch};
@@ -41,7 +41,7 @@ fn plan(cluster: &mut Cluster, clients: usize, window: Option<Duration>) -> Plan
     }
 }
 
-/// A workload whose requests are recorded, and which ends when a server dies.
+/// A workload whose requests are recorded, and which ends once a death or invalid replies decide the stage.
 struct Watched<'a> {
     workload: &'a mut dyn Workload,
     watch: &'a Watch,
@@ -51,7 +51,7 @@ struct Watched<'a> {
 
 impl Workload for Watched<'_> {
     fn next(&mut self, client: usize, value: &mut Vec<u8>) -> Option<Call> {
-        if self.watch.has_deaths() {
+        if self.watch.is_decided() {
             return None;
         }
         let call = self.workload.next(client, value)?;
@@ -64,6 +64,10 @@ impl Workload for Watched<'_> {
             self.watch.ended(ticket, &end);
         }
         self.workload.on_end(client, end)
+    }
+
+    fn on_unmatched(&mut self, unmatched: Unmatched<'_>) {
+        self.watch.unmatched(self.format, unmatched);
     }
 }
 
@@ -227,7 +231,7 @@ impl Workload for Fight {
 /// Clients that write and read their own keys against clients that remove and wipe them.
 pub fn crash_test(cluster: &mut Cluster) -> StageResult {
     // Skips the stage if the servers refuse WIPEOUT.
-    wipeout::wipe_all(cluster)?;
+    precondition("wipeout", wipeout::wipe_all(cluster))?;
     let count = WRITERS as u64 * KEYS_PER_WRITER;
     let judge = keys::fresh(cluster, count, Sizes::UpTo(1_000));
     let plan = plan(cluster, WRITERS + DESTROYERS, Some(FIGHT));

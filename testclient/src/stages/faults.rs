@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{identity, keys};
-use crate::cluster::{Cluster, Finding, StageResult, fail};
+use super::{identity, keys, storage};
+use crate::cluster::{Cluster, Finding, StageResult, fail, precondition};
 use crate::judge::Judge;
 use crate::judge::traffic::{Kind, Traffic};
 use crate::load::Plan;
@@ -32,7 +32,7 @@ const READS_AFTER_RESUME: Duration = Duration::from_secs(3);
 /// Keys that were written through these servers.
 fn written_keys(cluster: &mut Cluster, via: &[usize]) -> Result<Arc<Judge>, Finding> {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(1_000));
-    keys::put_all(cluster, &judge, via)?;
+    storage::prepare(cluster, &judge, via)?;
     Ok(Arc::new(judge))
 }
 
@@ -187,7 +187,7 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
         return Err(Finding::Skip("works only on loopback".to_owned()));
     }
     let victims = victims(cluster)?;
-    let pids = identity::pids(cluster)?;
+    let pids = precondition("pid", identity::pids(cluster))?;
     let mut given = given_servers(cluster, pids);
     let everyone = cluster.live();
     let survivors: Vec<usize> = everyone.iter().copied().filter(|server| !victims.contains(server)).collect();

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use violet_cli_support::process;
@@ -12,7 +13,7 @@ use crate::cluster::{Cluster, Finding, StageResult, fail};
 use crate::load::{Ask, Call};
 use crate::machine;
 use crate::raw_datagram;
-use crate::watch;
+use crate::watch::{self, BadReply};
 
 /// How long to wait for a reply, and after it for one too many.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ const LOSS_SHARE_MAX: f64 = 0.1;
 pub fn reply_form(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let value = Value { bytes: b"form", version: 0 };
+    let mut stranger = None;
     for server in [0, cluster.any()] {
         let operations = [
             (cluster.alive_operation(), false),
@@ -43,18 +45,31 @@ pub fn reply_form(cluster: &mut Cluster) -> StageResult {
             (Operation::Remove { key }, false),
         ];
         for (operation, carries_value) in operations {
-            one_form(cluster, server, operation, carries_value)?;
+            let from = one_form(cluster, server, operation, carries_value)?;
+            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+            let is_listed = cluster
+                .servers
+                .iter()
+                .any(|listed| (listed.ip().to_canonical(), listed.port()) == (from.ip(), from.port()));
+            stranger = stranger.or((!is_listed).then_some((from, cluster.servers[server])));
         }
+    }
+    if let Some((from, asked)) = stranger {
+        cluster.note(format!(
+            "a reply to a request for {asked} came from another address or port, {from}. The course's clients accept \
+             that, but NAT, firewalls and connected sockets drop it; reply from the socket that received the request"
+        ));
     }
     Ok(())
 }
 
+/// Checks the reply to one request, and returns its source.
 fn one_form(
     cluster: &mut Cluster,
     server: usize,
     operation: Operation<'_>,
     carries_value: bool,
-) -> StageResult {
+) -> Result<SocketAddr, Finding> {
     let mut replies = Vec::new();
     let mut packet = cluster.packet(operation);
     for _ in 0..ATTEMPTS_MAX {
@@ -66,7 +81,7 @@ fn one_form(
         packet = cluster.packet(operation);
     }
     let what = format!("{} via {}", packet.what, cluster.servers[server]);
-    let [reply] = replies.as_slice() else {
+    let [(from, reply)] = replies.as_slice() else {
         return match replies.len() {
             0 => Err(Finding::Undecided(format!("{what}: no reply to {ATTEMPTS_MAX} datagrams"))),
             count => {
@@ -74,25 +89,22 @@ fn one_form(
             }
         };
     };
-    let response = match decode_response(cluster.format, packet.command, reply) {
-        Ok(response) => response,
-        Err(error) => return fail(format!("{what}: {error} ({} bytes)", reply.len())),
-    };
-    if response.id != packet.id {
-        return fail(format!(
-            "{what}: the reply carries the id {:?} instead of {:?}",
-            response.id, packet.id
-        ));
-    }
-    match cluster.format {
-        Format::Protobuf if !raw_datagram::is_readable_by_proto2(reply) => fail(format!(
-            "{what}: the reply omits errCode when it is 0, which breaks clients from before 2021"
-        )),
-        Format::Raw if !carries_value && reply.len() != 17 => {
-            fail(format!("{what}: expected a reply of 17 bytes, got {}", reply.len()))
+    let awaited = cluster.awaited(&packet);
+    let with_defect = |defect| BadReply::with_defect(&awaited, Some(*from), reply, defect);
+    let response = decode_response(cluster.format, packet.command, reply);
+    let bad_reply = match cluster.format {
+        _ if !response.is_ok_and(|response| response.id == packet.id) => {
+            BadReply::new(&awaited, Some(*from), reply)
         }
-        _ => Ok(()),
-    }
+        Format::Protobuf if !raw_datagram::is_readable_by_proto2(reply) => with_defect(
+            "the reply omits errCode when it is 0, which breaks clients from before 2021".to_owned(),
+        ),
+        Format::Raw if !carries_value && reply.len() != 17 => {
+            with_defect(format!("expected a reply of 17 bytes, got {}", reply.len()))
+        }
+        Format::Protobuf | Format::Raw => return Ok(*from),
+    };
+    Err(Finding::BadReply(what, Box::new(bad_reply)))
 }
 
 /// Asks many times without retries and counts what stays unanswered; ends early when that is plenty.

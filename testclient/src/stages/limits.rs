@@ -2,6 +2,7 @@
 
 use violet_client::{Format, Operation, Status, Value};
 
+use super::key_identity;
 use crate::cluster::{Cluster, Packet, StageResult, fail};
 use crate::raw_datagram::Field;
 
@@ -28,7 +29,7 @@ pub fn empty_value(cluster: &mut Cluster) -> StageResult {
     }
 }
 
-/// Keys of 1 and 32 bytes, all bytes zero, and too long ones.
+/// Keys of 1 and 32 bytes, all bytes zero, nearly equal ones, and too long ones.
 pub fn keys(cluster: &mut Cluster) -> StageResult {
     for bytes in [vec![1; 1], vec![0; 32], cluster.random.bytes(32), cluster.random.bytes(31)] {
         let key = violet_client::Key::parse(&bytes).expect("these lengths are legal");
@@ -44,11 +45,11 @@ pub fn keys(cluster: &mut Cluster) -> StageResult {
         let via = cluster.any();
         cluster.remove(via, key)?;
     }
+    key_identity::all_bytes_count(cluster)?;
     if cluster.format == Format::Raw {
         // Raw keys are always 32 bytes; nothing else can be expressed.
         return Ok(());
     }
-    padded_keys_differ(cluster)?;
     for key_bytes in [33, 128] {
         for (command, name) in [(PUT, "PUT"), (GET, "GET"), (REMOVE, "REMOVE")] {
             let what = format!("{name} with a key of {key_bytes} bytes");
@@ -75,20 +76,6 @@ fn keyed(cluster: &mut Cluster, command: u32, key: &[u8], what: &str) -> Packet 
         Field::Varint(4, 1),
     ];
     cluster.crafted(command, if command == PUT { &put } else { &put[..2] }, what)
-}
-
-/// 07000000 and its padding to 32 bytes are different keys in protobuf.
-fn padded_keys_differ(cluster: &mut Cluster) -> StageResult {
-    let mut bytes = [0; 32];
-    bytes[..4].copy_from_slice(&cluster.random.bytes(4));
-    let short = violet_client::Key::parse(&bytes[..4]).expect("four bytes are legal");
-    let long = violet_client::Key::parse(&bytes).expect("32 bytes are legal");
-    cluster.will_write([short, long]);
-    let via = cluster.any();
-    cluster.put(via, short, b"short", 1)?;
-    cluster.get_nothing(via, long)?;
-    cluster.put(via, long, b"long", 2)?;
-    cluster.get(via, short, b"short", 1)
 }
 
 /// The longest values work, longer ones are refused and not stored.

@@ -7,10 +7,11 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use violet_client::wire::{Accept, decode_request, decode_response};
-use violet_client::{Format, Key, Operation, Request, Status, Value};
+use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 
 use crate::cluster::{Cluster, Finding, StageResult, fail};
 use crate::raw_datagram::{self, Field};
+use crate::watch::{Awaited, BadReply};
 
 /// How long to wait for a reply that is not due.
 const SILENCE: Duration = Duration::from_millis(200);
@@ -153,14 +154,19 @@ fn without_key(cluster: &mut Cluster, operation: Operation<'_>, status: Status) 
 /// 2016: silence or a code from 7 on is right, 1 to 6 earned half of the marks, success is wrong.
 fn refused(cluster: &mut Cluster, bytes: &[u8], what: &str) -> StageResult {
     let via = cluster.any();
-    for reply in cluster.listen(via, bytes, what, SILENCE, Duration::ZERO)? {
+    for (from, reply) in cluster.listen(via, bytes, what, SILENCE, Duration::ZERO)? {
         match decode_response(Format::Raw, 1, &reply).map(|response| response.status.code(Format::Raw)) {
             Ok(0) => return fail(format!("{what} is answered with success")),
             Ok(code @ 1..=6) => cluster.note(format!(
                 "{what} is answered with code {code}; prefer no reply, or a code from 7 to 127"
             )),
             Ok(_) => {}
-            Err(error) => return fail(format!("{what}: {error}")),
+            Err(_) => {
+                let id = bytes.first_chunk().copied().map(MessageId);
+                let awaited = Awaited { format: Format::Raw, command: 1, id, request: bytes };
+                let reply = BadReply::new(&awaited, Some(from), &reply);
+                return Err(Finding::BadReply(what.to_owned(), Box::new(reply)));
+            }
         }
     }
     Ok(())
@@ -202,7 +208,9 @@ fn bad_checksum(cluster: &mut Cluster) -> StageResult {
         }
     }
     let via = cluster.any();
-    cluster.get_nothing(via, key)
+    cluster
+        .get_nothing(via, key)
+        .map_err(|finding| finding.during("a PUT with a wrong checksum was executed"))
 }
 
 fn truncated(cluster: &mut Cluster) -> StageResult {

@@ -4,22 +4,30 @@ mod at_most_once;
 mod basics;
 mod capacity;
 mod consistency;
+mod distinct_ids;
 mod faults;
+mod grading;
 mod identity;
+mod key_identity;
 mod keys;
 mod limits;
 mod malformed;
 mod runner;
 mod siblings;
+mod storage;
 mod wipeout;
 
 use violet_client::Format;
 
 use crate::cluster::{Cluster, Finding, StageResult};
+pub use grading::Grading;
 pub use runner::{Outcome, Runner};
 
 /// The stages that show that PUT, GET and REMOVE work.
 const BASICS: [&str; 5] = ["basics-first", "basics-random", "versions", "overwrite", "remove"];
+
+/// The stages for the three ways in which a retry can arrive.
+const RETRY_WAYS: &[&str] = &["at-most-once", "at-most-once-port", "at-most-once-server"];
 
 /// What a stage asks of the cluster and of the person who runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +57,9 @@ pub struct Stage {
     needs_basics: bool,
     /// Other stages that it relies on.
     after: &'static [&'static str],
+    /// Earlier stages whose subjects it tests again, so that a plan that runs it also grades those. It relies on
+    /// them too.
+    pub covers: &'static [&'static str],
     /// Does it.
     pub run: fn(&mut Cluster) -> StageResult,
 }
@@ -62,6 +73,7 @@ const fn stage(name: &'static str, about: &'static str, run: fn(&mut Cluster) ->
         wipes: false,
         needs_basics: true,
         after: &[],
+        covers: &[],
         run,
     }
 }
@@ -92,9 +104,16 @@ impl Stage {
         self
     }
 
+    const fn covers(mut self, names: &'static [&'static str]) -> Self {
+        self.covers = names;
+        self
+    }
+
     /// Whether a failure of the named stage would make this one's result misleading.
     fn depends_on(&self, name: &str) -> bool {
-        self.after.contains(&name) || (self.needs_basics && BASICS.contains(&name))
+        self.after.contains(&name)
+            || self.covers.contains(&name)
+            || (self.needs_basics && BASICS.contains(&name))
     }
 
     /// Why this stage is not run; `None` when it is.
@@ -110,7 +129,8 @@ impl Stage {
     }
 }
 
-/// All stages, each after those that it depends on. Those that harm the cluster come last.
+/// All stages, each after those that it depends on, so that a defect first fails the stage that is about it. Those that
+/// harm the cluster come last.
 pub const STAGES: &[Stage] = &[
     stage("alive", "every server passes a health check", basics::alive).without_basics(),
     stage(
@@ -133,6 +153,13 @@ pub const STAGES: &[Stage] = &[
     stage("overwrite", "a second PUT replaces the first, longer or shorter", basics::overwrite)
         .without_basics()
         .after(&["basics-first", "basics-random"]),
+    stage(
+        "distinct-ids",
+        "requests with different ids are all executed, however similar",
+        distinct_ids::distinct_ids,
+    )
+    .without_basics()
+    .after(&["basics-first", "basics-random", "versions", "overwrite"]),
     stage("remove", "a removed key is gone, and a second REMOVE returns \"no such key\"", basics::remove)
         .without_basics()
         .after(&["basics-first", "basics-random"]),
@@ -144,28 +171,29 @@ pub const STAGES: &[Stage] = &[
     .without_basics(),
     stage("loss", "almost no request is lost under light load", identity::loss)
         .without_basics()
-        .after(&["alive"]),
-    stage("wipeout", "concurrent WIPEOUTs remove every key, and none reappears", wipeout::wipeout).wipes(),
-    stage("wipeout-retry", "a retried WIPEOUT does not delete newer data", wipeout::retry)
-        .after(&["wipeout"])
-        .wipes(),
+        .after(&["alive", "distinct-ids"]),
     stage("empty-value", "an empty value: stored in protobuf, refused with 6 in raw", limits::empty_value),
     stage("invalid-command", "unknown commands get code 5", basics::invalid_command).without_basics(),
-    stage("key-limits", "keys of 1 and 32 bytes work, longer ones get code 6", limits::keys),
+    stage(
+        "key-limits",
+        "keys of 1 and 32 bytes work, every byte counts, longer ones get code 6",
+        limits::keys,
+    ),
     stage("value-limits", "the longest value works, longer ones get 7 (protobuf) or 6 (raw)", limits::values),
-    stage("malformed", "corrupt, truncated, padded and random datagrams do no harm", malformed::malformed),
-    stage("at-most-once", "a retry from the same socket is not executed again", at_most_once::same_socket),
+    stage("storage", "500 keys from concurrent clients each keep their own value", storage::storage)
+        .after(&["distinct-ids"]),
+    stage("at-most-once", "a retry from the same socket is not executed again", at_most_once::same_socket)
+        .after(&["distinct-ids"]),
     stage("at-most-once-port", "the same from a new source port", at_most_once::new_port)
         .after(&["at-most-once"]),
     stage("at-most-once-server", "the same through another server", at_most_once::other_server)
         .after(&["at-most-once", "at-most-once-port"]),
-    stage("at-most-once-later", "the same two seconds later, all three ways", at_most_once::later).after(&[
-        "at-most-once",
-        "at-most-once-port",
-        "at-most-once-server",
-    ]),
+    stage("at-most-once-later", "the same two seconds later, all three ways", at_most_once::later)
+        .after(&["storage"])
+        .covers(RETRY_WAYS),
     stage("at-most-once-busy", "the same after a thousand other PUTs", at_most_once::after_many_puts)
-        .after(&["at-most-once", "at-most-once-port", "at-most-once-server"]),
+        .after(&["storage"])
+        .covers(RETRY_WAYS),
     stage(
         "at-most-once-racing",
         "concurrent duplicates of a request are executed once",
@@ -176,12 +204,21 @@ pub const STAGES: &[Stage] = &[
         "id-reuse",
         "a reused request id with a different payload is a new request",
         at_most_once::id_reuse,
-    ),
+    )
+    .after(&["storage"]),
     stage(
         "read-your-writes",
         "PUT, overwrite and REMOVE are immediately visible through every server",
         consistency::read_your_writes,
-    ),
+    )
+    .after(&["storage"]),
+    stage("wipeout", "concurrent WIPEOUTs remove every key, and none reappears", wipeout::wipeout)
+        .after(&["storage"])
+        .wipes(),
+    stage("wipeout-retry", "a retried WIPEOUT does not delete newer data", wipeout::retry)
+        .after(&["wipeout", "at-most-once", "at-most-once-port"])
+        .wipes(),
+    stage("malformed", "corrupt, truncated, padded and random datagrams do no harm", malformed::malformed),
     stage(
         "crash-test",
         "concurrent PUT, GET, REMOVE and WIPEOUT cause no wrong value and no crash",
@@ -232,7 +269,9 @@ mod tests {
     #[test]
     fn every_precondition_is_an_earlier_stage() {
         for (index, stage) in STAGES.iter().enumerate() {
-            for name in stage.after.iter().chain(BASICS.iter().filter(|_| stage.needs_basics)) {
+            for name in
+                stage.after.iter().chain(stage.covers).chain(BASICS.iter().filter(|_| stage.needs_basics))
+            {
                 assert!(
                     STAGES[..index].iter().any(|earlier| earlier.name == *name),
                     "{}: {name}",

@@ -1,7 +1,7 @@
 //! Decides whether a stage is worth running, so that the first failure of a run is its cause.
 //!
-//! A stage is skipped if a server has died, if a server does not answer in the stage's format, or if a stage that it depends
-//! on did not pass.
+//! A stage is skipped if a server has died, if a server does not answer the health check validly in the stage's format, or
+//! if a stage that it depends on did not pass.
 
 use violet_client::Format;
 
@@ -9,13 +9,18 @@ use super::Stage;
 use crate::cluster::{Cluster, Finding};
 use crate::load::course_policy;
 use crate::load::phase::format_name;
-use crate::watch::{self, Death, Life, Suspect};
+use crate::watch::{self, BadReplies, Death, Life, Suspect};
+
+/// The stage that is about the health check.
+const ALIVE: &str = "alive";
+/// Why stages are skipped after an invalid reply to the health check. They would all report the same defect.
+const INVALID_REPLIES: &str = "alive must pass first";
 
 /// What earlier stages of a run have found.
 #[derive(Debug, Default)]
 pub struct Runner {
-    /// The formats in which the servers were probed, and whether all of them answered.
-    reachable: Vec<(Format, bool)>,
+    /// The formats in which the servers were probed, and why all stages in that format are skipped, if so.
+    probed: Vec<(Format, Option<&'static str>)>,
     /// Stages that did not pass, each with the stage that caused it.
     failed: Vec<(Format, &'static str, &'static str)>,
     /// Why no further stage is run.
@@ -41,7 +46,11 @@ impl Runner {
         if !cluster.watch.confirm(&cluster.live()) {
             return self.stop(cluster);
         }
-        if matches!(finding, Some(Finding::Fail(_) | Finding::Undecided(_))) {
+        let finding = with_bad_replies(cluster, finding);
+        if stage.name == ALIVE && matches!(finding, Some(Finding::BadReply(..))) {
+            self.probed.push((cluster.format, Some(INVALID_REPLIES)));
+        }
+        if matches!(finding, Some(Finding::Fail(_) | Finding::BadReply(..) | Finding::Undecided(_))) {
             self.failed.push((cluster.format, stage.name, stage.name));
         }
         Outcome { finding, suspects: Vec::new() }
@@ -52,14 +61,18 @@ impl Runner {
         if cluster.watch.has_deaths() {
             return Some(Finding::Skip("a server is dead".to_owned()));
         }
-        match self.reachable.iter().find(|(probed, _)| *probed == format) {
-            Some((_, true)) => {}
-            Some((_, false)) => return Some(Finding::Skip("a server failed the health check".to_owned())),
+        match self.probed.iter().rfind(|(probed, _)| *probed == format) {
+            Some((_, None)) => {}
+            Some((_, Some(reason))) => return Some(Finding::Skip((*reason).to_owned())),
             None => {
-                let trouble = unreachable(cluster);
-                self.reachable.push((format, trouble.is_none()));
-                if let Some(trouble) = trouble {
-                    return Some(Finding::Undecided(trouble));
+                let trouble = probe(cluster, stage);
+                let reason = trouble.as_ref().map(|trouble| match trouble {
+                    Finding::BadReply(..) => INVALID_REPLIES,
+                    _ => "a server failed the health check",
+                });
+                self.probed.push((format, reason));
+                if trouble.is_some() {
+                    return trouble;
                 }
             }
         }
@@ -85,19 +98,49 @@ impl Runner {
     }
 }
 
-/// Why the servers cannot be checked in the current format, if so.
-fn unreachable(cluster: &Cluster) -> Option<String> {
-    let (live, format) = (cluster.live(), cluster.format);
-    let lives = match cluster.watch.probe(&live, format, course_policy(format).waits.iter().sum()) {
-        Ok(lives) => live.iter().map(|&server| cluster.servers[server]).zip(lives),
-        Err(error) => return Some(format!("{error:#}")),
+/// Adds the invalid replies that the watch has collected. If they caused timeouts, they replace what the stage found.
+fn with_bad_replies(cluster: &mut Cluster, finding: Option<Finding>) -> Option<Finding> {
+    let BadReplies { count, first: Some(first), are_fatal } = cluster.watch.take_bad_replies() else {
+        return finding;
     };
-    let format = format_name(format);
-    watch::refusal(lives.clone()).or_else(|| {
-        { lives }.find_map(|(address, life)| match life {
-            Life::Answers(_) => None,
-            Life::Silent => Some(format!("{address} does not answer in the {format} format")),
-            Life::Closed { .. } => Some(format!("{address} does not answer: nothing listens on its port")),
+    let what = match (count, first.id) {
+        (1, _) => "one reply was invalid".to_owned(),
+        (_, None) => format!("{count} replies were invalid; the first"),
+        (_, Some(_)) => format!("{count} replies carried another request's id or were invalid; the first"),
+    };
+    match finding {
+        Some(Finding::BadReply(..)) => finding,
+        _ if are_fatal => {
+            cluster.notes.clear();
+            Some(Finding::BadReply(what, Box::new(first)))
+        }
+        _ => {
+            cluster.note(format!("{what}: {}", first.text()));
+            finding
+        }
+    }
+}
+
+/// Why the servers cannot be checked in the current format, if so.
+fn probe(cluster: &Cluster, stage: &Stage) -> Option<Finding> {
+    let (live, format) = (cluster.live(), cluster.format);
+    let mut lives = match cluster.watch.probe(&live, format, course_policy(format).waits.iter().sum()) {
+        Ok(lives) => live.iter().map(|&server| cluster.servers[server]).zip(lives),
+        Err(error) => return Some(error.into()),
+    };
+    if let Some(refusal) = watch::refusal(lives.clone()) {
+        return Some(Finding::Undecided(refusal));
+    }
+    let precondition = if stage.name == ALIVE { "" } else { "precondition failed; see the stage alive\n" };
+    let (check, format) = (watch::describe(&cluster.alive_operation()), format_name(format));
+    lives.find_map(|(address, life)| {
+        Some(match life {
+            Life::Answers(_) => return None,
+            Life::Garbles(reply) => Finding::BadReply(format!("{precondition}{check} via {address}"), reply),
+            Life::Silent => Finding::Undecided(format!("{address} does not answer in the {format} format")),
+            Life::Closed { .. } => {
+                Finding::Undecided(format!("{address} does not answer: nothing listens on its port"))
+            }
         })
     })
 }

@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use violet_client::{Operation, Status};
 
-use super::keys;
+use super::{keys, storage};
 use crate::batch;
-use crate::cluster::{Cluster, Finding, StageResult, fail};
+use crate::cluster::{Cluster, Finding, StageResult, fail, precondition};
+use crate::load::{Ask, Call};
 use crate::values::Sizes;
+use crate::watch;
 
 const KEYS: u64 = 300;
 /// When to look again for keys that some repair brought back.
@@ -15,18 +17,19 @@ const LOOKS_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(
 
 /// Wipes all live servers in parallel; each must answer "success".
 pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
-    let live = cluster.live();
-    let (watch, format) = (&cluster.watch, cluster.format);
-    let tickets: Vec<_> = live
-        .iter()
-        .map(|&server| (server, watch.sent_operation(server, format, Operation::Wipeout)))
-        .collect();
-    if watch.has_deaths() {
+    let (live, format) = (cluster.live(), cluster.format);
+    let (mut queue, mut failed) = (live.iter(), Vec::new());
+    watch::run_batch(
+        Some(&cluster.watch),
+        &cluster.servers,
+        format,
+        &batch::wipe_waits(format),
+        live.len().max(1),
+        |_| queue.next().map(|&server| (Call { server, ask: Ask::Wipeout }, server)),
+        |server, end| failed.extend((end.status() != Some(Status::Success)).then(|| (server, end.status()))),
+    )?;
+    if cluster.watch.has_deaths() {
         return fail("a server is dead");
-    }
-    let failed = batch::failed_wipes(&cluster.servers, &live, format)?;
-    for (_, ticket) in tickets.into_iter().filter(|(server, _)| !failed.contains(&(*server, None))) {
-        watch.answered(ticket);
     }
     let Some(&(server, status)) = failed.first() else { return Ok(()) };
     let text = format!("WIPEOUT: {} {}", cluster.servers[server], batch::failure_text(status));
@@ -38,11 +41,9 @@ pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
 /// Keys, a wipe-out of all servers in parallel, and no key at once, a second and three seconds later.
 /// Then the same keys are written again, as the graders do.
 pub fn wipeout(cluster: &mut Cluster) -> StageResult {
-    wipe_all(cluster)?;
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
-    keys::put_all(cluster, &judge, &live)?;
-    keys::read_all(cluster, &judge, &live)?.insist("values that were just written")?;
+    storage::prepare(cluster, &judge, &live)?;
     wipe_all(cluster)?;
     judge.forget_all();
     let wiped = Instant::now();
@@ -52,7 +53,7 @@ pub fn wipeout(cluster: &mut Cluster) -> StageResult {
         let when = format!("{} s after WIPEOUT", after.as_secs());
         keys::read_all(cluster, &judge, &live)?.insist(&when)?;
     }
-    keys::put_all(cluster, &judge, &live)?;
+    keys::put_all(cluster, &judge, &live).map_err(|finding| finding.during("after WIPEOUT"))?;
     keys::read_all(cluster, &judge, &live)?.insist("keys rewritten after WIPEOUT")
 }
 
@@ -63,13 +64,12 @@ pub fn retry(cluster: &mut Cluster) -> StageResult {
         let packet = cluster.packet(Operation::Wipeout);
         let socket = cluster.socket()?;
         let reply = cluster.deliver(&socket, server, &packet)?;
-        cluster.insist("WIPEOUT", server, &reply, Status::Success)?;
+        precondition("wipeout", cluster.insist("WIPEOUT", server, &reply, Status::Success))?;
         sent.push((server, packet));
     }
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
-    keys::put_all(cluster, &judge, &live)?;
-    keys::read_all(cluster, &judge, &live)?.insist("values that were just written")?;
+    storage::prepare(cluster, &judge, &live)?;
     for (server, packet) in sent {
         let socket = cluster.socket()?;
         let reply = cluster.deliver(&socket, server, &packet)?;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use violet_client::wire::{Accept, decode_request};
 use violet_client::{Format, Operation};
 
+use super::hex;
 use crate::load::phase::format_name;
 
 /// Bytes of a datagram that are printed. The JSON result has all of them.
@@ -102,10 +103,6 @@ impl Death {
             hex: hex(&sent.bytes),
         })
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A short description of a request, for messages.

@@ -3,7 +3,11 @@
 //! Stages record each request with [`Watch::sent`] and each reply with [`Watch::answered`]. A timeout alone proves nothing:
 //! [`Watch::confirm`] probes the server, and declares it dead only if it replied earlier and now has a closed port or stays
 //! silent for [`SILENCE_MAX`]. Callers name the servers to confirm, and leave out those that they killed or paused.
+//!
+//! An invalid reply proves life too. The watch collects those that concurrent requests receive, so that their timeouts
+//! are not reported as silence.
 
+mod bad_reply;
 mod death;
 mod probe;
 
@@ -18,11 +22,12 @@ use violet_client::{Format, MessageId, Operation, Refusal, Request, Value};
 use violet_measure::access;
 
 use crate::batch;
-use crate::load::{Ask, Call, End};
+use crate::load::{Ask, Call, End, Unmatched};
 use crate::tally::Tally;
+pub use bad_reply::{Awaited, BadReply, is_mangled_as_text};
 use death::Sent;
 pub use death::{Death, Suspect, describe};
-pub use probe::{Life, health_check, socket_for};
+pub use probe::{Life, has_high_checksum, health_check, socket_for};
 use probe::{Probe, Target};
 
 /// Longer than any client of the course waits for a reply.
@@ -31,6 +36,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(8);
 const ACCESS_PATIENCE: Duration = Duration::from_millis(500);
 /// Unanswered requests that are kept per server: more than any stage sends without waiting.
 const UNANSWERED_MAX: usize = 512;
+/// Invalid replies that explain a timeout: one for each attempt of the least patient client. Fewer may be late replies
+/// to an earlier owner of the port.
+const BAD_REPLIES_MIN: u64 = 3;
 
 /// What is known about the servers of one run.
 #[derive(Debug)]
@@ -44,6 +52,18 @@ struct State {
     next_number: u64,
     histories: Vec<History>,
     deaths: Vec<Death>,
+    bad_replies: BadReplies,
+}
+
+/// The invalid replies during one stage.
+#[derive(Debug, Default)]
+pub struct BadReplies {
+    /// How many there were.
+    pub count: u64,
+    /// The first of them.
+    pub first: Option<BadReply>,
+    /// Whether they have made a request time out.
+    pub are_fatal: bool,
 }
 
 #[derive(Debug, Default)]
@@ -129,10 +149,45 @@ impl Watch {
         if end.status().is_some() {
             return self.answered(ticket);
         }
+        {
+            let bad_replies = &mut self.state().bad_replies;
+            bad_replies.are_fatal |= BAD_REPLIES_MIN <= bad_replies.count;
+            if bad_replies.are_fatal {
+                return;
+            }
+        }
         let oldest = self.state().histories[ticket.server].unanswered.front().map(|sent| sent.number);
         if oldest.is_some_and(|oldest| oldest <= ticket.number) {
             self.confirm(&[ticket.server]);
         }
+    }
+
+    /// Records an invalid reply. Only the first of a stage is diagnosed.
+    pub fn bad_reply(&self, diagnose: impl FnOnce() -> BadReply) {
+        let bad_replies = &mut self.state().bad_replies;
+        bad_replies.count += 1;
+        bad_replies.first.get_or_insert_with(diagnose);
+    }
+
+    /// Records an invalid reply to the load engine.
+    pub fn unmatched(&self, format: Format, unmatched: Unmatched<'_>) {
+        self.bad_reply(|| diagnose(format, unmatched));
+    }
+
+    /// Returns and forgets the invalid replies so far.
+    pub fn take_bad_replies(&self) -> BadReplies {
+        std::mem::take(&mut self.state().bad_replies)
+    }
+
+    /// Whether further requests of this stage are pointless, because a death or invalid replies decide it.
+    pub fn is_decided(&self) -> bool {
+        let state = self.state();
+        !state.deaths.is_empty() || state.bad_replies.are_fatal
+    }
+
+    /// Whether a server has ever replied.
+    pub fn has_replied(&self, server: usize) -> bool {
+        self.state().histories[server].format.is_some()
     }
 
     /// Probes servers in one format.
@@ -152,9 +207,14 @@ impl Watch {
         }
         let lives = probe.run(&targets, patience).context("cannot open a socket")?;
         for (ticket, life) in tickets.into_iter().zip(&lives) {
-            let has_replied = self.state().histories[ticket.server].format.is_some();
+            let has_replied = self.has_replied(ticket.server);
             match *life {
                 Life::Answers(_) => self.answered(ticket),
+                Life::Garbles(_) => {
+                    // Later probes keep to a format in which the server has sent valid replies.
+                    let format = self.state().histories[ticket.server].format.unwrap_or(format);
+                    self.answered(Ticket { format, ..ticket });
+                }
                 Life::Closed { was_open } if was_open || has_replied => {
                     self.declare_dead(ticket.server, "its port is closed".to_owned());
                 }
@@ -215,7 +275,7 @@ impl Watch {
     }
 }
 
-/// As [`batch::run`]. With a watch, it records each call and starts no more once a server is dead.
+/// As [`batch::run`]. With a watch, it records each call and starts no more once the stage [is decided](Watch::is_decided).
 ///
 /// # Errors
 /// Sockets that cannot be opened.
@@ -230,13 +290,24 @@ pub fn run_batch<W>(
 ) -> Result<Tally> {
     let Some(watch) = watch else { return batch::run(servers, format, waits, clients, next, on_end) };
     let next = |value: &mut Vec<u8>| {
-        let (call, what) = if watch.has_deaths() { None } else { next(value) }?;
+        let (call, what) = if watch.is_decided() { None } else { next(value) }?;
         Some((call, (watch.sent_call(format, call, value), what)))
     };
-    batch::run(servers, format, waits, clients, next, |(ticket, what), end| {
+    let on_end = |(ticket, what), end: End<'_>| {
         watch.ended(ticket, &end);
         on_end(what, end);
-    })
+    };
+    let on_unmatched = &mut |unmatched: Unmatched<'_>| watch.unmatched(format, unmatched);
+    batch::run_observed(servers, format, waits, clients, next, on_end, on_unmatched)
+}
+
+/// Explains a datagram that answers none of the load engine's requests.
+pub fn diagnose(format: Format, Unmatched { datagram, from, command }: Unmatched<'_>) -> BadReply {
+    BadReply::new(&Awaited { format, command, id: None, request: &[] }, from, datagram)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Checks that no server's access control refuses this host.
@@ -256,7 +327,7 @@ pub fn refusal(lives: impl IntoIterator<Item = (SocketAddr, Life)>) -> Option<St
         Life::Answers(status) => {
             Some(format!("{address} refuses the test client: {}", access::advice(Refusal::of(status)?)))
         }
-        Life::Silent | Life::Closed { .. } => None,
+        Life::Garbles(_) | Life::Silent | Life::Closed { .. } => None,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Liveness probes that work on any server of the course.
 //!
-//! Any reply with a probe's ID proves life, whatever its status. Probes are repeated often, so that packet loss is not
+//! Any reply proves life, whatever its status, and even if it is invalid. Probes are repeated often, so that packet loss is not
 //! taken for silence. A server that ignores the health check is also sent a GET. An ICMP "port unreachable" ends the wait.
 
 use std::io::{self, ErrorKind};
@@ -8,23 +8,29 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use violet_client::wire::batch::split_reply_id;
+use violet_client::wire::protobuf::Envelope;
 use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status};
 
+use super::{Awaited, BadReply};
 use crate::values::Random;
 
 /// Time between two rounds of probes.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Unanswered rounds after which the GET is added.
 const ROUNDS_WITHOUT_GET: u32 = 3;
+/// Invalid replies after which a server is no longer probed for a valid one. The last two rounds include the GET.
+const BAD_REPLIES_MAX: u32 = ROUNDS_WITHOUT_GET + 2;
 /// Servers that are probed at once. Each takes up to two sockets, of the usual 1,024 descriptors.
 const CONCURRENT_MAX: usize = 256;
 
 /// The outcome of probing one server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Life {
     /// It replied with this status.
     Answers(Status),
+    /// It sent only invalid replies, such as this one.
+    Garbles(Box<BadReply>),
     /// Nothing came back.
     Silent,
     /// Its host reports that nothing listens on the port.
@@ -32,6 +38,13 @@ pub enum Life {
         /// Whether the first probe is known to have reached a listener.
         was_open: bool,
     },
+}
+
+impl Life {
+    /// Whether another probe may still get a valid reply.
+    fn is_inconclusive(&self) -> bool {
+        matches!(self, Self::Silent | Self::Garbles(_))
+    }
 }
 
 /// One server to probe.
@@ -57,13 +70,16 @@ impl Probe {
     pub fn new(format: Format) -> Self {
         let key = Key::parse(b"violet-testclient probe").expect("the length is legal");
         let operations = [health_check(format), Operation::Get { key }];
-        let ids = [fresh_id(), fresh_id()];
-        let datagrams = [0, 1].map(|index| {
-            let mut bytes = Vec::new();
-            encode_request(&Request { format, id: ids[index], operation: operations[index] }, &mut bytes);
-            bytes
+        let [(check_id, check), (get_id, get)] = operations.map(|operation| {
+            loop {
+                let (id, mut bytes) = (fresh_id(), Vec::new());
+                encode_request(&Request { format, id, operation }, &mut bytes);
+                if !has_high_checksum(&bytes) {
+                    break (id, bytes);
+                }
+            }
         });
-        Self { format, ids, datagrams }
+        Self { format, ids: [check_id, get_id], datagrams: [check, get] }
     }
 
     /// Probes the targets until each has an outcome or `patience` has passed.
@@ -85,16 +101,20 @@ impl Probe {
         // Only a connected socket reports ICMP errors.
         let mut connected: Vec<Option<UdpSocket>> = targets.iter().map(|_| None).collect();
         let mut lives = vec![Life::Silent; targets.len()];
+        let mut bad_replies = vec![0; targets.len()];
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         // Counting rounds, not time, gives the servers their full chance if this process is paused.
         for round in 0..patience.div_duration_f64(INTERVAL).ceil() as u32 {
-            let pending: Vec<usize> =
-                (0..targets.len()).filter(|&index| lives[index] == Life::Silent).collect();
+            let is_pending =
+                |&index: &usize| lives[index].is_inconclusive() && bad_replies[index] < BAD_REPLIES_MAX;
+            let pending: Vec<usize> = (0..targets.len()).filter(is_pending).collect();
             for &index in &pending {
                 let Target { address, is_new } = targets[index];
                 if (is_new || 0 < round) && self.is_port_closed(&mut connected[index], address) {
                     // Elsewhere, the error for the first probe may take several rounds to arrive.
-                    lives[index] = Life::Closed { was_open: 1 < round && address.ip().is_loopback() };
+                    lives[index] = Life::Closed {
+                        was_open: 0 < bad_replies[index] || 1 < round && address.ip().is_loopback(),
+                    };
                     continue;
                 }
                 for datagram in &self.datagrams[..if round < ROUNDS_WITHOUT_GET { 1 } else { 2 }] {
@@ -103,10 +123,19 @@ impl Probe {
             }
             let deadline = Instant::now() + INTERVAL;
             for index in pending {
-                if lives[index] == Life::Silent
-                    && let Some(status) = self.reply(&sockets[index], deadline, &mut buffer)
-                {
-                    lives[index] = Life::Answers(status);
+                if !lives[index].is_inconclusive() {
+                    continue;
+                }
+                match self.reply(&sockets[index], deadline, &mut buffer) {
+                    // The first reply is kept, because it answers the health check and not the GET.
+                    Some(life @ Life::Garbles(_)) => {
+                        bad_replies[index] += 1;
+                        if lives[index] == Life::Silent {
+                            lives[index] = life;
+                        }
+                    }
+                    Some(life) => lives[index] = life,
+                    None => {}
                 }
             }
         }
@@ -122,20 +151,31 @@ impl Probe {
         matches!(sent, Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
 
-    /// The status of a reply that is queued or arrives before the deadline.
-    fn reply(&self, socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<Status> {
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            socket.set_nonblocking(left.is_zero()).ok()?;
-            socket.set_read_timeout((!left.is_zero()).then_some(left)).ok()?;
-            let bytes = socket.recv(buffer).ok()?;
-            match decode_response(self.format, health_check(self.format).command(), &buffer[..bytes]) {
-                Ok(response) if self.ids.contains(&response.id) => return Some(response.status),
-                _ if left.is_zero() => return None,
-                _ => {}
+    /// Judges one datagram that is queued or arrives before the deadline.
+    fn reply(&self, socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<Life> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        socket.set_nonblocking(left.is_zero()).ok()?;
+        socket.set_read_timeout((!left.is_zero()).then_some(left)).ok()?;
+        let (bytes, from) = socket.recv_from(buffer).ok()?;
+        let (format, datagram) = (self.format, &buffer[..bytes]);
+        let command = health_check(format).command();
+        Some(match decode_response(format, command, datagram) {
+            Ok(response) if self.ids.contains(&response.id) => Life::Answers(response.status),
+            _ => {
+                let index =
+                    usize::from(datagram.windows(size_of::<MessageId>()).any(|id| id == self.ids[1].0));
+                let awaited =
+                    Awaited { format, command, id: Some(self.ids[index]), request: &self.datagrams[index] };
+                Life::Garbles(Box::new(BadReply::new(&awaited, Some(from), datagram)))
             }
-        }
+        })
     }
+}
+
+/// Whether a request has a checksum that is negative as a signed 32-bit number. A server that compares it as such drops
+/// the request, so probes avoid these.
+pub fn has_high_checksum(request: &[u8]) -> bool {
+    Envelope::parse(request).is_some_and(|envelope| i32::try_from(envelope.checksum).is_err())
 }
 
 /// The course's health check. The raw graders send an unknown command.
@@ -172,6 +212,6 @@ mod tests {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let target = Target { address: silent.local_addr().unwrap(), is_new: false };
         let lives = Probe::new(Format::Raw).run(&[target; CONCURRENT_MAX + 1], INTERVAL).unwrap();
-        assert_eq!(lives, [Life::Silent; CONCURRENT_MAX + 1]);
+        assert_eq!(lives, vec![Life::Silent; CONCURRENT_MAX + 1]);
     }
 }

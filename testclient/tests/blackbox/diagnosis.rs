@@ -97,7 +97,8 @@ fn a_basic_defect_is_the_only_failure() {
 
 #[test]
 fn a_later_stage_that_runs_alone_does_not_blame_its_own_subject() {
-    let said = check(Defect::OmitsVersion, "--format protobuf --stages wipeout-retry,at-most-once", 1);
+    let said = check(Defect::OmitsVersion, "--format protobuf --stages wipeout,at-most-once", 1);
+    assert_eq!(said.matches("precondition failed").count(), 2, "{said}");
     assert!(said.contains("but is returned with 0") && said.contains("expected version 1, got 0"), "{said}");
     for untrue in ["other bytes", "WIPEOUT", "executed again"] {
         assert!(!said.contains(untrue), "{said}");

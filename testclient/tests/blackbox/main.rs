@@ -18,6 +18,7 @@ mod program;
 #[allow(dead_code, reason = "the timing tests use the rest")]
 mod reference;
 mod reports;
+mod student;
 mod terminal;
 mod wiping;
 

@@ -24,6 +24,7 @@ mod sheet;
 mod slot;
 pub mod steady;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
@@ -126,6 +127,19 @@ pub trait Workload {
     fn next(&mut self, client: usize, value: &mut Vec<u8>) -> Option<Call>;
     /// The request has ended.
     fn on_end(&mut self, client: usize, end: End<'_>) -> Verdict;
+    /// A datagram has arrived that answers no request.
+    fn on_unmatched(&mut self, _unmatched: Unmatched<'_>) {}
+}
+
+/// A datagram that cannot be decoded, or whose ID no request of the load had.
+#[derive(Clone, Copy, Debug)]
+pub struct Unmatched<'a> {
+    /// Its bytes.
+    pub datagram: &'a [u8],
+    /// Its source, if known.
+    pub from: Option<SocketAddr>,
+    /// In the raw format, the command of the request whose ID it starts with. Otherwise 0.
+    pub command: u32,
 }
 
 /// Progress that other threads may look at, and their way to end a run early.

@@ -8,7 +8,7 @@ use violet_client::wire::decode_response;
 use violet_client::{Format, MessageId, Response, Status};
 
 use super::super::slot::{Fate, State};
-use super::super::{End, Nanos, Pace, Verdict, nanos};
+use super::super::{End, Nanos, Pace, Unmatched, Verdict, nanos};
 use super::{Engine, FATES};
 use crate::raw_datagram;
 use violet_results::result::Counts;
@@ -28,13 +28,16 @@ impl Engine<'_> {
             Format::Protobuf => 0,
         };
         let Ok(response) = decode_response(format, command, datagram) else {
+            self.workload.on_unmatched(Unmatched { datagram, from, command });
             return self.count_unasked(from, now, |counts| counts.undecodable += 1);
         };
         let place = self.read_id(response.id);
         let Some((index, number)) = place.filter(|&(_, number)| number < self.next_number) else {
+            self.workload.on_unmatched(Unmatched { datagram, from, command });
             return self.count_unasked(from, now, |counts| counts.foreign += 1);
         };
         let Some(slot) = self.slots.get(index) else {
+            self.workload.on_unmatched(Unmatched { datagram, from, command });
             return self.count_unasked(from, now, |counts| counts.foreign += 1);
         };
         if number != slot.number || slot.state != State::Waiting {

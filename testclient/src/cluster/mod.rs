@@ -4,67 +4,34 @@
 //! on the course's ladder. Replies are matched by id alone, wherever they come from. What is not as
 //! expected becomes a [`Finding`], which ends the stage by `?`.
 
+mod exchange;
+mod finding;
+mod value_text;
+
 use std::cell::Cell;
-use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
-use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
+use violet_client::wire::encode_request;
 use violet_client::{Format, Key, MessageId, Operation, Refusal, Reply, Request, Status, Value};
 
 use crate::batch;
-use crate::load::course_policy;
 use crate::names::Mark;
 use crate::raw_datagram;
 use crate::settings::CheckArguments;
 use crate::values::Random;
-use crate::watch::{self, Watch, describe};
+use crate::watch::{self, Awaited, Watch, describe};
+pub use finding::{Finding, StageResult, fail, precondition};
+pub use value_text::show;
 use violet_measure::access;
 use violet_measure::wiping::Wiping;
 
 /// How often a request is made anew because the server says that it is overloaded.
 const OVERLOAD_ROUNDS_MAX: u32 = 5;
-/// How long a request without retries waits for its first reply.
-const FIRST_REPLY: Duration = Duration::from_secs(2);
 /// Longest pause that an overloaded server can impose.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Unanswered attempts of a request after which the servers are probed.
-const ATTEMPTS_BEFORE_PROBE: usize = 2;
-
-/// Why a stage did not pass.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// A server did what it must not.
-    Fail(String),
-    /// Requests timed out repeatedly, so nothing can be said.
-    Undecided(String),
-    /// The stage cannot or shall not be run here.
-    Skip(String),
-}
-
-impl Finding {
-    /// Skips a stage because its setup failed.
-    pub fn skip(error: impl std::fmt::Display) -> Self {
-        Self::Skip(format!("{error:#}"))
-    }
-}
-
-/// An error of the test client itself says nothing about the servers.
-impl From<anyhow::Error> for Finding {
-    fn from(error: anyhow::Error) -> Self {
-        Self::Undecided(format!("{error:#}"))
-    }
-}
-
-/// What a stage returns.
-pub type StageResult = Result<(), Finding>;
-
-/// Ends a stage as failed.
-pub fn fail<T>(text: impl Into<String>) -> Result<T, Finding> {
-    Err(Finding::Fail(text.into()))
-}
 
 /// One request as bytes, so that it can be sent again, damaged, or through another server.
 #[derive(Clone, Debug)]
@@ -151,9 +118,11 @@ impl Cluster {
         self.servers.iter().all(|server| server.ip().is_loopback())
     }
 
-    /// A key that no other stage uses, and no other run.
+    /// A key that no other stage uses, and no other run. It is printable, so that a server that treats keys as text fails
+    /// the stage about keys, and not another one by chance.
     pub fn fresh_key(&mut self) -> Key {
-        let key = Key::parse(&self.names.next().to_le_bytes()).expect("a key of eight bytes is legal");
+        let bytes = self.names.next().to_le_bytes().map(|byte| b'!' + byte % (b'~' - b' '));
+        let key = Key::parse(&bytes).expect("a key of eight bytes is legal");
         self.will_write([key]);
         key
     }
@@ -184,6 +153,8 @@ impl Cluster {
         let entropy = Random::fresh_seed() << 32 ^ Random::fresh_seed();
         id[..8].copy_from_slice(&entropy.to_le_bytes());
         id[8..].copy_from_slice(&self.random.next().to_le_bytes());
+        // These bytes keep IDs apart even in a reply cache that decodes them as text.
+        id[1..8].iter_mut().for_each(|byte| *byte &= 0x7f);
         // A raw datagram must not begin like a protobuf envelope. And if a server reads a damaged
         // envelope as raw, the byte at the place of the command must be a harmless one.
         id[0] |= 0x80;
@@ -219,50 +190,6 @@ impl Cluster {
         Packet { id, command, bytes, what: what.to_owned() }
     }
 
-    /// Sends a packet and its retries from this socket and returns the first reply to its id.
-    pub fn deliver(&self, socket: &UdpSocket, server: usize, packet: &Packet) -> Result<Reply, Finding> {
-        let address = self.servers[server];
-        let waits = course_policy(self.format).waits;
-        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let (mut foreign, mut undecodable) = (0, 0);
-        let ticket = self.watch.sent(server, self.format, &packet.what, &packet.bytes);
-        for (attempt, wait) in waits.iter().enumerate() {
-            if self.watch.has_deaths()
-                || (attempt == ATTEMPTS_BEFORE_PROBE && !self.watch.confirm(&self.live()))
-            {
-                return dead();
-            }
-            // What cannot be sent is lost; the retry deals with it.
-            let _ = socket.send_to(&packet.bytes, address);
-            let deadline = Instant::now() + *wait;
-            while let Some(bytes) = receive(socket, deadline, &mut buffer) {
-                match decode_response(self.format, packet.command, &buffer[..bytes]) {
-                    Ok(response) if response.id == packet.id => {
-                        self.watch.answered(ticket);
-                        self.admitted(&packet.what, server, response.status)?;
-                        return Ok(Reply::from(&response));
-                    }
-                    Ok(_) => foreign += 1,
-                    Err(_) => undecodable += 1,
-                }
-            }
-        }
-        let total: Duration = waits.iter().sum();
-        let text = format!(
-            "{} via {address}: no reply to {} datagrams in {:.2} s",
-            packet.what,
-            waits.len(),
-            total.as_secs_f64()
-        );
-        match (foreign, undecodable) {
-            (0, 0) => Err(Finding::Undecided(text)),
-            (0, _) => fail(format!(
-                "{text}; received {undecodable} datagrams that are not valid replies in this format"
-            )),
-            _ => fail(format!("{text}; received {foreign} replies with the wrong request id")),
-        }
-    }
-
     /// Ends the stage if a status is a refusal by access control, which says nothing about conformance.
     pub fn admitted(&self, what: &str, server: usize, status: Status) -> StageResult {
         let Some(refusal) = Refusal::of(status) else { return Ok(()) };
@@ -272,12 +199,6 @@ impl Cluster {
         }
         self.is_admin_refused.set(true);
         Err(Finding::Skip(text))
-    }
-
-    /// Sends one datagram and does not wait for a reply.
-    pub fn send(&self, socket: &UdpSocket, server: usize, bytes: &[u8], what: &str) {
-        self.watch.sent(server, self.format, what, bytes);
-        let _ = socket.send_to(bytes, self.servers[server]);
     }
 
     /// Asks from a fresh socket; comes back later while the server says that it is overloaded.
@@ -351,11 +272,7 @@ impl Cluster {
         // A reply that leaves an empty value out says the same as one that writes it.
         let got = reply.value.as_deref().unwrap_or_default();
         if got != bytes {
-            return fail(format!(
-                "GET via {place}: expected {}, got {}",
-                show(bytes),
-                show_difference(got, bytes)
-            ));
+            return fail(format!("GET via {place}: {}", value_text::mismatch(bytes, got)));
         }
         if self.format == Format::Protobuf && reply.version != version {
             return fail(format!("GET via {place}: expected version {version}, got {}", reply.version));
@@ -375,112 +292,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A sign of life.
-    pub fn alive(&mut self, server: usize) -> StageResult {
-        self.expect(server, self.alive_operation(), self.alive_status())?;
-        Ok(())
-    }
-
-    /// Fails if the server has died.
-    pub fn still_alive(&self, server: usize) -> StageResult {
-        if self.watch.confirm(&[server]) { Ok(()) } else { dead() }
-    }
-
-    /// Sends one datagram from a fresh socket and collects what comes back: waits `patience` for a first
-    /// reply and `linger` more for others.
-    pub fn listen(
-        &self,
-        server: usize,
-        bytes: &[u8],
-        what: &str,
-        patience: Duration,
-        linger: Duration,
-    ) -> Result<Vec<Vec<u8>>, Finding> {
-        let socket = self.socket()?;
-        self.send(&socket, server, bytes, what);
-        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let mut replies = Vec::new();
-        let mut deadline = Instant::now() + patience;
-        while let Some(bytes) = receive(&socket, deadline, &mut buffer) {
-            if replies.is_empty() {
-                deadline = Instant::now() + linger;
-            }
-            replies.push(buffer[..bytes].to_vec());
-        }
-        self.still_alive(server)?;
-        Ok(replies)
-    }
-
-    /// Sends one packet to several servers at the same moment and returns the statuses of the replies to
-    /// it: until there are as many as servers, or one at least and `patience` has passed since.
-    pub fn listen_to_all(
-        &self,
-        socket: &UdpSocket,
-        servers: &[usize],
-        packet: &Packet,
-        patience: Duration,
-    ) -> Result<Vec<Status>, Finding> {
-        for &server in servers {
-            self.send(socket, server, &packet.bytes, &packet.what);
-        }
-        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-        let mut statuses = Vec::new();
-        let mut deadline = Instant::now() + FIRST_REPLY;
-        while statuses.len() < servers.len() {
-            let Some(bytes) = receive(socket, deadline, &mut buffer) else { break };
-            let response = decode_response(self.format, packet.command, &buffer[..bytes]);
-            if let Ok(response) = response
-                && response.id == packet.id
-            {
-                statuses.push(response.status);
-                deadline = Instant::now() + patience;
-            }
-        }
-        if statuses.is_empty() {
-            let seconds = FIRST_REPLY.as_secs();
-            return Err(Finding::Undecided(format!("{}: no reply in {seconds} s", packet.what)));
-        }
-        Ok(statuses)
-    }
-
-    /// A socket on a port of its own.
-    pub fn socket(&self) -> Result<UdpSocket, Finding> {
-        watch::socket_for(self.servers[0])
-            .map_err(|error| Finding::Undecided(format!("cannot open a socket: {error}")))
-    }
-}
-
-/// Ends a stage because a server has died. The stage runner replaces this text with the full report.
-fn dead<T>() -> Result<T, Finding> {
-    fail("a server is dead")
-}
-
-/// The next datagram, or `None` at the deadline.
-fn receive(socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<usize> {
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() || socket.set_read_timeout(Some(left)).is_err() {
-            return None;
-        }
-        match socket.recv(buffer) {
-            Ok(bytes) => return Some(bytes),
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return None,
-            // Interrupted, or news about an earlier datagram: go on until the deadline.
-            Err(_) => {}
-        }
-    }
-}
-
-/// A value in a message: its length and its beginning.
-pub fn show(bytes: &[u8]) -> String {
-    let shown: String = bytes.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    let dots = if 8 < bytes.len() { "…" } else { "" };
-    format!("{} bytes {shown}{dots}", bytes.len())
-}
-
-fn show_difference(got: &[u8], expected: &[u8]) -> String {
-    match got.iter().zip(expected).position(|(got, expected)| got != expected) {
-        Some(at) => format!("{}, first difference at byte {at}", show(got)),
-        None => show(got),
+    /// How to read the replies to a packet.
+    pub fn awaited<'a>(&self, packet: &'a Packet) -> Awaited<'a> {
+        Awaited { format: self.format, command: packet.command, id: Some(packet.id), request: &packet.bytes }
     }
 }
