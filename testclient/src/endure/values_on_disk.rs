@@ -3,6 +3,9 @@
 //! A third of the keys is the working set. Two loads overwrite and remove them: one a few hot keys, the other the cold
 //! ones, whose old records the cleaner copies meanwhile. A cleaner that appends a superseded record is exposed by a
 //! read or by the next replay, so every restart ends in a sweep. The remaining keys fill the log to `disk-mib`.
+//!
+//! The directories must stay within `disk-mib`. With a full log, nodes must refuse writes and still start. After nine keys in
+//! ten are removed, the largest directory must shrink by a quarter, and writes must succeed again.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -2,6 +2,9 @@
 //!
 //! A round ends its writes before the fault, so that the last batch of the log holds an acknowledged one. A load then reads
 //! and writes while the cluster heals. Nothing does an operator's work: a node that exits or refuses to start fails the run.
+//!
+//! The node is running or killed, or the whole cluster is down and then starts in a random order. Nine faults in ten hit bytes
+//! in use: a header, any batch, or the last batch. The first round that fails leaves the directories for inspection.
 
 mod fault;
 mod files;

@@ -5,6 +5,9 @@
 //!
 //! If a step grows too much, both sizes run once more and the lower costs count. A superlinear cost shows in every run,
 //! while interference from the host only ever adds time.
+//!
+//! A joining node may receive at most twice its keys and values, plus record headers and digests. The scenario chooses
+//! `memory-mib` unless it is set. Its data directories and dumps are removed even if the run is killed.
 
 mod cost;
 mod steps;
