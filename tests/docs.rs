@@ -80,6 +80,11 @@ pages! {
     examples_in_clients: "docs/clients.md",
     examples_in_command_line: "docs/clients/command-line.md",
     examples_in_applications: "docs/applications.md",
+    examples_in_tutorial: "docs/tutorial.md",
+    examples_in_modes: "docs/modes.md",
+    #[ignore = "needs curl"]
+    examples_in_production_needs_curl: "docs/production.md",
+    examples_in_course: "docs/course.md",
 }
 
 #[test]

@@ -1,4 +1,4 @@
-"""The rows of the mode table in docs/guarantees.md, and what each promises."""
+"""The rows of the mode table in docs/modes.md, and what each promises."""
 
 from dataclasses import dataclass, field
 

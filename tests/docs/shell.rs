@@ -83,6 +83,8 @@ fn command(blocks: &[Block], directory: &Path, first_port: u16) -> Command {
     } else {
         let path = format!("{}:{}", crate::binaries().display(), std::env::var("PATH").unwrap_or_default());
         bash.env("PATH", path).env("HOME", directory).current_dir(directory);
+        // In place of an installed Python client.
+        bash.env("PYTHONPATH", crate::root().join("client/python")).env("PYTHONDONTWRITEBYTECODE", "1");
     }
     let file = directory.join(".examples");
     fs::write(&file, script).expect("writable");
