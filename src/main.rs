@@ -9,19 +9,18 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cli::failure::Failure;
 use cli::notify::{self, Phase, Startup};
 use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{home, keygen, log_command, print_command, recorded, resolve};
+use cli::{home, keygen, log_command, print_command, profile_command, recorded, resolve};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use violet::admin::access;
-use violet::admin::{Admin, Options, profile as profiles};
+use violet::admin::{Admin, Options};
 use violet::config::{AfterLeave, Config, SETTINGS, Setting};
 use violet::local_cluster;
 use violet::node::{Admission, Node};
@@ -59,7 +58,7 @@ fn main() -> ExitCode {
             serve(matches).inspect_err(|failure| notify::status(&failure.to_string()))
         }
         Some(("cluster", matches)) => cluster(matches),
-        Some(("profile", matches)) => profile(matches),
+        Some(("profile", matches)) => profile_command::run(matches),
         Some(("log", matches)) => log_command::run(matches),
         Some(("print", matches)) => print_command::run(matches),
         Some(("keygen", matches)) => keygen::run(matches),
@@ -78,7 +77,7 @@ fn command_line() -> Command {
         .arg_required_else_help(true)
         .subcommand(serve_command())
         .subcommand(cluster_command())
-        .subcommand(profile_command())
+        .subcommand(profile_command::command())
         .subcommand(log_command::command())
         .subcommand(print_command::command())
         .subcommand(keygen::command())
@@ -431,62 +430,6 @@ fn cluster(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 /// The value of a flag that has a default or is required.
 fn given<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
     matches.get_one::<T>(name).expect("the flag has a default or is required").clone()
-}
-
-fn profile_command() -> Command {
-    let seconds = profiles::SECONDS;
-    Command::new("profile")
-        .about("Fetch a CPU flame graph (SVG) from a running node")
-        .arg(
-            Arg::new("node")
-                .long("node")
-                .value_name("address")
-                .help("Admin address of the node (its setting 'admin').")
-                .required(true)
-                .value_parser(value_parser!(SocketAddr)),
-        )
-        .arg(
-            Arg::new("seconds")
-                .long("seconds")
-                .value_name("s")
-                .help(format!("How long to sample, {} to {}.", seconds.start(), seconds.end()))
-                .default_value("10")
-                .value_parser(value_parser!(u64).range(seconds)),
-        )
-        .arg(
-            Arg::new("admin-token-file")
-                .long("admin-token-file")
-                .value_name("file")
-                .help("File with the admin token, if the node requires one.")
-                .value_parser(home::path()),
-        )
-        .arg(
-            Arg::new("system")
-                .long("system")
-                .help("Include time in system calls, at a small risk of deadlocking the node.")
-                .action(ArgAction::SetTrue),
-        )
-        .arg(
-            Arg::new("output")
-                .long("output")
-                .value_name("file")
-                .help("Output file.")
-                .default_value("flamegraph.svg")
-                .value_parser(home::path()),
-        )
-}
-
-fn profile(matches: &ArgMatches) -> Result<ExitCode, Failure> {
-    let output: PathBuf = given(matches, "output");
-    let token = matches
-        .get_one::<PathBuf>("admin-token-file")
-        .map(|file| access::word("admin-token-file", file))
-        .transpose()?;
-    let (node, seconds) = (given(matches, "node"), given(matches, "seconds"));
-    let svg = profiles::fetch(node, seconds, matches.get_flag("system"), token.as_deref())?;
-    std::fs::write(&output, svg).map_err(|error| Failure::File(output.clone(), error))?;
-    println!("{}", output.display());
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs the simulator: status 0 when every claim was kept, 1 when not.

@@ -308,6 +308,21 @@ fn headings_that_code_names_exist() {
     assert!(0 < named, "none is found");
 }
 
+/// `pprof`'s own sampler can deadlock, and the profiler's signal handler must stay small enough to audit.
+#[test]
+fn the_profiler_has_one_unsafe_file_and_no_other_sampler() {
+    let sources = sources_in("src/server");
+    let with = |word: &str| -> Vec<&PathBuf> {
+        sources
+            .iter()
+            .filter(|(_, module, code)| module == "admin" && code.contains(word))
+            .map(|(path, ..)| path)
+            .collect()
+    };
+    assert!(matches!(with("unsafe_code")[..], [path] if path.ends_with("profile/sampler.rs")));
+    assert_eq!(with("ProfilerGuard"), Vec::<&PathBuf>::new());
+}
+
 #[test]
 fn the_core_touches_nothing_outside() {
     let mut wrong = Vec::new();

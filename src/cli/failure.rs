@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use violet::admin::AdminError;
 use violet::admin::access::TokenError;
-use violet::admin::profile::FetchError;
+use violet::admin::profile::{FetchError, RawError, RenderError};
 use violet::config::ConfigError;
 use violet::local_cluster::ClusterError;
 use violet::server::StartError;
@@ -36,6 +36,12 @@ pub(crate) enum Failure {
     Data(#[from] DataError),
     #[error(transparent)]
     Fetch(#[from] FetchError),
+    #[error(transparent)]
+    RawProfile(#[from] RawError),
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    #[error("--binary: {0} is not a readable ELF file with a build ID")]
+    NoBuildId(PathBuf),
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]

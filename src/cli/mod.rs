@@ -10,6 +10,7 @@ pub mod log_command;
 pub mod log_dump;
 pub mod notify;
 pub mod print_command;
+pub mod profile_command;
 pub mod recorded;
 pub mod resolve;
 mod salvage_target;

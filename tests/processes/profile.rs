@@ -1,51 +1,152 @@
-//! A profile shows what a node does, wherever its program lies.
+//! A profile shows what a node does, wherever its binary is, and leaves the node as it was.
 
-use crate::fixture::{Process, ports};
+use crate::fixture::{Process, ports, refusal_of, violet};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use violet::admin::profile::build_id;
+use violet_cli_support::process;
 
-#[test]
-fn a_folder_that_is_named_like_a_library_hides_nothing() {
-    // Beside the program, so that it can have a second name there.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let folder = directory.path().join("libc-vdso-pthread");
-    fs::create_dir(&folder).expect("a folder");
-    let program = folder.join("violet");
-    fs::hard_link(env!("CARGO_BIN_EXE_violet"), &program).expect("a second name");
+const BINARY: &str = env!("CARGO_BIN_EXE_violet");
+const LISTENER: &str = "violet_server::listener::Listener";
 
-    let port = ports::free(2);
-    let [listen, admin] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
-    let mut command = Command::new(&program);
-    command.args(["serve", "--memory-mib", "32", "--listen", &listen, "--admin", &admin]);
-    let node = Process::start(command.stderr(Stdio::null()));
-    assert_eq!(node.startup.len(), 1, "{:?}", node.startup);
-
-    let is_over = AtomicBool::new(false);
-    let profile = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
-            while !is_over.load(Ordering::Relaxed) {
-                // Enough to be seen, and something left for other tests.
-                (0..20).for_each(|_| assert_eq!(client.send_to(&[6; 17], &listen).expect("sent"), 17));
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        });
-        let profile = fetch(&admin);
-        is_over.store(true, Ordering::Relaxed);
-        profile
-    });
-    assert!(profile.contains("\nv-listener;"), "{profile}");
+/// A node as in a container after an upgrade: it has no temporary directory, and its binary has been replaced.
+struct Node {
+    process: Process,
+    listen: String,
+    admin: String,
+    directory: tempfile::TempDir,
 }
 
-/// The stacks of two seconds, as text.
-fn fetch(admin: &str) -> String {
-    let mut stream = TcpStream::connect(admin).expect("connected");
-    write!(stream, "GET /profile?seconds=2&hz=999&format=folded HTTP/1.1\r\n\r\n").expect("sent");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    response
+impl Node {
+    fn start() -> Self {
+        // Beside the binary, so that it can have a hard link there. The name must not make it a system library.
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let folder = directory.path().join("libc-vdso-pthread");
+        fs::create_dir(&folder).expect("a folder");
+        let program = folder.join("violet");
+        fs::hard_link(BINARY, &program).expect("a second name");
+
+        let port = ports::free(2);
+        let [listen, admin] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
+        let mut command = Command::new(&program);
+        command.args(["serve", "--memory-mib", "32", "--listen", &listen, "--admin", &admin]);
+        let process = Process::start(command.env("TMPDIR", "/nonexistent").stderr(Stdio::null()));
+        assert_eq!(process.startup.len(), 1, "{:?}", process.startup);
+        fs::remove_file(&program).expect("removed");
+        fs::write(&program, "another release").expect("written");
+        Self { process, listen, admin, directory }
+    }
+
+    fn under_load<T>(&self, body: impl FnOnce() -> T) -> T {
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
+                while !is_over.load(Ordering::Relaxed) {
+                    // Enough to be seen, and something left for other tests.
+                    (0..20)
+                        .for_each(|_| assert_eq!(client.send_to(&[6; 17], &self.listen).expect("sent"), 17));
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            });
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(body));
+            is_over.store(true, Ordering::Relaxed);
+            result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// The head and the body of the response.
+    fn get(&self, query: &str) -> (String, String) {
+        let mut stream = TcpStream::connect(&self.admin).expect("connected");
+        write!(stream, "GET /profile?{query} HTTP/1.1\r\n\r\n").expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
+        (head.to_owned(), body.to_owned())
+    }
+
+    fn command(&self, flags: &str) -> Command {
+        let mut command = violet(&["profile"]);
+        command.args(flags.replace("NODE", &self.admin).split(' ')).current_dir(&self.directory);
+        command
+    }
+
+    /// Runs a command, and returns the file that it names and its stderr.
+    fn run(&self, mut command: Command) -> (String, String) {
+        let output = command.output().expect("it runs");
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));
+        assert!(output.status.success(), "{command:?}: {stderr}");
+        (fs::read_to_string(self.directory.path().join(stdout.trim_end())).expect("a profile"), stderr)
+    }
+}
+
+#[test]
+fn a_node_names_its_frames_without_loading_symbols() {
+    let node = Node::start();
+    let pid = node.process.child.id();
+    let before = process::peak_rss_bytes(pid).expect("it runs");
+    let (_, stacks) = node.under_load(|| node.get("seconds=2&hz=999&format=folded"));
+    assert!(
+        stacks.lines().any(|line| line.starts_with("v-listener;") && line.contains(LISTENER)),
+        "{stacks}"
+    );
+    let growth = process::peak_rss_bytes(pid).expect("it runs") - before;
+    assert!(growth < 20 << 20, "{growth} bytes");
+}
+
+#[test]
+fn the_command_renders_a_raw_profile_with_the_same_build_only() {
+    let node = Node::start();
+    node.under_load(|| node.run(node.command("--node NODE --seconds 2 --hz 999 --system --format raw")));
+    let (svg, _) = node.run(node.command("--input flamegraph.raw"));
+    assert!(svg.contains("<svg") && svg.contains(LISTENER), "{svg}");
+    for (flags, expected) in [
+        ("--input flamegraph.raw --binary /bin/sh", "/bin/sh is not the profiled build"),
+        ("--input flamegraph.svg", "not a raw profile"),
+        ("--node NODE --binary /bin/sh", "build: this node runs build "),
+        ("--node NODE --binary flamegraph.svg", "is not a readable ELF file with a build ID"),
+    ] {
+        let refusal = refusal_of(&mut node.command(flags));
+        assert!(refusal.contains(expected), "{flags}: {refusal}");
+    }
+}
+
+#[test]
+fn a_caller_of_another_build_lets_the_node_resolve_the_symbols() {
+    let node = Node::start();
+    let id = build_id(Path::new(BINARY)).expect("a build ID");
+    let id: Vec<u8> =
+        (0..id.len()).step_by(2).map(|at| u8::from_str_radix(&id[at..at + 2], 16).unwrap()).collect();
+    let mut bytes = fs::read(BINARY).expect("readable");
+    let at = bytes.windows(id.len()).position(|window| window == id).expect("the note");
+    bytes[at] ^= 1;
+    // A child writes the copy: a descriptor of this process could leak into another test's child and cause ETXTBSY.
+    let [copy, other] = ["copy", "other"].map(|name| node.directory.path().join(name));
+    fs::write(&copy, bytes).expect("written");
+    assert!(Command::new("install").args([&copy, &other]).status().expect("it runs").success());
+
+    let mut command = Command::new(other);
+    command
+        .args(node.command("--node NODE --seconds 2 --hz 999 --format folded").get_args())
+        .current_dir(&node.directory);
+    let (stacks, _) = node.under_load(|| node.run(command));
+    assert!(stacks.contains(LISTENER), "{stacks}");
+}
+
+#[test]
+fn too_few_samples_give_a_warning_everywhere() {
+    const WARNING: &str = "Too few samples: ";
+    let node = Node::start();
+    for format in ["svg", "folded", "raw"] {
+        let (head, body) = node.get(&format!("seconds=1&hz=1&format={format}"));
+        assert!(head.contains(&format!("\r\nViolet-Warning: {WARNING}")), "{head}");
+        assert_eq!(body.contains(WARNING), format == "svg", "{body}");
+    }
+    let (svg, stderr) = node.run(node.command("--node NODE --seconds 1 --hz 1"));
+    assert!(svg.contains(WARNING) && stderr.starts_with(&format!("violet: warning: {WARNING}")), "{stderr}");
 }

@@ -68,6 +68,8 @@ pub struct Options {
     pub tls: Tls,
     /// Where the node keeps its data; the room on that disk is told.
     pub data: Option<PathBuf>,
+    /// Resolves the symbols of profiles. Without it their frames have no names.
+    pub symbolizer: Option<profile::Symbolizer>,
 }
 
 impl Options {
@@ -87,7 +89,8 @@ impl Options {
         }
         let requires_certificate = config.admin_tls != TlsMode::Off && config.tls_client_ca_file.is_some();
         let tls = Tls { mode: config.admin_tls, requires_certificate, credentials: Arc::clone(credentials) };
-        Ok(Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone() })
+        let symbolizer = Some(profile::Symbolizer { memory_bytes: config.memory_mib << 20 });
+        Ok(Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone(), symbolizer })
     }
 }
 
@@ -387,8 +390,10 @@ mod tests {
         let loopback = "127.0.0.1:0".parse().expect("an address");
         let admin = Admin::bind(loopback, Options { tokens, ..Options::default() }).expect("it listens");
         admin.serve(&node(None));
-        let refusal =
-            |token| profile::fetch(admin.address(), 1, false, token).expect_err("it is refused").to_string();
+        let refusal = |token: Option<&str>| {
+            let endpoint = profile::Endpoint::new(admin.address(), token.map(str::to_owned));
+            endpoint.fetch(&profile::Query::default()).expect_err("it is refused").to_string()
+        };
         assert!(refusal(None).ends_with(": a token is required; pass --admin-token-file"));
         assert!(refusal(Some("other")).ends_with(": the token in --admin-token-file was rejected"));
         admin.stop();

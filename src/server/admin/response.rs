@@ -8,6 +8,8 @@ const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
 
 /// The body of the response to plaintext under `admin-tls=require`.
 pub(super) const TLS_REQUIRED: &str = "this port requires TLS; use https\n";
+/// The header that says why a profile may mislead.
+pub(super) const WARNING_HEADER: &str = "Violet-Warning";
 
 /// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,13 +17,15 @@ pub struct Response {
     pub(super) status: u16,
     pub(super) kind: &'static str,
     pub(super) body: Vec<u8>,
+    /// One line, for [`WARNING_HEADER`].
+    pub(super) warning: Option<String>,
     /// The body is not sent.
     pub(super) is_head: bool,
 }
 
 impl Response {
     pub(super) fn text(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self { status, kind: "text/plain; charset=utf-8", body: body.into(), is_head: false }
+        Self { status, kind: "text/plain; charset=utf-8", body: body.into(), warning: None, is_head: false }
     }
 
     pub(super) fn write(&self, stream: &mut impl Write, now: SystemTime) -> io::Result<()> {
@@ -45,8 +49,10 @@ impl Response {
             405 => "Allow: GET, HEAD\r\n",
             _ => "",
         };
+        let warning =
+            self.warning.as_ref().map_or(String::new(), |text| format!("{WARNING_HEADER}: {text}\r\n"));
         let head = format!(
-            "HTTP/1.1 {} {reason}\r\nDate: {}\r\n{more}Content-Type: {}\r\nContent-Length: {}\r\n\
+            "HTTP/1.1 {} {reason}\r\nDate: {}\r\n{more}{warning}Content-Type: {}\r\nContent-Length: {}\r\n\
              Connection: close\r\n\r\n",
             self.status,
             http_date(now),

@@ -1,7 +1,7 @@
 //! The admin endpoints of a running node. See "Admin endpoints" in docs/monitoring.md.
 
 use super::http::Request;
-use super::profile::{Profiles, Refusal};
+use super::profile::{Profile, Profiles, Refusal};
 use super::{Options, Response, page, prometheus};
 use crate::credentials::Credentials;
 use crate::node::Node;
@@ -22,7 +22,8 @@ pub(super) struct Routes {
 impl Routes {
     pub(super) fn new(node: Arc<Node>, options: &Options) -> Self {
         let (data, credentials) = (options.data.clone(), Arc::clone(&options.tls.credentials));
-        Self { node, profiles: Profiles::default(), overview: page::Overview::default(), data, credentials }
+        let profiles = Profiles::new(options.symbolizer);
+        Self { node, profiles, overview: page::Overview::default(), data, credentials }
     }
 
     pub(super) fn answer(&self, request: &Request<'_>, has_legacy_metrics: bool) -> Response {
@@ -59,7 +60,9 @@ impl Routes {
 
     fn profile(&self, query: &str) -> Response {
         match self.profiles.take(query) {
-            Ok(profile) => Response { kind: profile.kind, ..Response::text(200, profile.body) },
+            Ok(Profile { format, body, warning }) => {
+                Response { kind: format.content_type(), warning, ..Response::text(200, body) }
+            }
             Err(Refusal::BadQuery(why)) => Response::text(400, format!("{why}\n")),
             Err(Refusal::Busy) => {
                 Response::text(409, "another profile is in progress; retry when it finishes\n")

@@ -7,7 +7,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 
 /// This node's certificate and key, and the CAs of its clients.
@@ -57,6 +57,20 @@ impl Identity {
         };
         Ok(Self { memcached: config(true)?, admin: config(false)?, validity })
     }
+}
+
+/// The configuration of a client of the admin port, with its own chain and key if it has them.
+pub(crate) fn client_config(
+    cas: &str,
+    identity: Option<(String, String)>,
+) -> Result<ClientConfig, IdentityError> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(roots(cas).map_err(IdentityError::ClientCas)?);
+    let Some((chain, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+    let chain = certificates(&chain).map_err(IdentityError::Chain)?;
+    builder.with_client_auth_cert(chain, private_key(&key).map_err(IdentityError::Key)?).map_err(pair_error)
 }
 
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone")]

@@ -6,5 +6,5 @@ mod session;
 pub mod validity;
 
 pub(crate) use failure::Failure;
-pub(crate) use identity::{Identity, IdentityError};
+pub(crate) use identity::{Identity, IdentityError, client_config};
 pub(crate) use session::{Session, starts_handshake};

@@ -55,3 +55,29 @@ fn require_refuses_plaintext_with_the_cause() {
     node.await_metric("tls_plaintext", 2);
     assert_eq!(node.admin().http(&"/".repeat(9_000), "").0, 431);
 }
+
+#[test]
+fn the_profile_command_verifies_the_node_and_presents_its_certificate() {
+    let node = Node::start("TOKENS TLS CA --admin-tls=require");
+    let pair = node.setup.authority.issue();
+    node.setup.write("client.pem", &pair.certificate);
+    node.setup.write("client-key.pem", &pair.key);
+    let command = |flags: &str| {
+        let mut command = violet(&["profile", "--seconds=1", "--admin-token-file=admin.token"]);
+        command.arg(format!("--node=127.0.0.1:{}", node.setup.admin)).args(flags.split(' '));
+        command.current_dir(&node.setup.directory);
+        command
+    };
+    let trust = "--tls-ca-file=ca.pem --tls-server-name=localhost";
+    for (flags, expected) in [
+        ("--tls-ca-file=ca.pem", "TLS failed: invalid peer certificate"),
+        ("--tls-ca-file=admin.token", "--tls-ca-file: has no PEM certificate"),
+        (trust, "a client certificate"),
+    ] {
+        let refusal = refusal_of(&mut command(flags));
+        assert!(refusal.contains(expected), "{flags}: {refusal}");
+    }
+    let output =
+        command(&format!("{trust} --tls-cert-file=client.pem --tls-key-file=client-key.pem")).output();
+    assert_eq!(output.unwrap().stdout, b"flamegraph.svg\n");
+}

@@ -1,0 +1,184 @@
+//! The HTTP client of `violet profile`.
+
+use super::symbolizer::CHILD_TIME_MAX;
+use super::{Format, Profile, Query};
+use crate::admin::response::{TLS_REQUIRED, WARNING_HEADER};
+use crate::tls::{self, IdentityError};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use violet_cli_support::text;
+
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// A busy node may take this much longer than the profile itself. It may start two child processes in turn.
+const HAND_OVER_TIME_MAX: Duration = CHILD_TIME_MAX.saturating_mul(3);
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+/// As for the node's own PEM files.
+const PEM_BYTES_MAX: usize = 256 << 10;
+
+/// Why [`Endpoint::fetch`] got no profile.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum FetchError {
+    #[error("{0}: {1}")]
+    Io(SocketAddr, #[source] io::Error),
+    #[error("{0}: not a Violet admin server")]
+    NotHttp(SocketAddr),
+    #[error("{0}: the response is truncated or larger than {mib} MiB", mib = RESPONSE_BYTES_MAX >> 20)]
+    Incomplete(SocketAddr),
+    #[error("{0}: a token is required; pass --admin-token-file")]
+    TokenRequired(SocketAddr),
+    #[error("{0}: the token in --admin-token-file was rejected")]
+    TokenRejected(SocketAddr),
+    #[error("{0}: the port requires TLS; pass --tls-ca-file")]
+    TlsRequired(SocketAddr),
+    #[error("--{flag}: {why}")]
+    TlsFlag { flag: &'static str, why: String },
+    /// Status 400, which a node sends before it samples.
+    #[error("{admin}: {body}")]
+    BadQuery { admin: SocketAddr, body: String },
+    #[error("{admin}: {body}")]
+    Refused { admin: SocketAddr, body: String },
+}
+
+/// The caller's side of TLS.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    /// The CAs that may have issued the node's certificate.
+    pub cas: PathBuf,
+    /// The caller's certificate chain and key, if the node requires them.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// The name in the node's certificate, if that is not its IP address.
+    pub server_name: Option<String>,
+}
+
+/// The admin port of a node.
+#[derive(Debug)]
+pub struct Endpoint {
+    admin: SocketAddr,
+    token: Option<String>,
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+}
+
+impl Endpoint {
+    /// Without TLS.
+    #[must_use]
+    pub fn new(admin: SocketAddr, token: Option<String>) -> Self {
+        Self { admin, token, tls: None }
+    }
+
+    /// The same with TLS.
+    ///
+    /// # Errors
+    /// [`FetchError::TlsFlag`] if a file or the name is unusable.
+    pub fn with_tls(self, files: &TlsFiles) -> Result<Self, FetchError> {
+        let bad = |flag, why| FetchError::TlsFlag { flag, why };
+        let read = |flag, path: &Path| text::read(path, PEM_BYTES_MAX).map_err(|why| bad(flag, why));
+        let identity = match &files.identity {
+            Some((chain, key)) => Some((read("tls-cert-file", chain)?, read("tls-key-file", key)?)),
+            None => None,
+        };
+        let config =
+            tls::client_config(&read("tls-ca-file", &files.cas)?, identity).map_err(|error| match error {
+                IdentityError::Chain(why) => bad("tls-cert-file", why),
+                IdentityError::Key(why) => bad("tls-key-file", why),
+                IdentityError::ClientCas(why) => bad("tls-ca-file", why),
+            })?;
+        let name = match &files.server_name {
+            Some(name) => ServerName::try_from(name.clone())
+                .map_err(|_| bad("tls-server-name", format!("'{name}' is not a host name or IP address")))?,
+            None => self.admin.ip().into(),
+        };
+        Ok(Self { tls: Some((Arc::new(config), name)), ..self })
+    }
+
+    /// Takes a profile.
+    ///
+    /// # Errors
+    /// [`FetchError`] if the node is unreachable or refuses the request.
+    pub fn fetch(&self, query: &Query) -> Result<Profile, FetchError> {
+        let response = self.request(query).map_err(|error| FetchError::Io(self.admin, error))?;
+        self.parse(&response, query.format)
+    }
+
+    fn request(&self, query: &Query) -> io::Result<Vec<u8>> {
+        let token =
+            self.token.as_ref().map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
+        let request = format!(
+            "GET /profile?{} HTTP/1.1\r\nHost: {}\r\n{token}Connection: close\r\n\r\n",
+            query.text(),
+            self.admin
+        );
+        let stream = TcpStream::connect_timeout(&self.admin, CONNECT_TIME_MAX)?;
+        stream.set_read_timeout(Some(Duration::from_secs(query.seconds) + HAND_OVER_TIME_MAX))?;
+        let Some((config, name)) = &self.tls else { return exchange(stream, &request) };
+        let connection = ClientConnection::new(Arc::clone(config), name.clone()).map_err(io::Error::other)?;
+        exchange(StreamOwned::new(connection, stream), &request).map_err(|error| match error.kind() {
+            ErrorKind::InvalidData => {
+                io::Error::other(format!("TLS failed: {error}; check admin-tls and the --tls flags"))
+            }
+            _ => error,
+        })
+    }
+
+    fn parse(&self, response: &[u8], format: Format) -> Result<Profile, FetchError> {
+        let admin = self.admin;
+        let end = response.windows(4).position(|it| it == b"\r\n\r\n").ok_or(FetchError::NotHttp(admin))?;
+        let (head, body) = (String::from_utf8_lossy(&response[..end]), &response[end + 4..]);
+        let header = |wanted: &str| {
+            let mut fields = head.lines().filter_map(|line| line.split_once(':'));
+            fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+        };
+        let text = || String::from_utf8_lossy(body).trim().to_owned();
+        match head.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)) {
+            None => Err(FetchError::NotHttp(admin)),
+            Some("200") if header("Content-Length").is_some_and(|bytes| bytes.parse() != Ok(body.len())) => {
+                Err(FetchError::Incomplete(admin))
+            }
+            Some("200") => Ok(Profile {
+                format,
+                body: body.to_vec(),
+                warning: header(WARNING_HEADER).map(str::to_owned),
+            }),
+            Some("400") if body == TLS_REQUIRED.as_bytes() => Err(FetchError::TlsRequired(admin)),
+            Some("400") => Err(FetchError::BadQuery { admin, body: text() }),
+            // The body of a 401 response names an HTTP header, but this caller needs the flag.
+            Some("401") if self.token.is_none() => Err(FetchError::TokenRequired(admin)),
+            Some("401") => Err(FetchError::TokenRejected(admin)),
+            Some(_) => Err(FetchError::Refused { admin, body: text() }),
+        }
+    }
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
+    stream.write_all(request.as_bytes())?;
+    let mut response = Vec::new();
+    match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response) {
+        // A proxy may close without TLS's close_notify. Content-Length reveals a truncated body.
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
+        _ => Ok(response),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_or_foreign_response_is_not_a_profile() {
+        let endpoint = Endpoint::new("127.0.0.1:1".parse().unwrap(), None);
+        let parse =
+            |text: &str| endpoint.parse(text.as_bytes(), Format::Svg).map_err(|error| error.to_string());
+        let whole = "HTTP/1.1 200 OK\r\nviolet-warning: few: 1\r\nContent-Length: 3\r\n\r\nsvg";
+        assert_eq!(
+            parse(whole),
+            Ok(Profile { format: Format::Svg, body: "svg".into(), warning: Some("few: 1".into()) })
+        );
+        assert!(parse(&whole[..whole.len() - 1]).unwrap_err().contains("truncated"));
+        assert_eq!(parse("ERROR\r\n\r\n").unwrap_err(), "127.0.0.1:1: not a Violet admin server");
+    }
+}

@@ -1,0 +1,143 @@
+//! A sampling CPU profiler that is safe in production, and its client. Invariants: one profile runs at a time, and the
+//! serving process never loads symbols.
+//!
+//! ```text
+//! node:    SIGPROF ─▶ sampler ─▶ stack ─▶ tree ─▶ raw (addresses)
+//! outside: raw ─▶ symbols ─▶ render (flame graph or folded stacks)
+//! ```
+//!
+//! The second line runs in `violet profile`: on the caller's machine if that has the node's build (`fetch`), and
+//! otherwise as a child process of the node (`symbolizer`).
+//!
+//! `pprof` demangles the names and draws the flame graph, but does not sample. Its signal handler hashes every frame
+//! with `_Unwind_FindEnclosingFunction`, even with the `frame-pointer` feature, and that takes the unwinder's and the
+//! loader's locks. Its collector also needs over 100 MB and a temporary file, which a read-only container lacks.
+
+mod fetch;
+mod objects;
+mod query;
+mod raw;
+mod render;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod sampler;
+mod stack;
+mod symbolizer;
+mod symbols;
+mod tree;
+
+pub use fetch::{Endpoint, FetchError, TlsFiles};
+pub use objects::{build_id, own_program};
+pub use query::{Format, HZ, Query, SECONDS};
+pub use raw::{Raw, RawError};
+pub use render::{RenderError, render};
+pub use symbolizer::{CHILD_FLAG, Symbolizer, answer_node};
+
+use parking_lot::{Condvar, Mutex};
+use query::QueryError;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use symbolizer::ChildError;
+
+/// The sampler reads the registers of Linux on x86-64 and AArch64.
+#[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
+mod sampler {
+    pub(super) fn sample(_hz: u64, _wait: impl FnOnce()) -> std::io::Result<super::tree::Tree> {
+        Err(std::io::Error::other("it needs Linux on x86-64 or AArch64"))
+    }
+}
+
+/// A finished profile.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// The form of the body.
+    pub format: Format,
+    /// The file's contents.
+    pub body: Vec<u8>,
+    /// Why it may mislead and what to do about that, in one line.
+    pub warning: Option<String>,
+}
+
+/// Takes profiles, one at a time.
+#[derive(Debug)]
+pub(super) struct Profiles {
+    /// Without one, frames have no names.
+    symbolizer: Option<Symbolizer>,
+    is_running: AtomicBool,
+    is_cut_short: Mutex<bool>,
+    cut: Condvar,
+}
+
+/// Why there is no profile.
+#[derive(Debug)]
+pub(super) enum Refusal {
+    BadQuery(QueryError),
+    Busy,
+    Failed(SampleError),
+}
+
+/// Why a profile failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SampleError {
+    #[error(transparent)]
+    Sampler(#[from] io::Error),
+    #[error("{0}; run 'violet profile' of the same release, which resolves symbols on its own machine")]
+    Child(#[from] ChildError),
+    #[error(transparent)]
+    Render(#[from] RenderError),
+}
+
+impl Profiles {
+    pub(super) fn new(symbolizer: Option<Symbolizer>) -> Self {
+        Self { symbolizer, is_running: false.into(), is_cut_short: false.into(), cut: Condvar::new() }
+    }
+
+    /// Takes the profile that a query string asks for.
+    pub(super) fn take(&self, query: &str) -> Result<Profile, Refusal> {
+        let wanted = Query::parse(query).and_then(check_build).map_err(Refusal::BadQuery)?;
+        if self.is_running.swap(true, Ordering::AcqRel) {
+            return Err(Refusal::Busy);
+        }
+        let profile = self.sample(&wanted);
+        self.is_running.store(false, Ordering::Release);
+        profile.map_err(Refusal::Failed)
+    }
+
+    /// Whether one is being taken.
+    #[cfg(test)]
+    pub(super) fn is_running(&self) -> bool {
+        self.is_running.load(Ordering::Acquire)
+    }
+
+    /// Ends the running profile now, and every later one at once: the process is stopping.
+    pub(super) fn cut_short(&self) {
+        *self.is_cut_short.lock() = true;
+        self.cut.notify_all();
+    }
+
+    fn sample(&self, wanted: &Query) -> Result<Profile, SampleError> {
+        let map = objects::Map::of_this_process()?;
+        let tree = sampler::sample(wanted.hz, || self.wait(Duration::from_secs(wanted.seconds)))?;
+        let raw = Raw::new(&tree, map, wanted.with_system);
+        Ok(match self.symbolizer {
+            Some(symbolizer) if wanted.format != Format::Raw => {
+                symbolizer.render(&raw, wanted.format, || *self.is_cut_short.lock())?
+            }
+            _ => render(&raw, wanted.format, None, 0)?,
+        })
+    }
+
+    fn wait(&self, time: Duration) {
+        let deadline = Instant::now() + time;
+        let mut is_cut_short = self.is_cut_short.lock();
+        while !*is_cut_short && !self.cut.wait_until(&mut is_cut_short, deadline).timed_out() {}
+    }
+}
+
+fn check_build(query: Query) -> Result<Query, QueryError> {
+    let Some(wanted) = query.build.clone() else { return Ok(query) };
+    match build_id(&own_program()) {
+        Some(actual) if actual == wanted => Ok(query),
+        actual => Err(QueryError::Build { wanted, actual: actual.unwrap_or_else(|| "unknown".into()) }),
+    }
+}

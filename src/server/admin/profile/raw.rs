@@ -1,0 +1,233 @@
+//! A profile without names: a call tree of file offsets, as `format=raw` returns it.
+//!
+//! ```text
+//! violet-profile 1                      the version of this text format
+//! omitted SAMPLES                       those in shared libraries, without system=on
+//! object BUILD_ID PATH                  the first is the program; "-" is an unknown build ID
+//! thread SAMPLES NAME
+//! frame SAMPLES CALLER OBJECT OFFSET    CALLER counts thread and frame lines from 0, and OBJECT object lines
+//! ```
+
+use super::objects::{Map, Object, PROGRAM};
+use super::stack::DEPTH_MAX;
+use super::tree::{NODES_MAX, NONE, ThreadName, Tree};
+use std::fmt;
+
+const FIRST_LINE: &str = "violet-profile 1";
+/// With fewer, the 95% confidence interval of a frame that has half of the samples is wider than ±7 points.
+const SAMPLES_MIN: u64 = 200;
+/// A node has fewer than ten.
+const OBJECTS_MAX: usize = 256;
+
+/// The samples of one profile.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Raw {
+    omitted: u64,
+    pub(super) objects: Vec<Object>,
+    /// Each caller precedes its callees.
+    pub(super) nodes: Vec<Node>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Node {
+    /// Samples that ended here.
+    pub(super) samples: u32,
+    pub(super) place: Place,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    Thread(String),
+    Frame { caller: usize, object: usize, offset: u64 },
+}
+
+/// Why a text is not a raw profile.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum RawError {
+    #[error("not a raw profile of this release; record one with --format raw")]
+    Unknown,
+    #[error("line {0} of the raw profile is invalid")]
+    Line(usize),
+}
+
+impl Raw {
+    /// The longest text. A full tree takes about 2 MiB.
+    pub const BYTES_MAX: usize = 8 << 20;
+
+    pub(super) fn new(tree: &Tree, map: Map, with_system: bool) -> Self {
+        let (mut nodes, mut omitted) = (Vec::<Node>::new(), 0);
+        let mut indexes: Vec<usize> = Vec::with_capacity(tree.nodes().len());
+        for node in tree.nodes() {
+            let place = if node.parent == NONE {
+                Place::Thread(thread_name(&tree.threads()[node.key as usize]))
+            } else if let Some((object, offset)) = map.locate(node.key) {
+                Place::Frame { caller: indexes[node.parent as usize], object, offset }
+            } else {
+                // A register that was not a frame pointer led to this address.
+                let caller = indexes[node.parent as usize];
+                nodes[caller].samples += node.samples;
+                indexes.push(caller);
+                continue;
+            };
+            let is_omitted =
+                !with_system && matches!(place, Place::Frame { object, .. } if object != PROGRAM);
+            omitted += if is_omitted { u64::from(node.samples) } else { 0 };
+            indexes.push(nodes.len());
+            nodes.push(Node { samples: if is_omitted { 0 } else { node.samples }, place });
+        }
+        Self { omitted, objects: map.objects, nodes }
+    }
+
+    /// Reads the text that [`fmt::Display`] writes.
+    ///
+    /// # Errors
+    /// [`RawError`] if it is malformed or exceeds the sampler's limits.
+    pub fn parse(text: &str) -> Result<Self, RawError> {
+        let mut lines = text.lines();
+        if lines.next() != Some(FIRST_LINE) {
+            return Err(RawError::Unknown);
+        }
+        let mut raw = Self { omitted: 0, objects: Vec::new(), nodes: Vec::new() };
+        let mut depths = Vec::new();
+        for (number, line) in (2..).zip(lines) {
+            raw.parse_line(line, &mut depths).ok_or(RawError::Line(number))?;
+        }
+        if raw.objects.is_empty() { Err(RawError::Unknown) } else { Ok(raw) }
+    }
+
+    fn parse_line(&mut self, line: &str, depths: &mut Vec<usize>) -> Option<()> {
+        let (samples, place, depth) = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+            ["omitted", samples] => {
+                self.omitted = samples.parse().ok()?;
+                return Some(());
+            }
+            ["object", id, path] if self.objects.len() < OBJECTS_MAX => {
+                self.objects.push(Object { build_id: (id != "-").then(|| id.into()), path: path.into() });
+                return Some(());
+            }
+            ["thread", samples, name] => (samples, Place::Thread(thread_name(name.as_bytes())), 0),
+            ["frame", samples, rest] => {
+                let [caller, object, offset] = rest.split(' ').collect::<Vec<_>>()[..] else { return None };
+                let caller: usize = caller.parse().ok()?;
+                let object = object.parse().ok().filter(|object| *object < self.objects.len())?;
+                let offset = u64::from_str_radix(offset, 16).ok()?;
+                (samples, Place::Frame { caller, object, offset }, depths.get(caller)? + 1)
+            }
+            _ => return None,
+        };
+        depths.push(depth);
+        self.nodes.push(Node { samples: samples.parse().ok()?, place });
+        (depth <= DEPTH_MAX && self.nodes.len() <= NODES_MAX).then_some(())
+    }
+
+    /// The build ID of the profiled program.
+    #[must_use]
+    pub fn build_id(&self) -> Option<&str> {
+        self.objects[PROGRAM].build_id.as_deref()
+    }
+
+    pub(super) fn samples(&self) -> u64 {
+        self.nodes.iter().map(|node| u64::from(node.samples)).sum()
+    }
+
+    /// What to do, if there are too few samples.
+    pub(super) fn warning(&self) -> Option<String> {
+        let samples = self.samples();
+        let system = match self.omitted {
+            0 => String::new(),
+            omitted => format!(", or keep the {omitted} in system libraries with --system (system=on)"),
+        };
+        (samples < SAMPLES_MIN).then(|| {
+            format!("Too few samples: {samples} of the {SAMPLES_MIN} needed. Raise the load, seconds or hz{system}.")
+        })
+    }
+}
+
+impl fmt::Display for Raw {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "{FIRST_LINE}\nomitted {}", self.omitted)?;
+        for Object { build_id, path } in &self.objects {
+            writeln!(out, "object {} {path}", build_id.as_deref().unwrap_or("-"))?;
+        }
+        self.nodes.iter().try_for_each(|Node { samples, place }| match place {
+            Place::Thread(name) => writeln!(out, "thread {samples} {name}"),
+            Place::Frame { caller, object, offset } => {
+                writeln!(out, "frame {samples} {caller} {object} {offset:x}")
+            }
+        })
+    }
+}
+
+/// A name that is safe in folded stacks.
+fn thread_name(bytes: &[u8]) -> String {
+    let name = bytes.iter().take(size_of::<ThreadName>()).take_while(|byte| **byte != 0);
+    let safe = |byte: &u8| if byte.is_ascii_graphic() && *byte != b';' { char::from(*byte) } else { '_' };
+    if name.clone().next().is_some() { name.map(safe).collect() } else { "unnamed".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    const MAPS: &str = "1000-2000 r-xp 00000500 08:01 7      /lib/libc.so.6\n\
+        3000-4000 r--p 00000000 08:01 8      /my bin/violet (deleted)\n\
+        4000-5000 r-xp 00001000 08:01 8      /my bin/violet (deleted)\n";
+
+    fn sampled(with_system: bool) -> Raw {
+        let mut tree = Tree::new();
+        tree.add(*b"v-listener\0\0\0\0\0\0", &[0x4010, 0x4020]);
+        tree.add(*b"v-listener\0\0\0\0\0\0", &[0x1001, 0x4020]);
+        tree.add(*b"a; b\0\0\0\0\0\0\0\0\0\0\0\0", &[0x4010, 0x3000]);
+        Raw::new(&tree, Map::parse(MAPS, 0x4000).unwrap(), with_system)
+    }
+
+    #[test]
+    fn addresses_become_file_offsets_and_survive_as_text() {
+        let raw = sampled(false);
+        expect![[r"
+            violet-profile 1
+            omitted 1
+            object - /my bin/violet (deleted)
+            object - /lib/libc.so.6
+            thread 0 v-listener
+            frame 0 0 0 1020
+            frame 1 1 0 1010
+            frame 0 1 1 501
+            thread 0 a__b
+            frame 1 4 0 1010
+        "]]
+        .assert_eq(&raw.to_string());
+        assert_eq!(Raw::parse(&raw.to_string()), Ok(raw));
+    }
+
+    #[test]
+    fn too_few_samples_give_a_warning_with_the_remedy() {
+        expect!["Too few samples: 2 of the 200 needed. Raise the load, seconds or hz, or keep the 1 in system libraries with --system (system=on)."]
+            .assert_eq(&sampled(false).warning().unwrap());
+        let mut raw = sampled(true);
+        raw.nodes[0].samples = 196;
+        expect!["Too few samples: 199 of the 200 needed. Raise the load, seconds or hz."]
+            .assert_eq(&raw.warning().unwrap());
+        raw.nodes[0].samples += 1;
+        assert_eq!(raw.warning(), None);
+    }
+
+    #[test]
+    fn malformed_and_oversized_texts_are_refused() {
+        let error = |lines: &str| Raw::parse(&format!("{FIRST_LINE}\nobject - p\nthread 0 t\n{lines}")).err();
+        assert_eq!(error("frame 1 0 0 ff"), None);
+        for line in ["frame 1 1 0 ff", "frame 1 0 1 ff", "frame 1 0 0", "frame -1 0 0 ff", "thread 1", "x"] {
+            assert_eq!(error(line), Some(RawError::Line(4)), "{line}");
+        }
+        let deep: String = (0..=DEPTH_MAX).map(|caller| format!("frame 0 {caller} 0 1\n")).collect();
+        assert_eq!(error(&deep), Some(RawError::Line(4 + DEPTH_MAX)));
+        assert_eq!(error(&"thread 0 t\n".repeat(NODES_MAX)), Some(RawError::Line(3 + NODES_MAX)));
+        assert_eq!(error(&"object - p\n".repeat(OBJECTS_MAX)), Some(RawError::Line(3 + OBJECTS_MAX)));
+        assert_eq!(
+            [Raw::parse("<svg"), Raw::parse(FIRST_LINE)],
+            [Err(RawError::Unknown), Err(RawError::Unknown)]
+        );
+    }
+}
