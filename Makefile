@@ -336,6 +336,12 @@ flamegraph-list: build ## List the episodes and configurations
 flamegraph-check: build ## Fail if the hot path shows socket set-up, formatting or allocation
 	$(TEST) flame check $(FLAME_HOW)
 
+.PHONY: profile-check
+profile-check: ## Profile a full, loaded node 100 times, and fail on a hang or above 512 MiB; builds the static binary unless BINARY=path names one; PROFILE_OPTIONS=--help lists the options
+	$(if $(BINARY),,RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE))
+	PYTHONPATH=testclient:client/python exec python3 -B -m profile_check --violet $(or $(BINARY),$(TARGET)/$(STATIC_TRIPLE)/release/violet) \
+	  --dir $(DIR)/profile-check $(PROFILE_OPTIONS)
+
 dist: ## Package static binaries in DIR/dist: archive, Debian package, container image
 	RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE)
 	sh src/packaging/dist.sh $(TARGET)/$(STATIC_TRIPLE)/release $(DIR)/dist
