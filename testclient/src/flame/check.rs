@@ -12,6 +12,7 @@ use clap::Args;
 
 use super::episodes::{Datagrams, Episode, Load, SINGLE, Side};
 use super::groups::{self, Forbidden};
+use super::noise;
 use super::sampler::Sampler;
 use super::stacks::Stacks;
 use super::take::{self, HowArguments, UNKNOWN_SHARE_MAX};
@@ -67,6 +68,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool> {
     }
     let side = if arguments.planted { RUN.before } else { RUN.after };
     let stacks = gather(side, &arguments.how, sampler)?;
+    noise::warn_of_few_samples("check", stacks.samples());
     let findings = judge(&stacks);
     println!("{}", table(&stacks).text());
     for what in Forbidden::ALL {

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::groups;
+use super::noise;
 use super::picture;
 use super::record::{Meta, STACKS_FILE};
 use super::stacks::Stacks;
@@ -26,7 +27,7 @@ pub const TABLE_FILE: &str = "table.md";
 
 /// Most rows of a table of frames.
 const FRAMES_SHOWN_MAX: usize = 30;
-/// Frames that have changed by less than this, in microseconds per request, are noise.
+/// Frames that have changed by less than this, in microseconds per request, are not listed.
 const CHANGE_SHOWN_MIN_US: f64 = 0.05;
 
 /// Options of `diff`.
@@ -56,6 +57,9 @@ pub fn run(arguments: &DiffArguments) -> Result<bool> {
     let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let folder = arguments.out.join(format!("{}-to-{}", name(&before), name(&after)));
     println!("{}", write(&before, &after, &folder)?);
+    for side in [&before, &after] {
+        noise::warn_of_few_samples(&name(side), Meta::read(side)?.sampling.samples);
+    }
     println!("in {}", folder.display());
     Ok(true)
 }
@@ -84,6 +88,11 @@ impl Side {
 
     fn us(&self, samples: u64) -> f64 {
         samples as f64 * self.us_per_sample
+    }
+
+    /// See [`noise::of_part`].
+    fn range(&self, samples: u64, hidden: u64) -> noise::Range {
+        noise::of_part(&noise::of_total(&self.meta), samples, hidden, self.stacks.samples())
     }
 
     /// Counts as nanoseconds per request.
@@ -124,7 +133,9 @@ fn tables(before: &Side, after: &Side) -> String {
     let mut text = format!("# {} to {}\n\n", before.meta.name, after.meta.name);
     for (what, side) in [("Before", before), ("After", after)] {
         let Meta { settings, load, result, .. } = &side.meta;
-        let warning = if result.offered_was_reached { "" } else { " **The offered rate was not reached.**" };
+        let missed = (!result.offered_was_reached).then(|| "The offered rate was not reached.".to_owned());
+        let warnings = missed.into_iter().chain(noise::few_samples(side.meta.sampling.samples));
+        let warning: String = warnings.map(|warning| format!(" **{warning}**")).collect();
         text += &format!(
             "{what}: `{}`: {:.0} of {} requests/s, {:.1} us CPU each, p50 {:.2} ms, p99 {:.2} ms.{warning}\n\n",
             settings.join(" "),
@@ -136,7 +147,19 @@ fn tables(before: &Side, after: &Side) -> String {
         );
     }
     let change = 100.0 * (us(after) / us(before) - 1.0);
-    text += &format!("CPU time per request: {:.1} to {:.1} us, {change:+.1} %.\n\n", us(before), us(after));
+    let (old, new) = (noise::of_total(&before.meta), noise::of_total(&after.meta));
+    let verdict = if noise::is_noise(&old, &new) { "**within noise**" } else { "beyond noise" };
+    text += &format!(
+        "CPU time per request: {:.1} to {:.1} us, {change:+.1} %, {verdict}.",
+        us(before),
+        us(after)
+    );
+    let rounds = |side: &Side| match side.meta.result.cpu_us_rounds[..] {
+        [first, .., last] => format!("{first:.2} to {last:.2} us"),
+        _ => "unknown (use more --rounds)".to_owned(),
+    };
+    text += &format!(" Range of the rounds: {} before, {} after.\n\n", rounds(before), rounds(after));
+    text += "A row is marked as noise if the range of the rounds and the sampling error can explain its change.\n\n";
     text += &format!("## Groups\n\n{}\n\n", group_table(before, after).text());
     text += "## Frames by inclusive time\n\n";
     text += &format!("{}\n\n", frame_table(before, after, |weight| weight.with_callees).text());
@@ -144,10 +167,18 @@ fn tables(before: &Side, after: &Side) -> String {
     text + &frame_table(before, after, |weight| weight.alone).text() + "\n"
 }
 
-const HEADINGS: [&str; 7] =
-    ["frame", "before %", "after %", "change", "before us/request", "after us/request", "change us"];
+const HEADINGS: [&str; 8] = [
+    "frame",
+    "before %",
+    "after %",
+    "change",
+    "before us/request",
+    "after us/request",
+    "change us",
+    "verdict",
+];
 
-fn row(name: &str, before: &Side, after: &Side, old: u64, new: u64) -> Vec<String> {
+fn row(name: &str, before: &Side, after: &Side, (old, new): (u64, u64), verdict: &str) -> Vec<String> {
     let (old_percent, new_percent) = (before.percent(old), after.percent(new));
     let (old_us, new_us) = (before.us(old), after.us(new));
     vec![
@@ -158,6 +189,7 @@ fn row(name: &str, before: &Side, after: &Side, old: u64, new: u64) -> Vec<Strin
         format!("{old_us:.2}"),
         format!("{new_us:.2}"),
         format!("{:+.2}", new_us - old_us),
+        verdict.to_owned(),
     ]
 }
 
@@ -172,9 +204,12 @@ fn group_table(before: &Side, after: &Side) -> Table {
         (share * side.stacks.samples() as f64).round() as u64
     };
     for group in groups::Group::ALL {
-        table.row(row(group.name(), before, after, samples(before, group), samples(after, group)));
+        let (old, new) = (samples(before, group), samples(after, group));
+        let verdict = noise::verdict(&before.range(old, 0), &after.range(new, 0));
+        table.row(row(group.name(), before, after, (old, new), verdict));
     }
-    table.row(row("all", before, after, before.stacks.samples(), after.stacks.samples()));
+    let verdict = noise::verdict(&noise::of_total(&before.meta), &noise::of_total(&after.meta));
+    table.row(row("all", before, after, (before.stacks.samples(), after.stacks.samples()), verdict));
     table
 }
 
@@ -194,7 +229,9 @@ fn frame_table(before: &Side, after: &Side, count: impl Fn(&super::stacks::Weigh
     rows.sort_by(|one, other| other.0.total_cmp(&one.0));
     let mut table = Table::new(&HEADINGS, 1);
     for (_, name, old, new) in rows.into_iter().take(FRAMES_SHOWN_MAX) {
-        table.row(row(&format!("`{name}`"), before, after, old, new));
+        let range = |side: &Side, samples| side.range(samples, side.stacks.kept_samples_min());
+        let verdict = noise::verdict(&range(before, old), &range(after, new));
+        table.row(row(&format!("`{name}`"), before, after, (old, new), verdict));
     }
     table
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::diff::{BACKWARD_FILE, FORWARD_FILE, TABLE_FILE};
 use super::episodes::{self, EPISODES, Episode};
 use super::groups::Group;
+use super::noise::{self, NOISE};
 use super::record::{FLAME_FILE, Meta};
 use anyhow::{Context, Result, bail};
 use violet_results::escape::html as escape;
@@ -19,6 +20,7 @@ td, th { text-align: right; white-space: nowrap; }
 td:first-child, th:first-child { text-align: left; }
 .pair { display: grid; grid-template-columns: 1fr 1fr; gap: 1rem; }
 .pair img { width: 100%; border: 1px solid var(--rule); }
+.noise { color: var(--soft); }
 .warning { color: var(--bad); }
 @media (max-width: 46rem) { .pair { grid-template-columns: 1fr; } }
 "#;
@@ -26,7 +28,8 @@ td:first-child, th:first-child { text-align: left; }
 const READING: &str = r#"<p>Each episode measures one change, with the same nodes, requests and offered rate
 before and after. Frame width is CPU time. Click a graph to search and zoom. The lower pair are differential flame
 graphs in nanoseconds per request: red increased and blue decreased. The first uses the after profile's widths; the
-second uses the before profile's, so it shows removed frames. <a href="README.md">More about these profiles.</a></p>
+second uses the before profile's, so it shows removed frames. A change is marked as noise if the rounds of the two
+sides overlap. <a href="README.md">More about these profiles.</a></p>
 "#;
 
 /// Writes the page.
@@ -83,12 +86,7 @@ impl Pair {
     /// Whether every round of one side took more than every round of the other. Otherwise they may be equal, and
     /// neither is named the winner.
     fn is_apart(&self) -> bool {
-        let range = |meta: &Meta| {
-            let rounds = &meta.result.cpu_us_rounds;
-            Some((*rounds.first()?, *rounds.last()?))
-        };
-        let apart = |(low, high): (f64, f64), (other_low, other_high)| high < other_low || other_high < low;
-        range(&self.before).zip(range(&self.after)).is_some_and(|(before, after)| apart(before, after))
+        !noise::is_noise(&noise::of_total(&self.before), &noise::of_total(&self.after))
     }
 
     /// Of all groups, the one whose time per request differs most.
@@ -151,7 +149,7 @@ fn rounds(meta: &Meta) -> String {
 
 fn page(taken: &[Pair]) -> String {
     let mut html = format!("<h1>Flame graphs</h1>\n<p class=\"verdict\">{}</p>\n{READING}", verdict(taken));
-    html += "<div class=\"wide-table\"><table>\n<tr><th>episode<th>change<th>CPU us/request<th>nodes<th>offered/s<th>reached/s<th>p50 ms<th>p99 ms</tr>\n";
+    html += "<div class=\"wide-table\"><table>\n<tr><th>episode<th>change<th>verdict<th>CPU us/request<th>nodes<th>offered/s<th>reached/s<th>p50 ms<th>p99 ms</tr>\n";
     taken.iter().for_each(|pair| html += &table_row(pair));
     html += "</table></div>\n";
     taken.iter().for_each(|pair| html += &section(pair));
@@ -187,8 +185,13 @@ fn table_row(pair: &Pair) -> String {
     let both = |value: &dyn Fn(&Meta) -> String| format!("{} → {}", value(&pair.before), value(&pair.after));
     let us = |meta: &Meta| meta.result.cpu_us_per_request.map_or("?".into(), |us| format!("{us:.2}"));
     let change = pair.change().map_or("?".into(), |change| format!("{:+.0} %", change * 100.0));
+    let verdict = match pair.is_comparable() {
+        true => noise::verdict(&noise::of_total(&pair.before), &noise::of_total(&pair.after)),
+        false => "not comparable",
+    };
+    let class = if verdict == NOISE { " class=\"noise\"" } else { "" };
     format!(
-        "<tr><td><a href=\"#{name}\">{number}. {name}</a><td>{change}<td>{us}<td>{nodes}<td>{offered}<td>{reached}<td>{p50}<td>{p99}</tr>\n",
+        "<tr{class}><td><a href=\"#{name}\">{number}. {name}</a><td>{change}<td>{verdict}<td>{us}<td>{nodes}<td>{offered}<td>{reached}<td>{p50}<td>{p99}</tr>\n",
         number = pair.number,
         name = pair.episode.name,
         nodes = pair.after.load.nodes,
@@ -218,12 +221,17 @@ fn section(pair: &Pair) -> String {
     if !pair.is_comparable() {
         html += "<p class=\"warning\">The offered rate was not reached, so the two sides did different work.</p>\n";
     }
+    if let Some(warning) = noise::few_samples(before.sampling.samples.min(after.sampling.samples)) {
+        html += &format!("<p class=\"warning\">{warning}</p>\n");
+    }
     html += "<div class=\"pair\">\n";
     html += &figure(&pair.folder("before"), FLAME_FILE, &format!("before: {}", settings(before)));
     html += &figure(&pair.folder("after"), FLAME_FILE, &format!("after: {}", settings(after)));
     let difference = pair.folder("diff");
-    html += &figure(&difference, FORWARD_FILE, "difference, with frame widths from the after profile");
-    html += &figure(&difference, BACKWARD_FILE, "difference, with frame widths from the before profile");
+    let what = if pair.is_apart() { "difference" } else { "difference (the total is within noise)" };
+    html += &figure(&difference, FORWARD_FILE, &format!("{what}, with frame widths from the after profile"));
+    html +=
+        &figure(&difference, BACKWARD_FILE, &format!("{what}, with frame widths from the before profile"));
     html +=
         &format!("</div>\n<p><a href=\"{difference}/{TABLE_FILE}\">CPU time by group and frame</a></p>\n");
     html

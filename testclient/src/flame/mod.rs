@@ -6,12 +6,14 @@
 //! [`check`] looks for what may not be on the hot path. Unlike the rest of this program, it knows
 //! violet: its binary, its admin server and the names of its functions.
 
+mod built_in;
 mod check;
 mod diff;
 mod episodes;
 mod groups;
 mod index;
 mod names;
+mod noise;
 mod picture;
 #[cfg(target_os = "linux")]
 mod pipelines;

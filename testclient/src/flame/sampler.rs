@@ -8,22 +8,18 @@
 //! the C library.
 
 use std::collections::HashMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use addr2line::Loader;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::ValueEnum;
 use object::{Object, ObjectSegment};
 
+use super::built_in::{self, Answer};
 use super::names::{self, UNKNOWN};
 use super::stacks::Stacks;
-
-/// Beyond the profile's own time, a node may take this long to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Who takes the samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -93,7 +89,7 @@ pub struct Target<'a> {
     pub admins: &'a [SocketAddr],
     /// Their binary.
     pub binary: &'a Path,
-    /// Where perf's file goes.
+    /// Where the sampler's files go.
     pub directory: &'a Path,
     /// For how long, in whole seconds.
     pub seconds: u64,
@@ -109,7 +105,7 @@ pub struct Target<'a> {
 pub fn record(sampler: Sampler, target: &Target<'_>) -> Result<Recording> {
     match sampler {
         Sampler::Perf | Sampler::Auto => record_with_perf(target).map(Recording::Perf),
-        Sampler::Pprof => record_with_pprof(target).map(Recording::Pprof),
+        Sampler::Pprof => built_in::record(target.admins, target.seconds, target.hz).map(Recording::Pprof),
     }
 }
 
@@ -119,7 +115,7 @@ pub enum Recording {
     /// perf's file.
     Perf(PathBuf),
     /// What each node answered.
-    Pprof(Vec<String>),
+    Pprof(Vec<Answer>),
 }
 
 impl Recording {
@@ -140,7 +136,7 @@ impl Recording {
                 Ok(Script::new(&binary, target.pids)?.read(&text))
             }
             Self::Pprof(parts) => parts.iter().try_fold(Stacks::default(), |mut all, part| {
-                all.add_all(shortened(part)?);
+                all.add_all(part.stacks(target.binary, target.directory)?);
                 Ok(all)
             }),
         }
@@ -280,68 +276,6 @@ fn inlined_names(loader: &Loader, address: u64) -> Option<Vec<String>> {
     if found == [UNKNOWN] { None } else { Some(found) }
 }
 
-fn record_with_pprof(target: &Target<'_>) -> Result<Vec<String>> {
-    std::thread::scope(|scope| {
-        let ask = |admin: &SocketAddr| {
-            let admin = *admin;
-            scope.spawn(move || fetch(admin, target.seconds, target.hz))
-        };
-        let asked: Vec<_> = target.admins.iter().map(ask).collect();
-        asked.into_iter().map(|asked| asked.join().expect("fetching does not panic")).collect()
-    })
-}
-
-/// Asks one node for a profile with system calls.
-fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<String> {
-    let talk = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(admin)?;
-        stream.set_read_timeout(Some(Duration::from_secs(seconds) + ANSWER_TIME_MAX))?;
-        write!(
-            stream,
-            "GET /profile?seconds={seconds}&hz={hz}&format=folded&system=on HTTP/1.1\r\nHost: {admin}\r\n\
-             Connection: close\r\n\r\n"
-        )?;
-        let mut response = Vec::new();
-        stream.read_to_end(&mut response)?;
-        Ok(String::from_utf8_lossy(&response).into_owned())
-    };
-    let response = talk().with_context(|| format!("{admin}"))?;
-    let (head, body) = response
-        .split_once("\r\n\r\n")
-        .with_context(|| format!("{admin}: invalid HTTP response from the admin port"))?;
-    if head.starts_with("HTTP/1.1 200 ") {
-        Ok(body.to_owned())
-    } else {
-        Err(anyhow!("{admin}: {}", body.trim()))
-    }
-}
-
-/// A node's own profile with our names. A node that did nothing has an empty one.
-fn shortened(folded: &str) -> Result<Stacks> {
-    let mut stacks = Stacks::default();
-    for line in folded.lines().filter(|line| !line.is_empty()) {
-        let parts = line.rsplit_once(' ').and_then(|(stack, count)| Some((stack, count.parse().ok()?)));
-        let (stack, samples) =
-            parts.with_context(|| format!("invalid line in a node's profile: '{line}'"))?;
-        let mut frames = stack.split(';');
-        let thread = frames.next().unwrap_or_default().to_owned();
-        let below = frames.filter(|frame| !is_profilers_own(frame)).filter_map(shorten_pprof);
-        stacks.add(std::iter::once(thread).chain(below), samples);
-    }
-    Ok(stacks)
-}
-
-/// Names of the C library begin with underscores there, too.
-fn shorten_pprof(name: &str) -> Option<String> {
-    let is_library = name.starts_with("__") && !name.contains("::") && !name.starts_with("__rust");
-    if is_library { names::shorten_library(name, "libc") } else { names::shorten(name) }
-}
-
-/// The signal's own frames are on top of every stack.
-fn is_profilers_own(frame: &str) -> bool {
-    frame.starts_with("pprof::") || frame.starts_with("backtrace::") || frame.starts_with("__restore_rt")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -382,13 +316,5 @@ mod tests {
         let loader = Loader::new(&binary).expect("it is readable");
         let names = inlined_names(&loader, code.address_at(offset)).expect("names");
         assert!(names[0].ends_with("sampler::tests::landmark"), "{names:?}, {}", landmark());
-    }
-
-    #[test]
-    fn a_nodes_own_profile_gets_our_names() {
-        let text = "v-listener;__clone3;std::thread::x;violet::server::job::Runner::run_batch;__sendmmsg 7\n";
-        let stacks = shortened(text).expect("a profile");
-        assert_eq!(stacks.text(), "v-listener;server::Runner::run_batch;sendmmsg 7\n");
-        assert_eq!(shortened("x\n").unwrap_err().to_string(), "invalid line in a node's profile: 'x'");
     }
 }

@@ -113,9 +113,14 @@ impl Stacks {
         weights
     }
 
+    /// The fewest samples of a subtree that [`Stacks::pruned`] keeps.
+    pub fn kept_samples_min(&self) -> u64 {
+        self.samples().div_ceil(SHARE_MIN_INVERSE)
+    }
+
     /// The same without what is too small to see.
     pub fn pruned(&self) -> Self {
-        let least = self.samples().div_ceil(SHARE_MIN_INVERSE);
+        let least = self.kept_samples_min();
         let mut subtrees: HashMap<&str, u64> = HashMap::new();
         for (stack, samples) in &self.counts {
             for end in ends(stack) {

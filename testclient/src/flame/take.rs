@@ -17,7 +17,7 @@ use super::record::{
 };
 use super::sampler::{self, Sampler, Target};
 use super::stacks::Stacks;
-use super::{diff, picture};
+use super::{diff, noise, picture};
 use crate::batch;
 #[cfg(target_os = "linux")]
 use crate::client_loads::{CLIENTS, ClientLoad, Interface};
@@ -407,6 +407,8 @@ impl Profile {
             self.meta.result.cpu_us_per_request.map_or(String::new(), |us| format!(", {us:.1} us CPU each"));
         let subtitle =
             format!("{settings}; {rate} requests/s{cpu}; sampled by {}", self.meta.sampling.sampler);
+        noise::warn_of_few_samples(&self.meta.name, self.stacks.samples());
+        let subtitle = noise::few_samples(self.stacks.samples()).unwrap_or(subtitle);
         picture::draw(&stacks, &self.meta.name, &subtitle, &folder.join(FLAME_FILE))
     }
 }

@@ -108,6 +108,8 @@ fn the_index_says_first_what_came_of_the_episodes() {
     let verdict = "CPU time per request in 2 episodes: 1 took less (replication-sockets -60 %), 0 took more, \
                    1 made no clear difference.";
     assert!(at(verdict) < at("<table").min(at("<img")));
+    assert!(at("<tr class=\"noise\"><td><a href=\"#reply-sockets\">") < at("<td>+0 %<td>noise<td>"));
+    assert!(at("<tr><td><a href=\"#replication-sockets\">") < at("<td>-60 %<td>less<td>"));
     assert!(at("<meta name=\"viewport\"") < at("prefers-color-scheme: dark"));
 }
 
@@ -118,9 +120,9 @@ fn a_comparison_is_in_shares_and_in_time_per_request() {
         "a",
         100,
         20.0,
-        "v-worker-1;server::Runner::run_batch;socket 6\nv-worker-1;x;sendmmsg 4\n",
+        "v-worker-1;server::Runner::run_batch;socket 600\nv-worker-1;x;sendmmsg 400\n",
     );
-    folder.profile("b", 100, 8.0, "v-worker-1;x;sendmmsg 5\n");
+    folder.profile("b", 100, 8.0, "v-worker-1;x;sendmmsg 500\n");
     let out = folder.0.display();
     let output = testclient(&format!("flame diff --out {out} --before a --after b"));
     let said = said(&output);
@@ -130,10 +132,16 @@ fn a_comparison_is_in_shares_and_in_time_per_request() {
             said.lines().find(|line| line.starts_with(start)).unwrap_or_else(|| panic!("{start}: {said}"));
         line.split('|').map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(row("| socket set-up "), "socket set-up 60.0 0.0 -60.0 12.00 0.00 -12.00");
+    assert_eq!(row("| socket set-up "), "socket set-up 60.0 0.0 -60.0 12.00 0.00 -12.00 less");
     // Its share has more than doubled, and yet it costs the same.
-    assert_eq!(row("| send "), "send 40.0 100.0 +60.0 8.00 8.00 +0.00");
-    assert_eq!(row("| `socket` "), "`socket` 60.0 0.0 -60.0 12.00 0.00 -12.00");
+    assert_eq!(row("| send "), "send 40.0 100.0 +60.0 8.00 8.00 +0.00 noise");
+    assert_eq!(row("| `socket` "), "`socket` 60.0 0.0 -60.0 12.00 0.00 -12.00 less");
+    assert!(said.contains("-60.0 %, beyond noise."), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        stderr.contains("warning: a: Too few samples: 10 of the 200 needed. Raise --seconds"),
+        "{stderr}"
+    );
     for file in ["table.md", "before-to-after.svg", "after-to-before.svg"] {
         let text = fs::read_to_string(folder.0.join("a-to-b").join(file)).unwrap();
         assert!(text.contains("socket") || file.starts_with("before"), "{file}");
