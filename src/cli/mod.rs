@@ -11,6 +11,7 @@ pub mod log_command;
 pub mod log_dump;
 pub mod notify;
 pub mod print_command;
+pub mod profile_command;
 pub mod readiness;
 pub mod recorded;
 pub mod resolve;
