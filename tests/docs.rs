@@ -84,6 +84,7 @@ pages! {
     examples_in_modes: "docs/modes.md",
     #[ignore = "needs curl"]
     examples_in_production_needs_curl: "docs/production.md",
+    examples_in_profiling: "docs/tools/profiling.md",
     examples_in_course: "docs/course.md",
 }
 

@@ -49,6 +49,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "recover",
             "watch",
             "top",
+            "health",
             "args",
             "item_commands",
         ],

@@ -69,7 +69,8 @@ fn one_address_is_enough_and_a_silent_member_holds_nothing_up() {
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(begun.elapsed() < Duration::from_secs(20), "each look waits for less than a second");
     assert!(text.starts_with("2 of 3 members alive · not settled · "), "{text}");
-    assert_eq!(text.lines().count(), 5, "{text}");
+    assert_eq!(text.lines().count(), 7, "{text}");
+    assert!(text.contains("\nerror: members down: 10.0.0.1:1\n"), "{text}");
     let line = |start: &str| text.lines().find(|line| line.starts_with(start)).expect("a line for each");
     assert!(line(&address).ends_with(" alive"), "{text}");
     assert!(line(&silent_address).ends_with(" silent"), "{text}");

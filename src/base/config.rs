@@ -199,7 +199,8 @@ settings! {
          restarts. It then serves without them, possibly with stale data. Also the time for which a \
          minority does not answer 'no such key' for data that only the lost majority had.";
     memory_mib "memory-mib": u64, "MiB", "160", range(MEMORY_MIB_MIN, 1_048_576),
-        "Process memory limit, including values, caches and queues. At the limit, when-full applies.";
+        "Memory for values, caches and queues. At this limit, when-full applies. A container needs 42 MiB more, for the \
+         program and its socket buffers.";
     when_full "when-full": WhenFull, "action", "refuse", ANY,
         "What a write does at the memory limit: refuse (it returns 'out of space') or evict (the cluster drops its least \
          recently used keys). evict implies format=2, and is refused with consistency=strict and values=disk. Must match on \
@@ -279,7 +280,7 @@ settings! {
         "Sockets used to send replies, for profiling experiments. Per-worker sockets require steered \
          lanes.";
     replication_sockets "replication-sockets": ReplicationSockets, "sockets", "per-worker", ANY,
-        "Sockets used for replication, for profiling experiments; per-request is much slower.";
+        "Sockets used for replication, for profiling experiments.";
     forwarding_sockets "forwarding-sockets": ForwardingSockets, "sockets", "own", ANY,
         "Sockets used to forward requests, for profiling experiments. With shared lanes, all traffic uses \
          one socket.";

@@ -130,6 +130,7 @@ tree() {
   sed "s|/usr/lib/violet/|$2/lib/violet/|" "$here/backup/violet-backup.service" >"$1/lib/systemd/system/violet-backup.service"
   install -m 644 "$here/backup/violet-backup.timer" "$1/lib/systemd/system/"
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
+  install -D -m 644 -t "$1/share/violet" "$here/../../client/python/violet.py" "$here/../../client/java/Violet.java"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
 }
 
@@ -168,7 +169,6 @@ debian_package() {
   debian_documents "$root/usr/share/doc/violet"
   install -D -m 644 "$here/deb/lintian-overrides" "$root/usr/share/lintian/overrides/violet"
   # postinst copies this to /etc/violet on a first installation.
-  mkdir "$root/usr/share/violet"
   "$programs/violet" print config --locked >"$root/usr/share/violet/violet.toml"
   echo '127.0.0.1:4410' >"$root/etc/violet/servers.txt"
   (cd "$root" && find usr -type f | sort | xargs md5sum) >"$root/DEBIAN/md5sums"

@@ -81,12 +81,16 @@ mod tests {
 
     #[test]
     fn members_that_answer_are_probed_rarely() {
-        expect![""].assert_eq(&check(13, |_| vec![2, 1], |_, _| true));
+        expect!["2 1 . . . . . . . . 2 1 ."].assert_eq(&check(13, |_| vec![2, 1], |_, _| true));
     }
 
     #[test]
     fn a_member_is_unreachable_from_its_third_timeout_until_it_answers() {
-        expect![""].assert_eq(&check(18, |_| vec![1, 2], |second, id| id == 2 || 8 < second));
+        expect!["1 2 1 . 1 . 1!1 .!1 .!1 .!1 .!1 2!1 .!1 .!1 .!1 .!1 1 ."].assert_eq(&check(
+            18,
+            |_| vec![1, 2],
+            |second, id| id == 2 || 8 < second,
+        ));
     }
 
     #[test]
@@ -96,7 +100,11 @@ mod tests {
 
     #[test]
     fn a_member_that_is_down_is_left_to_the_failure_detector() {
-        expect![""].assert_eq(&check(12, |second| if second == 8 { vec![] } else { vec![1] }, |_, _| false));
+        expect!["1 . 1 . 1 . 1!1 .!1 . 1 . 1"].assert_eq(&check(
+            12,
+            |second| if second == 8 { vec![] } else { vec![1] },
+            |_, _| false,
+        ));
     }
 
     #[test]

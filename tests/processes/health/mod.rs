@@ -89,7 +89,7 @@ fn a_replacement_that_cannot_refill_leaves_partitions_under_replicated_and_tells
         // The queue of the socket is short.
         let ready = scope.spawn(|| messages.find(|it| it == "READY=1"));
         cluster.await_problem("under-replicated", "partitions", "TCP");
-        cluster.await_problem("not-ready", "TCP", "log");
+        cluster.await_problem("impaired", "replication is stalled", "for TCP");
         cluster.set_fault("tcp", false);
         ready.join().expect("it was told");
     });
@@ -124,6 +124,7 @@ fn a_strict_cluster_that_crashed_without_fsyncs_needs_recover() {
     cluster.nodes.fill_with(|| None);
     (0..3).for_each(|node| cluster.start(node, &[]));
     cluster.await_problem("lost", "(64)", "violet-client recover");
+    cluster.await_problem("not-ready", "partitions are lost", "log");
     cluster.await_admin(0, "/readyz", "64 partitions are lost until `violet-client recover`");
 }
 

@@ -114,7 +114,7 @@ fn numbers_are_for_reading() {
 }
 
 #[test]
-fn an_event_is_one_harmless_line_with_its_age() {
+fn an_event_is_harmless_text_with_its_age() {
     let event = Event {
         unix_ms: 1_000_000,
         level: Level::Warn,
@@ -131,7 +131,7 @@ fn an_event_is_one_harmless_line_with_its_age() {
     let whole = r"   12 s ago  warn   10.0.0.1:4410 and 13 more: member x\u{1b}[2J\ny is down";
     assert_eq!(line(1_012, usize::MAX), whole);
     // The clock of the member is ahead of ours.
-    assert_eq!(line(3, 18), "    0 s ago  warn…");
+    assert_eq!(line(3, 18), "    0 s ago  warn");
 }
 
 #[test]
