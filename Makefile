@@ -41,7 +41,7 @@ INSTRUCTIONS = $(CARGO) bench --locked --package violet-instructions --bench ins
 BENCH = $(TEST) bench --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench.json --markdown $(DIR)/bench.md $(BENCH_OPTIONS)
 FLAME_RUN = --port $(FLAME_PORT) --dir $(DIR)/flame $(FLAME_OPTIONS)
 FLAME_HOW = --violet $(VIOLET) $(if $(OTHER),--other $(OTHER)) --seconds $(FLAME_SECONDS) $(FLAME_RUN)
-SIM_LONG = $(VIOLET) sim --record $(DIR)/seeds.txt
+SIM_LONG = $(VIOLET) sim --record $(DIR)/seeds.txt $(if $(SIM_BUDGET),--budget $(SIM_BUDGET))
 CLUSTER = $(VIOLET) cluster --nodes $(NODES) --port $(PORT) --dir $(DIR)
 
 # A stage of a test and the seconds that it takes: $(call stage,NAME,COMMAND).
@@ -158,8 +158,8 @@ test-reports:
 test-manual: test-build
 	$(call stage,manual,$(call run_tests,--test docs))
 
-test-long: ## The whole release check (takes hours); resumes after Ctrl-C; STEPS=a,b runs only those; logs in DIR/test-long
-	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)'
+test-long: ## The release check, with time budgets; FULL=1 runs everything in full (many hours); resumes after Ctrl-C; STEPS=a,b runs only those; KEEP=1 keeps earlier passes after a fix; logs in DIR/test-long
+	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)' $(if $(FULL),--full) $(if $(KEEP),--keep)
 
 docs-check: test-build ## Check the documentation, including its slow shell examples
 	$(TESTS) --test docs -- $(RUNNABLE)
@@ -264,7 +264,7 @@ swarm: build ## Simulate SWARM_SEEDS seeds with 5 to 30 nodes and the `everythin
 	$(VIOLET) sim --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30
 
 # The last line is about all four. Status 1 says that a seed failed, and is no reason to leave out the others.
-sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode, BACKUP_SEEDS with backups and ITEM_SEEDS with items (takes hours); resumes from DIR/seeds.txt after Ctrl-C
+sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRICT_SEEDS in strict mode, BACKUP_SEEDS with backups and ITEM_SEEDS with items (takes hours, unless SIM_BUDGET limits the seconds of each of the seven sweeps); resumes from DIR/seeds.txt after Ctrl-C
 	@$(SIM_LONG) --seeds $(SWARM_SEEDS) --profile everything --nodes 5-30; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(MOOD_SEEDS) --each-profile; status=$$?; [ $$status -le 1 ] || exit $$status; \
 	  $(SIM_LONG) --seeds $(STRICT_SEEDS) --each-profile --consistency strict; status=$$?; [ $$status -le 1 ] || exit $$status; \

@@ -86,7 +86,7 @@ fn command_line() -> Command {
         .subcommand(log_command::command())
         .subcommand(print_command::command())
         .subcommand(keygen::command())
-        .subcommand(command::command())
+        .subcommand(command::command().arg(recorded::budget_flag()))
 }
 
 fn fail(line: &str) -> ExitCode {
@@ -390,7 +390,8 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let threads = request.threads.unwrap_or_else(cores);
     if let Some(file) = command::record(matches) {
         let file = home::expand(file).map_err(|error| Failure::Home(file.to_owned(), error))?;
-        return Ok(ExitCode::from(u8::from(0 < recorded::run(&file, &request, threads)?)));
+        let budget = matches.get_one("budget").copied().map(Duration::from_secs);
+        return Ok(ExitCode::from(u8::from(0 < recorded::run(&file, &request, threads, budget)?)));
     }
     let command::Request { options, seeds, .. } = request;
     let clock = Clock::start();

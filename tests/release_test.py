@@ -84,12 +84,12 @@ class Resumption(unittest.TestCase):
         self.out = self.tree / "out"
         self.out.mkdir()
 
-    def check(self, steps="build,model-check,sim-check", flags="", **variables):
+    def check(self, steps="build,model-check,sim-check", flags="", extra=(), **variables):
         """Returns the exit status, and the targets that were made."""
         (self.out / "ran").write_text("")
         command = ["sh", "-c", 'echo $$ >out/pid; exec "$@"', "sh", sys.executable, "-B", "-m", "release"]
         environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "MAKEFLAGS": flags, **variables}
-        options = ["--dir=out", f"--steps={steps}"]
+        options = ["--dir=out", f"--steps={steps}", *extra]
         ended = subprocess.run([*command, *options], cwd=self.tree, env=environment, capture_output=True)
         return ended.returncode, (self.out / "ran").read_text().split()
 
@@ -119,13 +119,13 @@ class Resumption(unittest.TestCase):
         self.assertEqual(self.check("model-check"), (3, ["model-check"]))
 
     def test_undoing_changes_restores_the_verdicts(self):
-        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-upgrade-check"]))
+        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-check"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
         (self.tree / "src").mkdir()
         (self.tree / "src/new").write_text("")
         self.assertEqual(self.check("build,sim-check"), (3, ["build", "sim-check"]))
         (self.tree / "src/new").rename(self.tree / "README.md")
-        self.assertEqual(self.check("build,dist-check,sim-check"), (3, ["dist-upgrade-check", "sim-check"]))
+        self.assertEqual(self.check("build,dist-check,sim-check"), (3, ["dist-check", "sim-check"]))
 
     def test_a_pass_with_fewer_seeds_from_the_environment_does_not_count_later(self):
         with (self.tree / "Makefile").open("a") as makefile:
@@ -141,11 +141,26 @@ class Resumption(unittest.TestCase):
 
     def test_a_changed_document_repeats_only_the_steps_that_read_it(self):
         steps = "build,dist-check,sim-check"
-        self.assertEqual(self.check(steps), (3, ["build", "dist-upgrade-check", "sim-check"]))
+        self.assertEqual(self.check(steps), (3, ["build", "dist-check", "sim-check"]))
         (self.tree / "README.md").write_text("")
         self.assertEqual(self.check("build,model-check"), (3, ["model-check"]))
-        self.assertEqual(self.check(steps), (3, ["dist-upgrade-check"]))
+        self.assertEqual(self.check(steps), (3, ["dist-check"]))
         self.assertEqual(self.check(steps), (3, []))
+
+    def test_only_a_full_check_runs_everything_without_budgets(self):
+        (self.tree / "Makefile").write_text("%:\n\t@echo $@$(SIM_BUDGET) >>out/ran\n")
+        brief = self.check("")[1]
+        self.assertEqual((brief[-1], "sim-check" in brief), ("sim-long75", False))
+        self.assertEqual(self.check("", " -- FULL=1", ["--full"])[1][-2:], ["sim-check", "sim-long"])
+
+    def test_after_a_fix_only_the_build_and_the_failures_run_again_on_request(self):
+        (self.out / "sim-check.sh").write_text("exit 1")
+        self.assertEqual(self.check(), (1, ["build", "model-check", "sim-check"]))
+        (self.out / "sim-check.sh").unlink()
+        (self.tree / "fix.rs").write_text("")
+        self.assertEqual(self.check(flags=" -- KEEP=1", extra=["--keep"]), (3, ["build", "sim-check"]))
+        self.assertIn("on an earlier source tree", (self.out / "verdicts.json").read_text())
+        self.assertEqual(self.check(), (3, []))
 
     def test_a_whole_name_is_no_prefix(self):
         self.assertEqual(self.check("test,sim"), (3, ["test", "sim-check", "sim-long"]))

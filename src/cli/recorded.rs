@@ -4,27 +4,49 @@
 //! no signal handler is needed.
 
 use crate::Failure;
+use clap::{Arg, value_parser};
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use violet::sim::command::Request;
 use violet::sim::record::Record;
 use violet::sim::{many, report};
 
+/// The flag that limits the time of a recorded run.
+pub fn budget_flag() -> Arg {
+    Arg::new("budget")
+        .long("budget")
+        .value_name("s")
+        .help("Start no further seeds after this many seconds, 1 to 604800. Requires --record.")
+        .requires("record")
+        .value_parser(value_parser!(u64).range(1..=604_800))
+}
+
 /// Runs the seeds that the record lacks. Returns the number of failed seeds, including earlier ones.
-pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usize, Failure> {
+pub fn run(
+    file: &Path,
+    request: &Request,
+    threads: NonZeroUsize,
+    budget: Option<Duration>,
+) -> Result<usize, Failure> {
     let print = |text: &str| print!("{text}");
     let _lock = lock(file)?;
     let mut record = read(file, &build()?)?;
     let all = request.runs().count();
-    let missing: Vec<_> = request.runs().filter(|options| !record.has(options)).collect();
+    let mut missing: Vec<_> = request.runs().filter(|options| !record.has(options)).collect();
+    // The profiles take turns, so that a run that ends early has covered all of them.
+    missing.sort_by_key(|options| options.seed);
     let mut done = all - missing.len();
     print(&format!(
         "{done} of {all} seeds are done. After Ctrl-C, rerun the same command to resume. {}\n",
         file.display()
     ));
-    for (options, run) in many::start(missing.into_iter(), threads) {
+    let begun = Instant::now();
+    let in_time =
+        missing.into_iter().take_while(move |_| budget.is_none_or(|budget| begun.elapsed() < budget));
+    for (options, run) in many::start(in_time, threads) {
         record.add(&options, &run);
         write(file, &record)?;
         if !run.findings.violations.is_empty() {
@@ -34,6 +56,9 @@ pub fn run(file: &Path, request: &Request, threads: NonZeroUsize) -> Result<usiz
         if done * 100 / all != (done - 1) * 100 / all {
             print(&format!("{done} of {all} seeds\n"));
         }
+    }
+    if done < all {
+        print(&format!("the budget ended after {done} of {all} seeds\n"));
     }
     print(&record.verdict());
     Ok(record.failed())

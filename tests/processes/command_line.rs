@@ -439,3 +439,19 @@ fn a_node_that_does_not_fit_is_refused_and_both_say_why() {
         assert_eq!(stranger.stdout_lines().next(), None, "it is not ready");
     }
 }
+
+#[test]
+fn a_budget_ends_a_recorded_run_and_the_profiles_take_turns() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("seeds.txt");
+    let mut command =
+        violet(&["sim", "--seconds=1", "--nodes=3", "--seeds=5000", "--each-profile", "--budget=1"]);
+    let output = command.arg("--record").arg(&file).output().expect("the binary runs");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains("the budget ended after "), "{text}");
+    let record = std::fs::read_to_string(&file).expect("a record");
+    let seeds: Vec<&str> =
+        record.lines().skip(2).filter_map(|line| Some(line.rsplit_once(": ")?.1)).collect();
+    assert!(28 <= seeds.len() || seeds.iter().all(|seeds| *seeds == "1"), "{record}");
+    assert_eq!(violet(&["sim", "--budget=1"]).output().expect("the binary runs").status.code(), Some(2));
+}

@@ -13,16 +13,17 @@ from . import process
 from .record import Record, fingerprint
 from .steps import STEPS, Step, Verdict, judge, missing
 
+USAGE = "%(prog)s [STEPS=a,b] [FULL=1] [KEEP=1] [DIR=path]"
 INCOMPLETE_STATUS = 3
 INTERRUPTED_STATUS = 130
 
 
-def run_step(step: Step, record: Record, directory: Path) -> None:
+def run_step(step: Step, record: Record, directory: Path, is_full: bool) -> None:
     if tools := missing(step.needs):
         return record.set(step.name, Verdict.SKIPPED, 0, f"needs {tools}")
     log = directory / f"{step.name}.log"
     print(f"== {step.name}: output in {log}", flush=True)
-    make = [os.environ.get("MAKE", "make"), "--no-print-directory", *(step.make or step.name).split()]
+    make = [os.environ.get("MAKE", "make"), "--no-print-directory", *step.arguments(is_full)]
     run = process.run(make, log)
     verdict, reason = judge(step, run, log.read_text(errors="replace"))
     if fingerprint() != record.tree:
@@ -32,32 +33,36 @@ def run_step(step: Step, record: Record, directory: Path) -> None:
     return None
 
 
-def report(record: Record) -> Counter[Verdict]:
+def report(record: Record, steps: list[Step]) -> Counter[Verdict]:
     print(f"\n{'step':26}{'verdict':10}{'seconds':>8}")
-    for step in STEPS:
+    for step in steps:
         verdict, seconds, reason = record.get(step.name)
         print(f"{step.name:26}{verdict.value:10}{seconds:8}  {reason}".rstrip())
-    counts = Counter(record.get(step.name)[0] for step in STEPS)
+    counts = Counter(record.get(step.name)[0] for step in steps)
     print(", ".join(f"{counts[verdict]} {verdict.value.lower()}" for verdict in Verdict))
     return counts
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("make test-long", usage="%(prog)s [STEPS=a,b] [DIR=path]", description=__doc__)
+    parser = argparse.ArgumentParser("make test-long", usage=USAGE, description=__doc__)
     parser.add_argument("--dir", type=Path, required=True, help="for the logs and verdicts.json")
     parser.add_argument("--steps", default="", help="runs only these steps; a word that names no step is a prefix")
+    parser.add_argument("--full", action="store_true", help="runs every step, without time budgets")
+    parser.add_argument("--keep", action="store_true", help="keeps the passes of an earlier source tree")
     options = parser.parse_args()
     names = [step.name for step in STEPS]
     chosen: set[str] = set()
-    for word in options.steps.replace(",", " ").split() or [""]:
+    for word in options.steps.replace(",", " ").split():
         matches = [word] if word in names else [name for name in names if name.startswith(word)]
         if not matches:
             parser.error(f"no step starts with '{word}'; the steps are {', '.join(names)}")
         chosen.update(matches)
+    steps = [step for step in STEPS if options.full or step.brief is not None or step.name in chosen]
+    chosen = chosen or set(names)
     try:
         options.dir.mkdir(parents=True, exist_ok=True)
         fcntl.flock(os.open(options.dir, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
-        record = Record(options.dir / "verdicts.json", fingerprint())
+        record = Record(options.dir / "verdicts.json", fingerprint(), options.keep)
     except BlockingIOError:
         parser.error(f"another release check is running in {options.dir}")
     except (OSError, subprocess.CalledProcessError) as error:
@@ -68,19 +73,19 @@ def main() -> int:
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
     try:
-        for step in STEPS:
+        for step in steps:
             if step.name in chosen and record.get(step.name)[0] != Verdict.PASSED:
-                run_step(step, record, options.dir)
+                run_step(step, record, options.dir, options.full)
             if record.get("build")[0] == Verdict.FAILED:
                 break
     except KeyboardInterrupt:
-        report(record)
+        report(record, steps)
         print("interrupted; the same command resumes")
         return INTERRUPTED_STATUS
-    counts = report(record)
+    counts = report(record, steps)
     if counts[Verdict.FAILED]:
         return 1
-    return 0 if counts[Verdict.PASSED] == len(STEPS) else INCOMPLETE_STATUS
+    return 0 if counts[Verdict.PASSED] == len(steps) else INCOMPLETE_STATUS
 
 
 if __name__ == "__main__":

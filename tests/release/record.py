@@ -15,9 +15,11 @@ DOCUMENT = re.compile(rb"(docs|flamegraphs|testclient/records)/.*|.*\.md")
 #: Untracked files that can change a step. Others in the top directory, such as `nohup.out`, are the user's own.
 UNTRACKED_INPUT = re.compile(rb".*/.*|.*\.(md|rs|toml)|rust-toolchain|(GNU)?[Mm]akefile")
 #: They change no step. The home directory differs when skipped steps are repeated as root.
-NEUTRAL_VARIABLES = ("STEPS", "HOME", "CARGO_HOME")
+NEUTRAL_VARIABLES = ("STEPS", "KEEP", "HOME", "CARGO_HOME")
 #: The compiler, the programs or the tests read these from the environment themselves.
 TOOL_VARIABLE = re.compile(r"\w*RUSTFLAGS|CFLAGS|UPDATE_EXPECT|(CARGO_PROFILE|PROPTEST|VIOLET)_\w+")
+#: The remark on a pass that `--keep` has carried over.
+KEPT = "on an earlier source tree"
 
 
 class Fingerprint(NamedTuple):
@@ -51,9 +53,9 @@ def fingerprint() -> Fingerprint:
 
 
 class Record:
-    def __init__(self, path: Path, tree: Fingerprint) -> None:
+    def __init__(self, path: Path, tree: Fingerprint, keeps_passes: bool = False) -> None:
         """Opens the record. One of another source is archived, so that undoing the change restores its verdicts."""
-        self.path, self.tree = path, tree
+        self.path, self.tree, self.keeps_passes = path, tree, keeps_passes
         self.steps: dict[str, tuple[Verdict, int, str]] = {}
         self._load()
         if not path.exists() and self._archive(tree.source).exists():
@@ -74,6 +76,10 @@ class Record:
             steps = {name: (Verdict(row["verdict"]), int(row["seconds"]), row["reason"]) for name, row in rows}
         except (ValueError, KeyError, TypeError, AttributeError):
             print(f"{self.path} is damaged; moved it to {self.path.replace(f'{self.path}.old')}")
+            return
+        if self.keeps_passes and (saved["source"], saved.get("documents")) != self.tree:
+            passes = {name: row for name, row in steps.items() if row[0] == Verdict.PASSED and name != "build"}
+            self.steps = {name: (verdict, seconds, KEPT) for name, (verdict, seconds, _) in passes.items()}
             return
         if saved["source"] != self.tree.source:
             print(f"the source tree or the variables have changed; moved the verdicts to {self.path.replace(archive)}")

@@ -44,6 +44,12 @@ class Step:
     is_real_time: bool = True
     #: It tests or packages the documents.
     reads_documents: bool = False
+    #: The arguments of `make` that keep it within the default budget. None if only a full check runs it.
+    brief: str | None = ""
+
+    def arguments(self, is_full: bool) -> list[str]:
+        """The arguments of `make`."""
+        return [*(self.make or self.name).split(), *("" if is_full else self.brief or "").split()]
 
 
 SCENARIOS = (
@@ -52,27 +58,38 @@ SCENARIOS = (
     "locked-down disk-damage disk-damage-strict disk-damage-backups many-keys"
 )
 
+#: The scenarios that do not fit the default budget as they are.
+BRIEF_SCENARIOS: dict[str, str | None] = {
+    **dict.fromkeys(["mass-restart", "restart-full", "power-cut", "power-cut-sync"], "ENDURE_OPTIONS=--rounds=3"),
+    **dict.fromkeys(["disk-damage", "disk-damage-strict", "disk-damage-backups"], "ENDURE_OPTIONS=--rounds=8"),
+    **dict.fromkeys(["suspend-few-hints", "bad-node", "many-keys"], None),
+}
+
 #: Shorter steps come first. Each fault scenario is a step, so that an interruption costs little.
 STEPS = [
     Step("build", is_real_time=False),
     Step("test", uses="root valgrind promtool perf chromium script javac protoc ip nft sshd", reads_documents=True),
-    Step("instructions", needs="valgrind", is_real_time=False),
+    Step("instructions", needs="valgrind", is_real_time=False, brief=None),
     Step("docs-check", needs="curl", reads_documents=True),
     Step("clients-check"),
     Step("recovery"),
-    Step("snapshot-check"),
+    Step("snapshot-check", brief="SNAPSHOTS=20"),
     Step("model-check", is_real_time=False),
     Step("capture-check", needs="root ip openssl"),
-    Step("upgrade", needs="git"),
-    *(Step(f"endure-{name}", f"endure SCENARIO={name}") for name in SCENARIOS.split()),
-    Step("testbed", needs="root sshd nsenter"),
-    Step("dist-check", "dist-upgrade-check", needs="git", reads_documents=True),
+    Step("upgrade", needs="git", brief="RELEASE=111c48e"),
+    *(
+        Step(f"endure-{name}", f"endure SCENARIO={name}", brief=BRIEF_SCENARIOS.get(name, ""))
+        for name in SCENARIOS.split()
+    ),
+    Step("testbed", needs="root sshd nsenter", brief="NODES=5"),
+    Step("dist-check", reads_documents=True),
+    Step("dist-upgrade-check", needs="git", reads_documents=True, brief=None),
     Step("profile-check"),
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
-    Step("soak"),
-    Step("fuzz", needs="c++"),
-    Step("sim-check", is_real_time=False),
-    Step("sim-long", is_real_time=False),
+    Step("soak", brief="SOAK_OPTIONS=--minutes=4"),
+    Step("fuzz", needs="c++", brief="FUZZ_SECONDS=10"),
+    Step("sim-check", is_real_time=False, brief=None),
+    Step("sim-long", is_real_time=False, brief="SIM_BUDGET=75"),
 ]
 
 
