@@ -237,7 +237,7 @@ settings! {
         "Maximum in-flight operations per node; the excess is shed. At most an eighth of them may wait \
          for one member.";
     forget_after_ms "forget-after-ms": u64, "ms", "8000", range(1_000, 86_400_000),
-        "Time from declaring a member down until it is evicted and its data is re-replicated.";
+        "Time from declaring a member down until it is removed from the layout and its data is re-replicated.";
     gossip "gossip": GossipPreset, "preset", "lan", ANY,
         "Minimum timeouts of the SWIM failure detector, which grow with the measured RTT. A crash is \
          detected in 3 to 6 s with lan and in about 40 s with wan.";

@@ -52,14 +52,14 @@ impl MemberChange {
             Self::Loading => (
                 Level::Info,
                 "member-loading",
-                "is replaying its log; eviction is deferred",
-                "are replaying their logs; eviction is deferred",
+                "is replaying its log; removal from the layout is deferred",
+                "are replaying their logs; removal from the layout is deferred",
             ),
             Self::Evicted => (
                 Level::Warn,
                 "member-given-up",
-                "was evicted; re-replicating its data",
-                "were evicted; re-replicating their data",
+                "was removed from the layout; re-replicating its data",
+                "were removed from the layout; re-replicating their data",
             ),
             Self::Back => (Level::Info, "member-back", "is back", "are back"),
             Self::Left => (Level::Info, "member-left", "has left the cluster", "have left the cluster"),
@@ -286,7 +286,7 @@ impl Control {
         };
         let isolated = [
             "most members are unreachable; delaying requests",
-            "most members are reachable again, or evicted",
+            "most members are reachable again, or removed from the layout",
         ];
         change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];

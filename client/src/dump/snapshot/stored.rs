@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::files::{MANIFEST, RECORDS};
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, hex};
@@ -59,7 +60,9 @@ pub fn verify(directory: &Path, is_json: bool) -> Result<(), Failure> {
             .to_string()
     } else {
         let (keys, bytes, seconds) = (grouped(keys), grouped(bytes), time / 1_000_000_000);
-        format!("the snapshot is intact: {keys} keys, {bytes} bytes, taken at Unix time {seconds}")
+        // Nanoseconds in 64 bits end in the year 2554, which the formatter accepts.
+        let date = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds));
+        format!("the snapshot is intact: {keys} keys, {bytes} bytes, taken at Unix time {seconds} ({date})")
     };
     printed(writeln!(io::stdout(), "{line}"))
 }
