@@ -214,7 +214,8 @@ pub enum Command {
     Top(TopArguments),
     /// Check the cluster, and name each problem with its remedy (Violet only)
     ///
-    /// The exit code is 0 if the cluster is healthy, 1 if it has a problem, and 3 if no node answers.
+    /// The exit code is 0 if the cluster is healthy, 1 if it has a problem, 3 if no node answers, and 4 if the nodes refuse
+    /// this client.
     Health(HealthArguments),
     /// Delete all data on the listed servers
     Wipeout(Reach),

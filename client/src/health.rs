@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::report::{Failure, Report};
 use serde_json::json;
 use violet_client::Client;
-use violet_client::overview::{Cluster, Health, Warning, Watcher};
+use violet_client::overview::{Cluster, Health, State, Warning, Watcher};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The longest `--wait`: a day.
@@ -26,7 +26,7 @@ pub fn run(report: &mut Report, arguments: &HealthArguments, client: &mut Client
     loop {
         // A watcher keeps its first list of members if no node answers, and that must fail here.
         let mut watcher = Watcher::default();
-        let polled = watcher.look(client).map_err(Failure::from);
+        let polled = watcher.look_at_all(client).map_err(Failure::from);
         let is_final = match &polled {
             Ok(_) => watcher.health().warnings().is_empty(),
             Err(failure) => !failure.may_pass(),
@@ -41,17 +41,25 @@ pub fn run(report: &mut Report, arguments: &HealthArguments, client: &mut Client
 fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), Failure> {
     let (problems, mode) = (health.warnings(), health.mode());
     let verdict = if problems.is_empty() { "healthy" } else { "unhealthy" };
-    let mut text = format!("{verdict}: {} of {} members alive", cluster.alive(), cluster.expected());
+    let alive =
+        cluster.alive() - cluster.members.iter().filter(|member| member.state == State::Silent).count();
+    let mut text = format!("{verdict}: {alive} of {} members alive", cluster.expected());
     text.extend(mode.iter().map(|mode| format!("; mode: {mode}")));
     for Warning { name, level, text: cause, remedy, .. } in &problems {
         text += &format!("\n{} [{name}] {cause}\n  {remedy}", level.name());
     }
+    // A single node is a valid cluster, so this is no problem.
+    let missing = health.missing_replicas();
+    text.extend(missing.map(|(placed, wanted)| {
+        format!("\nnote: too few members for all replicas, so each key has {placed} of {wanted}")
+    }));
     let object = json!({
         "outcome": if problems.is_empty() { "success" } else { "unhealthy" },
         "healthy": problems.is_empty(),
         "mode": mode,
-        "members_alive": cluster.alive(),
+        "members_alive": alive,
         "members_expected": cluster.expected(),
+        "missing_replicas": missing.map_or(0, |(placed, wanted)| wanted - placed),
         "settled": cluster.is_settled(),
         "problems": problems.iter().map(Warning::to_json).collect::<Vec<_>>(),
     });

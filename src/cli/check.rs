@@ -6,14 +6,12 @@ use super::failure::Failure;
 use super::{resolve, settings};
 use crate::notice;
 use clap::ArgMatches;
-use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 use violet::admin::Options;
 use violet::config::Config;
 use violet::server::credentials::Credentials;
-use violet::server::{Clock, startup, worker_count};
+use violet::server::{Clock, preflight, startup};
 
 /// Fails as a start would. A host name that does not resolve is an error here, because the node would wait for it.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
@@ -21,24 +19,12 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let (boot, unknown) =
         resolve::try_boot(matches, &mut config, Clock::start())?.map_err(Failure::Unresolved)?;
     Options::new(&config, &Credentials::load(&config)?)?.check(config.admin)?;
-    worker_count(&config)?;
-    if let Some(data) = &config.data {
-        check_directory(data)
-            .map_err(|error| Failure::File(format!("data: {}", data.display()).into(), error))?;
-    }
+    preflight::check(&config, &boot)?;
     warn(&config, &boot.members);
     unknown.iter().for_each(|why| notice(&format!("warning: servers: {why}")));
     settings::unknown_variables().for_each(|line| notice(&line));
     println!("violet: the settings are valid");
     Ok(ExitCode::SUCCESS)
-}
-
-/// A start creates a missing directory. Permissions are not checked, since the node may run as another user.
-fn check_directory(path: &Path) -> io::Result<()> {
-    match path.ancestors().find(|ancestor| ancestor.exists()) {
-        Some(existing) if !existing.is_dir() => Err(ErrorKind::NotADirectory.into()),
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// What the user should know about the settings.

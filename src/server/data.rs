@@ -116,6 +116,11 @@ pub(super) fn files_to_peek(directory: &Path) -> Result<Files, DataError> {
     files(directory).or_else(|_| damaged_files(directory))
 }
 
+/// Opens a directory read-only, even while a node writes to it. A read may then fail.
+pub(super) fn unlocked_files(directory: &Path) -> Result<Files, DataError> {
+    Files::open(directory, false)
+}
+
 fn locks(directory: &Path) -> Result<Vec<File>, DataError> {
     let mut lock = open_file(&directory.join("lock"), false, false).ok();
     lock.as_mut().map_or(Ok(()), |lock| take(lock, directory))?;

@@ -46,6 +46,7 @@ mod names;
 mod own_addresses;
 mod pending;
 mod portable;
+pub mod preflight;
 mod readers;
 mod resources;
 mod sockets;
@@ -646,11 +647,8 @@ fn inline_batch(setting: OrAuto) -> usize {
     }
 }
 
-/// The number of workers that these settings give.
-///
-/// # Errors
-/// [`StartError`] if `memory-mib` is too small for them.
-pub fn worker_count(config: &Config) -> Result<usize, StartError> {
+/// The number of workers that these settings give, unless `memory-mib` is too small for them.
+fn worker_count(config: &Config) -> Result<usize, StartError> {
     let workers = if config.workers == 0 { memory::default_workers(config, cores()) } else { config.workers };
     memory::check(&Config { workers, ..config.clone() })
         .map_err(|error| StartError::System(io::Error::new(io::ErrorKind::OutOfMemory, error)))?;

@@ -65,15 +65,41 @@ fn the_check_refuses_what_a_start_would() {
             directory.path().to_str().expect("text"),
         ),
         ("--memcached-tls=require", "memcached"),
+        ("--memcached=0.0.0.0:4410", "also the TCP port of listen"),
         ("--servers=/nonexistent", "servers: /nonexistent"),
         (&below_a_file, "not a directory"),
     ] {
         let refusal = refusal_of(&mut violet(&["serve", "--check", "--config", &file, flag]));
         assert!(refusal.contains(words), "{flag}: {refusal}");
     }
+    fs::write(&file, "memory-mib = 64\nmemory-mib = 128\n").expect("a file");
+    assert!(
+        refusal_of(&mut violet(&["serve", "--check", "--config", &file])).ends_with("line 2: duplicate key")
+    );
     let refusal = refusal_of(&mut violet(&["serve", "--check", "--memory-mib=32", "--workers=256"]));
     assert!(refusal.contains("memory-mib"), "{refusal}");
     assert!(refusal_of(&mut violet(&["print", "config", "--for=queue"])).contains("cache"));
+}
+
+#[test]
+fn the_check_compares_the_settings_with_the_data_directory() {
+    let modes = [&[][..], &["--consistency=strict"], &["--backups=1", "--replicas=1"]];
+    for written in &modes[..2] {
+        let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address().to_string());
+        let serve = |flags: &[&str]| {
+            let mut command = violet(&[&["serve", "--listen", &address], flags].concat());
+            command.arg("--data").arg(directory.path());
+            command
+        };
+        Process::start(&mut serve(written)).stop();
+        for flags in modes.iter().filter(|flags| *flags != written).copied().chain([&["--node-id=other"][..]])
+        {
+            assert_eq!(refusal_of(serve(flags).arg("--check")), refusal_of(&mut serve(flags)));
+        }
+        let _running = Process::start(&mut serve(written));
+        stdout_of(serve(written).arg("--check"));
+        assert!(refusal_of(serve(modes[2]).arg("--check")).contains("backups: the data was written"));
+    }
 }
 
 #[test]

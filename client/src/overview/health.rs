@@ -26,6 +26,8 @@ pub struct Health {
     reports: BTreeMap<SocketAddr, Report>,
     /// The members that are down or silent.
     absent: Vec<(SocketAddr, State)>,
+    /// The listed servers that are not among the live members, and whether each answers.
+    pub(super) outsiders: Vec<(SocketAddr, bool)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,6 +50,7 @@ struct Report {
     lacks_statistics: bool,
     unready: Option<String>,
     is_disk_full: bool,
+    wiped_replica: Option<SocketAddr>,
     tcp_unreachable: Vec<SocketAddr>,
 }
 
@@ -70,6 +73,7 @@ impl Health {
         Self {
             reports: answers.map(report).collect(),
             absent: absent.map(|it| (it.address, it.state)).collect(),
+            outsiders: Vec::new(),
         }
     }
 
@@ -78,6 +82,14 @@ impl Health {
     pub fn mode(&self) -> Option<String> {
         let modes: BTreeSet<String> = self.reported(|report| Some(report.mode?.text())).collect();
         modes.into_iter().reduce(|all, one| format!("{all} / {one}"))
+    }
+
+    /// The copies that each key has and should have, if the cluster has too few members for its replica count.
+    #[must_use]
+    pub fn missing_replicas(&self) -> Option<(u64, u64)> {
+        let (placed, wanted) =
+            (self.reported(|it| it.replicas).max()?, self.reported(|it| Some(it.mode?.replicas)).max()?);
+        (placed < wanted).then_some((placed, wanted))
     }
 
     /// What all members have served since the previous poll.
@@ -193,6 +205,7 @@ impl Report {
             mode,
             lacks_statistics: !memory.is_object(),
             unready: sentence(&stats["unready"]),
+            wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),
             is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
             tcp_unreachable: unreachable.filter_map(|address| address.as_str()?.parse().ok()).collect(),
             version: stats["version"]

@@ -9,7 +9,7 @@ pub(super) struct Mode {
     pub(super) is_cache: bool,
     has_values_on_disk: bool,
     durability: &'static str,
-    replicas: u64,
+    pub(super) replicas: u64,
     backups: u64,
 }
 

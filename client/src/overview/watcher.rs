@@ -50,6 +50,10 @@ impl Watcher {
             }
             Some(last) => self.ask_for_list(client).unwrap_or(last),
         };
+        Ok(self.poll(client, seen_by, members))
+    }
+
+    fn poll(&mut self, client: &mut Client, seen_by: SocketAddr, members: Vec<Listed>) -> Cluster {
         let alive: Vec<SocketAddr> =
             members.iter().filter(|member| member.is_alive).map(|member| member.address).collect();
         let now = self.started.elapsed();
@@ -63,7 +67,32 @@ impl Watcher {
         // The list stays that of one member as long as that is there: in a network that is split others have another.
         self.tellers.insert(0, seen_by);
         self.list = Some((seen_by, members));
-        Ok(self.sheet.add(now, seen_by, told))
+        self.sheet.add(now, seen_by, told)
+    }
+
+    /// Polls once, like [`Self::look`], but first asks every server of the client for its membership list. The list with the
+    /// most live members counts, and [`Self::health`] also names the servers outside that cluster.
+    ///
+    /// # Errors
+    /// Any [`Error`], if no server supplies a list.
+    pub fn look_at_all(&mut self, client: &mut Client) -> Result<Cluster, Error> {
+        let servers = client.servers().to_vec();
+        let replies = client.ask_side_by_side(&servers, Operation::GetMembershipList, &patience());
+        let lists = replies
+            .into_iter()
+            .map(|reply| reply.map(|(reply, _)| listed(&reply.text().unwrap_or_default())));
+        let lists: Vec<(SocketAddr, Option<Vec<Listed>>)> = servers.into_iter().zip(lists).collect();
+        let answered = lists.iter().filter_map(|(server, list)| Some((*server, list.clone()?)));
+        let largest =
+            answered.rev().max_by_key(|(_, list)| alive(list).len()).filter(|(_, list)| !list.is_empty());
+        let cluster = match largest {
+            Some((seen_by, members)) => self.poll(client, seen_by, members),
+            // This has the client's own patience, and its error says why.
+            None => return self.look(client),
+        };
+        let members = self.list.as_ref().map_or(&[][..], |(_, members)| members);
+        self.sheet.health.outsiders = outsiders(members, &lists);
+        Ok(cluster)
     }
 
     /// The health reports from the latest [`Self::look`].
@@ -99,6 +128,28 @@ pub(super) fn keep_one_per_address(told: &mut Vec<(Listed, Option<Answer>)>) {
     let mut taken: BTreeSet<SocketAddr> =
         told.iter().filter(|(member, _)| member.is_alive).map(|(member, _)| member.address).collect();
     told.retain(|(member, _)| member.is_alive || taken.insert(member.address));
+}
+
+fn alive(members: &[Listed]) -> BTreeSet<SocketAddr> {
+    members.iter().filter(|member| member.is_alive).map(|member| member.address).collect()
+}
+
+/// The servers whose own list shares no live member with this one, which also holds behind NAT, and the silent ones that are no
+/// members. A host name may have an address in a family that the cluster does not use, and that does not count.
+fn outsiders(members: &[Listed], lists: &[(SocketAddr, Option<Vec<Listed>>)]) -> Vec<(SocketAddr, bool)> {
+    let live = alive(members);
+    let is_outside = |server: &SocketAddr, list: &Option<Vec<Listed>>| match list {
+        Some(list) => !list.is_empty() && alive(list).is_disjoint(&live),
+        None => {
+            members.iter().all(|member| member.address != *server)
+                && lists.iter().any(|(other, list)| list.is_some() && other.is_ipv4() == server.is_ipv4())
+        }
+    };
+    lists
+        .iter()
+        .filter(|(server, list)| is_outside(server, list))
+        .map(|(server, list)| (*server, list.is_some()))
+        .collect()
 }
 
 fn patience() -> RetryPolicy {

@@ -194,10 +194,11 @@ fn unusable(origin: &str, value: &str, reason: &str) -> ConfigError {
 }
 
 /// The corrected TOML line, if quoting its value makes it valid.
-fn quoted(line: &str) -> Option<String> {
-    let (name, value) = line.split_once('=')?;
+fn quoted(written: &str) -> Option<String> {
+    let is_valid = |line: &str| line.parse::<toml::Table>().is_ok();
+    let (name, value) = written.split_once('=')?;
     let value = value.split('#').next().unwrap_or_default().trim();
     let is_bare = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
     let line = format!("{} = \"{value}\"", name.trim());
-    (is_bare && line.parse::<toml::Table>().is_ok()).then_some(line)
+    (is_bare && !is_valid(written) && is_valid(&line)).then_some(line)
 }

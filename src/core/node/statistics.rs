@@ -150,6 +150,7 @@ impl Node {
         stats["mode"] = self.mode().labels().into_iter().collect();
         let (replicas, backups) = self.copies();
         (stats["mode"]["replicas"], stats["mode"]["backups"]) = (replicas.into(), backups.into());
+        stats["wiped_replica"] = self.wiped_replica().map(|member| member.to_string()).into();
         stats["unready"] = self.last_unready().into();
         stats["tcp_unreachable"] =
             self.tcp_unreachable().iter().take(TCP_UNREACHABLE_MAX).map(ToString::to_string).collect();

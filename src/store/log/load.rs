@@ -355,6 +355,18 @@ pub fn read_cluster_entry(
     slots: &mut dyn Slots,
     apply: &mut dyn FnMut(&Entry<'_>),
 ) -> Result<Option<u64>, Damage> {
+    read_newest_entry(slots, |entry| matches!(entry, Entry::Cluster { .. }), apply)
+}
+
+/// The same for the newest entry of any kind.
+///
+/// # Errors
+/// [`Damage`] in the part that was read.
+pub fn read_newest_entry(
+    slots: &mut dyn Slots,
+    is_wanted: fn(&Entry<'_>) -> bool,
+    apply: &mut dyn FnMut(&Entry<'_>),
+) -> Result<Option<u64>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
     let Some((mut segment, said, _)) = catalogue.find_newest(slots)? else { return Ok(None) };
     let last_segment = segment.head.segment;
@@ -366,7 +378,7 @@ pub fn read_cluster_entry(
             while !entries.is_empty() {
                 let entry = Entry::decode(&mut entries)
                     .map_err(|source| Damage::Undecodable { slot: segment.slot, source })?;
-                newest = entry.filter(|entry| matches!(entry, Entry::Cluster { .. })).or(newest);
+                newest = entry.filter(is_wanted).or(newest);
             }
         }
         if segment.head.segment < last_segment && !batches.is_over {

@@ -41,7 +41,8 @@ pub use format::{FORMAT, Head, PAGE_BYTES, Page};
 pub use geometry::{Geometry, SEGMENT_BYTES};
 pub use integrity::Integrity;
 pub use load::{
-    Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, slot_name,
+    Damage, Loaded, ReplayError, Slots, is_damage, load, load_windows, read_cluster_entry, read_newest_entry,
+    slot_name,
 };
 pub use location::{Location, entries_of};
 pub use pinned::{PinnedLog, PinnedReader, ReadSlot};

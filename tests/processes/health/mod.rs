@@ -3,7 +3,7 @@
 mod cluster;
 mod latency;
 
-use crate::fixture::{Process, TIMEOUT, wait_until};
+use crate::fixture::{Process, TIMEOUT, free_address, wait_until};
 use cluster::Cluster;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -31,7 +31,8 @@ fn a_healthy_cluster_names_its_mode() {
     ] {
         let cluster = Cluster::healthy(count, flags);
         let verdict = cluster.await_healthy();
-        assert!(verdict.starts_with("healthy: ") && verdict.ends_with(&format!("{mode}\n")), "{verdict}");
+        assert!(verdict.starts_with("healthy: ") && verdict.contains(&format!("{mode}\n")), "{verdict}");
+        assert_eq!(verdict.ends_with("each key has 1 of 3\n"), count == 1, "{verdict}");
         let mode = mode.rsplit("mode: ").next().expect("a part");
         cluster.await_admin(0, "/cluster.json", mode);
         wait_until("top to name the mode", || {
@@ -140,6 +141,23 @@ fn too_little_room_to_lose_a_node_is_named() {
     let cluster = Cluster::healthy(3, "--replicas=2");
     fill_until(&cluster, || cluster.total("violet_failover_fits") < 3.0);
     cluster.await_problem("failover-capacity", "127.0.0.1:", "Add nodes");
+}
+
+#[test]
+fn listed_servers_outside_the_cluster_are_named() {
+    let (mut cluster, alone) = (Cluster::healthy(2, ""), Cluster::healthy(1, ""));
+    let never_started = free_address();
+    cluster.addresses.splice(..0, [alone.addresses[0], never_started]);
+    cluster.await_problem("outside-cluster", &format!("members: {}", alone.addresses[0]), "seeds");
+    cluster.await_problem("server-silent", &never_started.to_string(), "server list");
+}
+
+#[test]
+fn a_member_that_was_wiped_alone_is_named() {
+    let cluster = Cluster::healthy(3, "");
+    fill_until(&cluster, || 0.0 < cluster.total("violet_keys"));
+    cluster.client().wipeout(cluster.addresses[1]).expect("wiped");
+    cluster.await_problem("wiped", &cluster.addresses[1].to_string(), "empty directory");
 }
 
 #[test]

@@ -53,13 +53,19 @@ impl Health {
     }
 
     /// Members, disks and links that do not work.
-    fn faults(&self) -> [Rule; 5] {
+    fn faults(&self) -> [Rule; 6] {
         let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
         let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
         let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
         let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
         [
             ("impaired", "impaired", impaired, remedy_for_impairment(cause.unwrap_or_default())),
+            (
+                "outside-cluster",
+                "listed servers that run apart from these members",
+                self.outsiders(true),
+                "Their logs say if they were refused. Otherwise check their seeds, and the network between the nodes.",
+            ),
             (
                 "member-down",
                 "members down",
@@ -115,7 +121,8 @@ impl Health {
             (
                 "unavailable",
                 "unavailable partitions on",
-                counted(|it| it.unavailable),
+                // The remedy for lost ones is another.
+                counted(|it| if it.lost < it.unavailable { it.unavailable } else { 0 }),
                 "Start the members that are down, or repair the network.",
             ),
             (
@@ -134,7 +141,7 @@ impl Health {
     }
 
     /// Records that are missing or refused.
-    fn data_faults(&self) -> [Rule; 3] {
+    fn data_faults(&self) -> [Rule; 4] {
         let skewed = self.affected(|report| {
             let offset = report.clock_offset_ms.map(|offset| format!(" ({offset:+} ms)"));
             (!report.clock_within_limit?).then(|| offset.unwrap_or_default())
@@ -145,6 +152,12 @@ impl Health {
                 "incomplete partitions (out of memory or disk)",
                 self.affected(|report| Some(format!(" ({})", positive(report.incomplete)?))),
                 ROOM_REMEDY,
+            ),
+            (
+                "wiped",
+                "a wipeout has left fewer copies, because it reached only",
+                self.reported(|report| report.wiped_replica).next().map(|member| member.to_string()),
+                "Restart that node with an empty directory to refill it, or wipe all nodes.",
             ),
             (
                 "disk-full",
@@ -162,7 +175,7 @@ impl Health {
     }
 
     /// Conditions under which the cluster serves, but may not survive the next failure.
-    fn risks(&self) -> [Rule; 8] {
+    fn risks(&self) -> [Rule; 9] {
         let backups = self.strict().and_then(|strict| strict.backups.as_ref());
         let few = backups.filter(|it| it.members < it.count.saturating_add(2));
         let few = few.map(|it| {
@@ -195,13 +208,16 @@ impl Health {
                 "orphaned",
                 "orphaned partitions (all replicas lost)",
                 positive(self.orphaned_partitions()),
-                "Restart their members with their data directories. If the data is gone, forget those members and \
-                 restore a backup.",
+                "Restart their members, with their data directories if they have any. If the data is gone, forget those \
+                 members, and restore a backup if you need the keys.",
             ),
             (
                 "under-replicated",
                 "under-replicated partitions",
-                positive(self.under_replicated_partitions()),
+                positive(
+                    self.under_replicated_partitions()
+                        .filter(|count| self.strict().is_none_or(|it| it.lost < *count)),
+                ),
                 "Repair ends this by itself. If the count does not fall, restart the members that are down, and check \
                  TCP and free memory.",
             ),
@@ -214,12 +230,22 @@ impl Health {
                 ROOM_REMEDY,
             ),
             (
+                "server-silent",
+                "listed servers that are no members and do not answer",
+                self.outsiders(false),
+                "Start them, or remove them from the server list.",
+            ),
+            (
                 "not-ready",
                 "not ready",
                 unready,
                 "A join, sync or leave ends by itself. For any other reason, read the node's log.",
             ),
         ]
+    }
+
+    fn outsiders(&self, answer: bool) -> Option<String> {
+        listed(self.outsiders.iter().filter(|it| it.1 == answer).map(|it| it.0.to_string()))
     }
 
     fn unreachable_voters(&self) -> Option<String> {
