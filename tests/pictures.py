@@ -15,7 +15,7 @@ SITES = ["frankfurt", "frankfurt", "frankfurt", "oregon", "oregon", "tokyo", "to
 LOOK_SECONDS = 60
 COLOURS = 40
 # Name, width and height in pixels, colour scheme.
-PICTURES = [("wide", 1280, 850, "light"), ("narrow", 375, 1100, "dark")]
+PICTURES = [("wide", 1280, 1060, "light"), ("narrow", 375, 1100, "dark")]
 BYTES_MAX = 60_000
 
 

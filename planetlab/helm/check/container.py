@@ -99,7 +99,7 @@ class Container:
         self._root.mkdir()
         self._mount(self._files, "/", self.spec["securityContext"].get("readOnlyRootFilesystem", False))
         self._mount(Path("/proc"), "/proc", is_read_only=False)
-        for device in ("/dev/null", "/dev/urandom"):
+        for device in ("/dev/null", "/dev/random", "/dev/urandom"):
             self._mount(Path(device), device, is_read_only=False)
         sources = {volume["name"]: volumes.prepare(api, pod, volume) for volume in pod["spec"].get("volumes", [])}
         for mount in self.spec.get("volumeMounts", []):
