@@ -199,11 +199,16 @@ endure: build ## Run one fault scenario (SCENARIO=name): crashes, pauses, joins 
 endure-all: build ## Run all fault scenarios except many-keys (30 to 60 minutes); results in DIR/endure.json
 	$(ENDURE) --allow-skip --json $(DIR)/endure.json all
 
-upgrade: build $(CRYPTOGRAPHY)/installed ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups encryption')
+.PHONY: upgrade-build
+upgrade-build:
 	@set -e; for release in $(or $(RELEASE),$(error RELEASE is empty; name a commit)); do \
-	  echo "== upgrade from $$release"; \
 	  mkdir -p $(OLD)/source; git archive $$release | tar -x -C $(OLD)/source; \
-	  $(CARGO) build --release --locked --manifest-path $(OLD)/source/Cargo.toml --target-dir $(OLD)/target --bin violet; \
+	  $(HUGE_PAGES) $(CARGO) build --release --locked --manifest-path $(OLD)/source/Cargo.toml --target-dir $(OLD)/target --bin violet; \
+	done
+
+upgrade: build upgrade-build $(CRYPTOGRAPHY)/installed ## Rolling upgrade and rollback under load, from each earlier release (RELEASE=commit selects one; UPGRADE_MODES='default items strict backups encryption')
+	@set -e; for release in $(RELEASE); do \
+	  echo "== upgrade from $$release"; \
 	  for mode in $(or $(UPGRADE_MODES),$(error UPGRADE_MODES is empty; name a mode)); do \
 	    if [ $$mode = default ]; then $(ENDURE) --other $(OLD)/target/release/violet upgrade; \
 	    elif git merge-base --is-ancestor $$release $(MODES_SINCE)^; then echo "$$release has no $$mode mode"; \
@@ -289,10 +294,12 @@ FUZZ_FLAGS = --cfg fuzzing -Cpasses=sancov-module \
   $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)
 FUZZ = $(TARGET)/fuzz/$(FUZZ_TRIPLE)/debug/violet-fuzz -timeout=10 -max_len=65535 -len_control=20 -print_final_stats=1 $(FUZZ_OPTIONS)
 
-.PHONY: fuzz
-fuzz: tests/fuzz/Cargo.lock ## Fuzz each parser (or FUZZ_TARGET=name) for FUZZ_SECONDS; FUZZ_INPUT=file replays a crash; needs a C++ compiler
+.PHONY: fuzz fuzz-build
+fuzz-build: tests/fuzz/Cargo.lock
 	@[ "$(FUZZ_SECONDS)" -gt 0 ] 2>/dev/null || { echo 'FUZZ_SECONDS must be a positive integer' >&2; exit 2; }
 	RUSTFLAGS='$(FUZZ_FLAGS)' $(CARGO) build --manifest-path tests/fuzz/Cargo.toml --target $(FUZZ_TRIPLE) --target-dir $(TARGET)/fuzz
+
+fuzz: fuzz-build ## Fuzz each parser (or FUZZ_TARGET=name) for FUZZ_SECONDS; FUZZ_INPUT=file replays a crash; needs a C++ compiler
 ifdef FUZZ_INPUT
 	@[ -f '$(FUZZ_INPUT)' ] || { echo 'FUZZ_INPUT: $(FUZZ_INPUT) is not a file' >&2; exit 2; }
 	FUZZ_TARGET='$(FUZZ_TARGET)' RUST_BACKTRACE=1 $(FUZZ) '$(FUZZ_INPUT)'
@@ -337,13 +344,15 @@ flamegraph-check: build ## Fail if the hot path shows socket set-up, formatting 
 	$(TEST) flame check $(FLAME_HOW)
 
 .PHONY: profile-check
-profile-check: ## Profile a full, loaded node 100 times, and fail on a hang or above 512 MiB; builds the static binary unless BINARY=path names one; PROFILE_OPTIONS=--help lists the options
-	$(if $(BINARY),,RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE))
+profile-check: $(if $(BINARY),,dist-build) ## Profile a full, loaded node 100 times, and fail on a hang or above 512 MiB; builds the static binary unless BINARY=path names one; PROFILE_OPTIONS=--help lists the options
 	PYTHONPATH=testclient:client/python exec python3 -B -m profile_check --violet $(or $(BINARY),$(TARGET)/$(STATIC_TRIPLE)/release/violet) \
 	  --dir $(DIR)/profile-check $(PROFILE_OPTIONS)
 
-dist: ## Package static binaries in DIR/dist: archive, Debian package, container image
-	RUSTFLAGS='$(STATIC_FLAGS)' $(CARGO) build --release --locked --bins --target $(STATIC_TRIPLE)
+.PHONY: dist-build
+dist-build:
+	RUSTFLAGS='$(STATIC_FLAGS)' $(RELEASE_BUILD) --bins --target $(STATIC_TRIPLE)
+
+dist: dist-build ## Package static binaries in DIR/dist: archive, Debian package, container image
 	sh src/packaging/dist.sh $(TARGET)/$(STATIC_TRIPLE)/release $(DIR)/dist
 
 dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade

@@ -70,7 +70,8 @@ class Verdicts(unittest.TestCase):
         table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
         self.assertEqual({*re.findall(r"^\| `(\S+)`", table, re.MULTILINE)}, {"upgrade", *SCENARIOS.split()})
         for step in STEPS:
-            self.assertIn(f"\n{(step.make or step.name).split()[0]}:", (ROOT / "Makefile").read_text())
+            for target in (step.make or step.name).split()[0], step.builds or "build":
+                self.assertIn(f"\n{target}:", (ROOT / "Makefile").read_text())
 
 
 class Resumption(unittest.TestCase):
@@ -119,7 +120,7 @@ class Resumption(unittest.TestCase):
         self.assertEqual(self.check("model-check"), (3, ["model-check"]))
 
     def test_undoing_changes_restores_the_verdicts(self):
-        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-check"]))
+        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-build", "dist-check"]))
         self.assertEqual(self.check("build", " -- SEEDS=1"), (3, ["build"]))
         (self.tree / "src").mkdir()
         (self.tree / "src/new").write_text("")
@@ -141,7 +142,7 @@ class Resumption(unittest.TestCase):
 
     def test_a_changed_document_repeats_only_the_steps_that_read_it(self):
         steps = "build,dist-check,sim-check"
-        self.assertEqual(self.check(steps), (3, ["build", "dist-check", "sim-check"]))
+        self.assertEqual(self.check(steps), (3, ["build", "dist-build", "dist-check", "sim-check"]))
         (self.tree / "README.md").write_text("")
         self.assertEqual(self.check("build,model-check"), (3, ["model-check"]))
         self.assertEqual(self.check(steps), (3, ["dist-check"]))
@@ -150,8 +151,9 @@ class Resumption(unittest.TestCase):
     def test_only_a_full_check_runs_everything_without_budgets(self):
         (self.tree / "Makefile").write_text("%:\n\t@echo $@$(SIM_BUDGET) >>out/ran\n")
         brief = self.check("")[1]
-        self.assertEqual((brief[-1], "sim-check" in brief), ("sim-long75", False))
-        self.assertEqual(self.check("", " -- FULL=1", ["--full"])[1][-2:], ["sim-check", "sim-long"])
+        self.assertEqual([name for name in brief if name.startswith("sim-")], ["sim-long45"])
+        full = self.check("", " -- FULL=1", ["--full"])[1]
+        self.assertEqual([name for name in full if name.startswith("sim-")], ["sim-check", "sim-long"])
 
     def test_after_a_fix_only_the_build_and_the_failures_run_again_on_request(self):
         (self.out / "sim-check.sh").write_text("exit 1")
@@ -162,6 +164,24 @@ class Resumption(unittest.TestCase):
         self.assertIn("on an earlier source tree", (self.out / "verdicts.json").read_text())
         self.assertEqual(self.check(), (3, []))
 
+    def test_a_later_step_is_built_beside_the_earlier_ones_and_waits_for_that(self):
+        # Each of the two can end only while the other runs.
+        wait = "for _ in $(seq 3000); do test -f out/{} && break; sleep 0.02; done"
+        (self.out / "dist-build.sh").write_text(f"nice >out/nice; {wait.format('met')}; echo built >>out/ran")
+        (self.out / "model-check.sh").write_text(f"{wait.format('nice')}; echo met >>out/ran; touch out/met")
+        ran = self.check("build,model-check,dist-check")[1]
+        self.assertEqual(ran[3:], ["met", "built", "dist-check"])
+        self.assertEqual((self.out / "nice").read_text(), "19\n")
+
+    def test_a_failed_background_build_is_left_to_its_step(self):
+        (self.out / "dist-build.sh").write_text("exit 1")
+        self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-build", "dist-check"]))
+
+    def test_an_interruption_ends_the_background_build(self):
+        (self.out / "dist-build.sh").write_text("echo $$ >out/builder; kill $(cat out/pid); exec sleep 600")
+        self.assertEqual(self.check("build,dist-check"), (130, ["build", "dist-build"]))
+        self.assertRaises(ProcessLookupError, os.kill, int((self.out / "builder").read_text()), 0)
+
     def test_a_whole_name_is_no_prefix(self):
         self.assertEqual(self.check("test,sim"), (3, ["test", "sim-check", "sim-long"]))
 
@@ -171,4 +191,4 @@ class Resumption(unittest.TestCase):
         record = json.loads((self.out / "verdicts.json").read_text())
         record["steps"] = {step.name: record["steps"]["build"] for step in STEPS[:-1]}
         (self.out / "verdicts.json").write_text(json.dumps(record))
-        self.assertEqual(self.check(""), (0, ["sim-long"]))
+        self.assertEqual(self.check(""), (0, [STEPS[-1].name]))

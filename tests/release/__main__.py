@@ -6,31 +6,68 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter
 from pathlib import Path
 
-from . import process
+from .process import Processes
 from .record import Record, fingerprint
 from .steps import STEPS, Step, Verdict, judge, missing
 
 USAGE = "%(prog)s [STEPS=a,b] [FULL=1] [KEEP=1] [DIR=path]"
+MAKE = [os.environ.get("MAKE", "make"), "--no-print-directory"]
 INCOMPLETE_STATUS = 3
 INTERRUPTED_STATUS = 130
 
 
-def run_step(step: Step, record: Record, directory: Path, is_full: bool) -> None:
-    if tools := missing(step.needs):
-        return record.set(step.name, Verdict.SKIPPED, 0, f"needs {tools}")
-    log = directory / f"{step.name}.log"
-    print(f"== {step.name}: output in {log}", flush=True)
-    make = [os.environ.get("MAKE", "make"), "--no-print-directory", *step.arguments(is_full)]
-    run = process.run(make, log)
-    verdict, reason = judge(step, run, log.read_text(errors="replace"))
-    if fingerprint() != record.tree:
-        sys.exit(f"the source tree changed during {step.name}, so its verdict ({verdict.value}) is not recorded")
-    record.set(step.name, verdict, run.seconds, reason)
-    print(f"== {step.name}: {verdict.value} in {run.seconds:.0f} s {reason}".rstrip(), flush=True)
-    return None
+class Check:
+    """One invocation of the release check."""
+
+    def __init__(self, record: Record, directory: Path, is_full: bool) -> None:
+        self.record, self.directory, self.is_full = record, directory, is_full
+        self.processes = Processes()
+
+    def run(self, steps: list[Step]) -> None:
+        try:
+            for step in steps:
+                self.run_step(step)
+                if self.record.get("build")[0] == Verdict.FAILED:
+                    break
+                if step.name == "build":
+                    self.start_builds(steps)
+        finally:
+            self.processes.stop()
+
+    def start_builds(self, steps: list[Step]) -> None:
+        """Compiles for the later steps while the earlier ones mostly wait.
+
+        A build that fails here fails again in its step, and is reported there.
+        """
+        runnable = [step for step in steps if step.builds and not missing(step.needs)]
+        if arguments := [word for step in runnable for word in (step.builds, *step.variables(self.is_full))]:
+            log = self.directory / "builds.log"
+            print(f"== building for later steps in the background: output in {log}", flush=True)
+            self.processes.start_background([*MAKE, "--keep-going", *arguments], log)
+
+    def run_step(self, step: Step) -> None:
+        if tools := missing(step.needs):
+            return self.record.set(step.name, Verdict.SKIPPED, 0, f"needs {tools}")
+        started = time.monotonic()
+        if step.builds and self.processes.is_background_running():
+            print(f"== {step.name}: waiting for the background builds", flush=True)
+            self.processes.await_background()
+        log = self.directory / f"{step.name}.log"
+        print(f"== {step.name}: output in {log}", flush=True)
+        # `build` has just passed, and would only wait for the lock that Cargo holds in the background.
+        is_built = ["--old-file=build"] if self.processes.is_background_running() else []
+        run = self.processes.run([*MAKE, *is_built, *step.arguments(self.is_full)], log)
+        verdict, reason = judge(step, run, log.read_text(errors="replace"))
+        if fingerprint() != self.record.tree:
+            sys.exit(f"the source tree changed during {step.name}, so its verdict ({verdict.value}) is not recorded")
+        seconds = time.monotonic() - started
+        self.record.set(step.name, verdict, seconds, reason)
+        print(f"== {step.name}: {verdict.value} in {seconds:.0f} s {reason}".rstrip(), flush=True)
+        return None
 
 
 def report(record: Record, steps: list[Step]) -> Counter[Verdict]:
@@ -39,7 +76,8 @@ def report(record: Record, steps: list[Step]) -> Counter[Verdict]:
         verdict, seconds, reason = record.get(step.name)
         print(f"{step.name:26}{verdict.value:10}{seconds:8}  {reason}".rstrip())
     counts = Counter(record.get(step.name)[0] for step in steps)
-    print(", ".join(f"{counts[verdict]} {verdict.value.lower()}" for verdict in Verdict))
+    minutes = sum(record.get(step.name)[1] for step in steps) / 60
+    print(", ".join(f"{counts[verdict]} {verdict.value.lower()}" for verdict in Verdict), f"({minutes:.0f} minutes)")
     return counts
 
 
@@ -72,12 +110,9 @@ def main() -> int:
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
+    pending = [step for step in steps if step.name in chosen and record.get(step.name)[0] != Verdict.PASSED]
     try:
-        for step in steps:
-            if step.name in chosen and record.get(step.name)[0] != Verdict.PASSED:
-                run_step(step, record, options.dir, options.full)
-            if record.get("build")[0] == Verdict.FAILED:
-                break
+        Check(record, options.dir, options.full).run(pending)
     except KeyboardInterrupt:
         report(record, steps)
         print("interrupted; the same command resumes")

@@ -1,13 +1,13 @@
-"""Runs one command in its own process group, and measures how busy the host was with other work meanwhile."""
+"""Runs commands in their own process groups, and measures how busy the host was with other work meanwhile."""
 
 import contextlib
 import ctypes
 import os
-import resource
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,55 +27,99 @@ class Run:
     longest_pause: float
 
 
-def _foreign_cpu_seconds() -> float:
-    """Busy and stolen time of all CPUs, minus that of the descendants that have ended. Zero without /proc."""
+def _busy_cpu_seconds() -> float:
+    """Busy and stolen time of all CPUs. Zero without /proc."""
     if sys.platform != "linux":
         return 0
     user, nice, system, *_, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
-    own = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return (user + nice + system + steal) / os.sysconf("SC_CLK_TCK") - own.ru_utime - own.ru_stime
+    return (user + nice + system + steal) / os.sysconf("SC_CLK_TCK")
 
 
-def _reap(child: subprocess.Popen[bytes]) -> int | None:
-    """Collects all descendants that have ended, and returns the child's status once it has one."""
-    with contextlib.suppress(ChildProcessError):
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if ended[0] == child.pid:
-                child.returncode = os.waitstatus_to_exitcode(ended[1])
-    return child.returncode
-
-
-def _stop(child: subprocess.Popen[bytes]) -> None:
-    """Interrupts the command as a terminal would, and then kills what is left of its group."""
-    deadline = time.monotonic() + STOP_SECONDS_MAX
-    with contextlib.suppress(ProcessLookupError, KeyboardInterrupt):
-        os.killpg(child.pid, signal.SIGINT)
-        while time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-            _reap(child)
-            os.killpg(child.pid, 0)
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(child.pid, signal.SIGKILL)
-
-
-def run(command: list[str], log: Path) -> Run:
-    """Runs the command with its output in the log. On KeyboardInterrupt it stops the command first."""
+def _lower_priority() -> None:
+    """Lets this process and its descendants use only the CPU time that nobody else wants."""
+    os.nice(19)
     if sys.platform == "linux":
-        # Orphans, such as the testbed's nodes, then stay descendants and do not count as foreign load.
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    foreign, longest_pause = _foreign_cpu_seconds(), 0.0
-    started = polled = time.monotonic()
-    with log.open("wb") as out:
-        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
-    try:
-        while (status := _reap(child)) is None:
-            time.sleep(POLL_SECONDS)
+        with contextlib.suppress(OSError):
+            os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+        # With autogroups, Linux divides the CPUs between sessions before it considers a process's priority.
+        with contextlib.suppress(OSError):
+            Path("/proc/self/autogroup").write_text("19")
+
+
+class Processes:
+    """Runs one command at a time, and optionally another in the background."""
+
+    def __init__(self) -> None:
+        self._foreground: subprocess.Popen[bytes] | None = None
+        self._background: subprocess.Popen[bytes] | None = None
+        #: Of the descendants that have ended. The background command counts as foreign load.
+        self._own_cpu_seconds = 0.0
+        if sys.platform == "linux":
+            # Orphans, such as the testbed's nodes, then stay descendants and do not count as foreign load.
+            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+    def run(self, command: list[str], log: Path) -> Run:
+        """Runs the command with its output in the log."""
+        foreign, longest_pause = _busy_cpu_seconds() - self._own_cpu_seconds, 0.0
+        started = polled = time.monotonic()
+        self._foreground = child = _start(command, log)
+        while child.returncode is None:
+            self._poll()
             before, polled = polled, time.monotonic()
             longest_pause = max(longest_pause, polled - before)
-    except KeyboardInterrupt:
-        _stop(child)
-        raise
-    seconds = time.monotonic() - started
-    # The kernel counts in ticks, which says little about a run of under a second.
-    share = (_foreign_cpu_seconds() - foreign) / (max(seconds, 1) * (os.cpu_count() or 1))
-    return Run(status, seconds, share, longest_pause)
+        seconds = time.monotonic() - started
+        foreign = _busy_cpu_seconds() - self._own_cpu_seconds - foreign
+        # The kernel counts in ticks, which says little about a run of under a second.
+        return Run(child.returncode, seconds, foreign / (max(seconds, 1) * (os.cpu_count() or 1)), longest_pause)
+
+    def start_background(self, command: list[str], log: Path) -> None:
+        """Starts the command at the lowest priority. Its exit status is ignored."""
+        self._background = _start(command, log, _lower_priority)
+
+    def is_background_running(self) -> bool:
+        return self._background is not None and self._background.returncode is None
+
+    def await_background(self) -> None:
+        while self.is_background_running():
+            self._poll()
+
+    def stop(self) -> None:
+        """Interrupts the running commands as a terminal would, and then kills what is left of their groups."""
+        groups = [child.pid for child in (self._foreground, self._background) if child and child.returncode is None]
+        deadline = time.monotonic() + STOP_SECONDS_MAX
+        with contextlib.suppress(KeyboardInterrupt):
+            groups = _signal(groups, signal.SIGINT)
+            while groups and time.monotonic() < deadline:
+                self._poll()
+                groups = _signal(groups, 0)
+        _signal(groups, signal.SIGKILL)
+
+    def _poll(self) -> None:
+        """Waits a moment, and collects all descendants that have ended."""
+        time.sleep(POLL_SECONDS)
+        with contextlib.suppress(ChildProcessError):
+            while (ended := os.wait4(-1, os.WNOHANG))[0]:
+                pid, status, usage = ended
+                if self._background and self._background.returncode is None and pid == self._background.pid:
+                    self._background.returncode = os.waitstatus_to_exitcode(status)
+                    continue
+                self._own_cpu_seconds += usage.ru_utime + usage.ru_stime
+                if self._foreground and pid == self._foreground.pid:
+                    self._foreground.returncode = os.waitstatus_to_exitcode(status)
+
+
+def _start(command: list[str], log: Path, prepare: Callable[[], None] | None = None) -> subprocess.Popen[bytes]:
+    with log.open("wb") as out:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True, preexec_fn=prepare
+        )
+
+
+def _signal(groups: list[int], number: int) -> list[int]:
+    """Signals the process groups, and returns those that still exist."""
+    existing = []
+    for group in groups:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(group, number)
+            existing.append(group)
+    return existing

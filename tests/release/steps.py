@@ -3,6 +3,7 @@
 import enum
 import os
 import re
+import shlex
 import shutil
 from dataclasses import dataclass
 
@@ -44,12 +45,17 @@ class Step:
     is_real_time: bool = True
     #: It tests or packages the documents.
     reads_documents: bool = False
-    #: The arguments of `make` that keep it within the default budget. None if only a full check runs it.
+    #: The variables of `make` that keep it within the default budget. None if only a full check runs it.
     brief: str | None = ""
+    #: The target that compiles what it needs besides `build`. That target runs earlier, in the background.
+    builds: str = ""
+
+    def variables(self, is_full: bool) -> list[str]:
+        return [] if is_full else shlex.split(self.brief or "")
 
     def arguments(self, is_full: bool) -> list[str]:
         """The arguments of `make`."""
-        return [*(self.make or self.name).split(), *("" if is_full else self.brief or "").split()]
+        return [*(self.make or self.name).split(), *self.variables(is_full)]
 
 
 SCENARIOS = (
@@ -65,31 +71,38 @@ BRIEF_SCENARIOS: dict[str, str | None] = {
     **dict.fromkeys(["suspend-few-hints", "bad-node", "many-keys"], None),
 }
 
-#: Shorter steps come first. Each fault scenario is a step, so that an interruption costs little.
+#: The steps that mostly wait come first, so that the builds for the others can run beside them.
+#: Each fault scenario is a step, so that an interruption costs little.
 STEPS = [
     Step("build", is_real_time=False),
-    Step("test", uses="root valgrind promtool perf chromium script javac protoc ip nft sshd", reads_documents=True),
-    Step("instructions", needs="valgrind", is_real_time=False, brief=None),
-    Step("docs-check", needs="curl", reads_documents=True),
     Step("clients-check"),
-    Step("recovery"),
-    Step("snapshot-check", brief="SNAPSHOTS=20"),
-    Step("model-check", is_real_time=False),
     Step("capture-check", needs="root ip openssl"),
-    Step("upgrade", needs="git", brief="RELEASE=111c48e"),
     *(
         Step(f"endure-{name}", f"endure SCENARIO={name}", brief=BRIEF_SCENARIOS.get(name, ""))
         for name in SCENARIOS.split()
     ),
-    Step("testbed", needs="root sshd nsenter", brief="NODES=5"),
-    Step("dist-check", reads_documents=True),
-    Step("dist-upgrade-check", needs="git", reads_documents=True, brief=None),
-    Step("profile-check"),
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
     Step("soak", brief="SOAK_OPTIONS=--minutes=4"),
-    Step("fuzz", needs="c++", brief="FUZZ_SECONDS=10"),
+    Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
+    Step("model-check", is_real_time=False),
+    Step("upgrade", needs="git", brief="RELEASE='5895255 111c48e'", builds="upgrade-build"),
+    Step("testbed", needs="root sshd nsenter", brief="NODES=5", builds="testbed-build"),
+    Step("dist-check", reads_documents=True, builds="dist-build"),
+    Step("dist-upgrade-check", needs="git", reads_documents=True, brief=None, builds="dist-build"),
+    Step("profile-check", builds="dist-build"),
+    Step("fuzz", needs="c++", brief="FUZZ_SECONDS=10", builds="fuzz-build"),
+    Step(
+        "test",
+        uses="root valgrind promtool perf chromium script javac protoc ip nft sshd",
+        reads_documents=True,
+        builds="test-build",
+    ),
+    Step("snapshot-check", brief="SNAPSHOTS=20", builds="test-build"),
+    Step("instructions", needs="valgrind", is_real_time=False, brief=None),
     Step("sim-check", is_real_time=False, brief=None),
-    Step("sim-long", is_real_time=False, brief="SIM_BUDGET=75"),
+    Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45"),
+    # Its `cargo install` may rebuild the release binaries with other features, which a later step would have to undo.
+    Step("docs-check", needs="curl", reads_documents=True, builds="test-build"),
 ]
 
 
