@@ -183,8 +183,8 @@ pub enum Command {
     },
     /// List the keys that start with a prefix, as JSON lines (Violet only)
     ///
-    /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. The nodes
-    /// need scan=on.
+    /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. A cluster that
+    /// was upgraded from 0.1.0 needs the setting scan=on.
     Scan {
         /// Up to 250 bytes; all keys if omitted
         #[arg(allow_negative_numbers = true)]
