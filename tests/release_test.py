@@ -183,7 +183,10 @@ class Resumption(unittest.TestCase):
         self.assertRaises(ProcessLookupError, os.kill, int((self.out / "builder").read_text()), 0)
 
     def test_a_whole_name_is_no_prefix(self):
-        self.assertEqual(self.check("test,sim"), (3, ["test", "sim-check", "sim-long"]))
+        self.assertEqual(self.check("test,sim", extra=["--full"]), (3, ["test", "sim-check", "sim-long"]))
+
+    def test_a_prefix_leaves_out_the_steps_of_a_full_check(self):
+        self.assertEqual(self.check("sim"), (3, ["sim-long"]))
 
     def test_all_steps_must_pass(self):
         self.assertEqual(self.check("nothing"), (2, []))

@@ -89,13 +89,14 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keeps the passes of an earlier source tree")
     options = parser.parse_args()
     names = [step.name for step in STEPS]
+    defaults = [step.name for step in STEPS if options.full or step.brief is not None]
     chosen: set[str] = set()
     for word in options.steps.replace(",", " ").split():
-        matches = [word] if word in names else [name for name in names if name.startswith(word)]
+        matches = [word] if word in names else [name for name in defaults if name.startswith(word)]
         if not matches:
-            parser.error(f"no step starts with '{word}'; the steps are {', '.join(names)}")
+            parser.error(f"no step of this check starts with '{word}'; the names are {', '.join(names)}")
         chosen.update(matches)
-    steps = [step for step in STEPS if options.full or step.brief is not None or step.name in chosen]
+    steps = [step for step in STEPS if step.name in defaults or step.name in chosen]
     chosen = chosen or set(names)
     try:
         options.dir.mkdir(parents=True, exist_ok=True)
