@@ -40,7 +40,7 @@ pub(super) fn directory_of(trial: &Trial, node: usize) -> PathBuf {
 pub fn restart_full(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     give_directories(trial, &everyone)?;
-    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), |_| Ok(()))
+    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), &[]).map(drop)
 }
 
 /// The same, and each disk loses what was not synced.
@@ -59,7 +59,7 @@ type Prepare = fn(&mut Trial, &[usize]) -> StageResult;
 /// Cuts the power of all nodes repeatedly. Writes that were acknowledged within `grace` before a cut may be lost.
 pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Prepare) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
-    let directories = give_directories(trial, &everyone)?;
+    give_directories(trial, &everyone)?;
     let mut machines = Vec::new();
     for &node in &everyone {
         let directory = trial.nodes.directory().join(format!("power-{node}"));
@@ -67,25 +67,21 @@ pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Pre
         trial.nodes.set_environment(node, machine.environment());
         machines.push(machine);
     }
-    let mut pages = 0;
-    end_all_again_and_again(trial, &everyone, grace, prepare, |trial| {
-        for (machine, data) in machines.iter().zip(&directories) {
-            pages += machine.strike(data, &mut trial.random)?;
-        }
-        Ok(())
-    })?;
+    let pages = end_all_again_and_again(trial, &everyone, grace, prepare, &machines)?;
     trial.figure("pages that were not safe", pages as f64, "pages");
     trial.claim(0 < pages, || "no power cut hit an unsynced page, so the scenario tested nothing".to_owned());
     Ok(())
 }
 
+/// Cuts the power of `machines` too, if there are any. Returns the number of unsynced pages that the cuts hit.
 fn end_all_again_and_again(
     trial: &mut Trial,
     everyone: &[usize],
     grace: Option<Duration>,
     prepare: Prepare,
-    mut strike: impl FnMut(&mut Trial) -> StageResult,
-) -> StageResult {
+    machines: &[PowerLoss],
+) -> Result<usize, Finding> {
+    let mut pages = 0;
     trial.start_cluster(everyone)?;
     trial.fill()?;
     trial.leave_some_unread();
@@ -95,6 +91,9 @@ fn end_all_again_and_again(
         let when = format!("round {round}");
         let traffic = trial.load(everyone)?;
         std::thread::sleep(trial.seconds_or(LOAD_SECONDS));
+        if !machines.is_empty() {
+            PowerLoss::await_fsync(machines)?;
+        }
         let ended = trial.judge.now();
         trial.nodes.kill(everyone);
         if let Some(grace) = grace {
@@ -102,7 +101,9 @@ fn end_all_again_and_again(
         }
         trial.end_load(traffic)?;
         trial.judge_load(&when);
-        strike(trial)?;
+        for (machine, &node) in machines.iter().zip(everyone) {
+            pages += machine.strike(&directory_of(trial, node), &mut trial.random)?;
+        }
         let since = Instant::now();
         for node in trial.shuffled(everyone) {
             let pause = trial.random.below(2 * BACK_WITHIN_MILLIS / everyone.len());
@@ -114,7 +115,7 @@ fn end_all_again_and_again(
         trial.check_processes();
     }
     trial.final_sweep(everyone)?;
-    Ok(())
+    Ok(pages)
 }
 
 /// One node gets a copy of its directory back that is older than what it wrote since.

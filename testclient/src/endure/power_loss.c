@@ -55,8 +55,10 @@ ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t at) {
 }
 
 int fdatasync(int file) {
-    int status = sync_data(file);
     struct entry entry = {slot_of(file), 0, 0};
+    /* The power cut is due. Deleting the flag reports that an fsync has begun, and the process is killed before it ends. */
+    if (entry.slot != 0 && unlink(getenv("POWER_LOSS_DUE")) == 0) for (;;) pause();
+    int status = sync_data(file);
     if (entry.slot != 0 && status == 0) keep(&entry, "");
     return status;
 }

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
@@ -18,12 +19,16 @@ const SOURCE: &str = include_str!("power_loss.c");
 const PAGE_BYTES: usize = 4_096;
 /// What a disk writes whole.
 const SECTOR_BYTES: usize = 512;
+/// Under load, some node begins an fsync within this time. Otherwise the power is cut anyway.
+const FSYNC_WITHIN: Duration = Duration::from_secs(10);
 
 /// The journal of one node.
 #[derive(Debug)]
 pub struct PowerLoss {
     library: PathBuf,
     journal: PathBuf,
+    /// While this file exists, the node's next fsync deletes it and hangs.
+    due: PathBuf,
 }
 
 impl PowerLoss {
@@ -33,12 +38,33 @@ impl PowerLoss {
     /// What is missing here.
     pub fn new(directory: &Path) -> Result<Self> {
         let library = build(directory, "power_loss", SOURCE)?;
-        Ok(Self { journal: library.with_file_name("journal"), library })
+        let due = library.with_file_name("due");
+        // An interrupted run may have left it.
+        let _ = fs::remove_file(&due);
+        Ok(Self { journal: library.with_file_name("journal"), due, library })
     }
 
     /// What the node's process needs in its environment.
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
-        vec![("LD_PRELOAD", self.library.clone().into()), ("POWER_LOSS", self.journal.clone().into())]
+        [("LD_PRELOAD", &self.library), ("POWER_LOSS", &self.journal), ("POWER_LOSS_DUE", &self.due)]
+            .map(|(name, path)| (name, path.into()))
+            .into()
+    }
+
+    /// Waits until one of the nodes hangs in an fsync. A cut at a random moment often finds nothing unsynced, because with
+    /// `durability=sync` each write is fsynced at once.
+    ///
+    /// # Errors
+    /// A sentence, when a file cannot be written.
+    pub fn await_fsync(machines: &[Self]) -> Result<()> {
+        for machine in machines {
+            fs::write(&machine.due, "").with_context(|| machine.due.display().to_string())?;
+        }
+        let started = Instant::now();
+        while machines.iter().all(|machine| machine.due.exists()) && started.elapsed() < FSYNC_WITHIN {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// The machine has lost power. The node was killed; returns how many pages of `data` were not safe.
@@ -46,6 +72,8 @@ impl PowerLoss {
     /// # Errors
     /// A sentence, when a file cannot be read or written.
     pub fn strike(&self, data: &Path, random: &mut Random) -> Result<usize> {
+        // The node has deleted it if it began an fsync.
+        let _ = fs::remove_file(&self.due);
         let journal = fs::read(&self.journal).with_context(|| self.journal.display().to_string())?;
         let unsafe_pages = unsafe_pages(&journal);
         for ((slot, at), old) in &unsafe_pages {
@@ -84,7 +112,28 @@ fn unsafe_pages(mut journal: &[u8]) -> BTreeMap<(i64, usize), &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
     use super::*;
+    use crate::servers::scratch::Scratch;
+
+    #[test]
+    fn a_cut_finds_unsynced_pages_although_each_write_is_fsynced_at_once() {
+        let directory = Scratch::create(&std::env::temp_dir()).unwrap();
+        let machines = [PowerLoss::new(&directory.join("")).unwrap()];
+        fs::write(directory.join("0001.slot"), [0; PAGE_BYTES]).unwrap();
+        let script = "import os, time; slot = os.open('0001.slot', os.O_RDWR); print(flush=True)\n\
+                      while True: os.pwrite(slot, b'x' * 4096, 0); os.fdatasync(slot); time.sleep(0.1)";
+        let mut writer = Command::new("python3");
+        writer.args(["-c", script]).envs(machines[0].environment()).current_dir(directory.join(""));
+        let mut writer = writer.stdout(Stdio::piped()).spawn().unwrap();
+        writer.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        PowerLoss::await_fsync(&machines).unwrap();
+        writer.kill().unwrap();
+        writer.wait().unwrap();
+        assert_eq!(machines[0].strike(&directory.join(""), &mut Random::new(1)).unwrap(), 1);
+    }
 
     #[test]
     fn a_page_is_unsafe_until_its_slot_is_synced_and_had_what_the_first_write_found() {
