@@ -53,6 +53,36 @@ fn check_page(page: &str) {
     shell::run(&blocks, shell::TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));
 }
 
+/// The testbed guide's first block opens a shell among emulated hosts, and its second is typed there.
+#[test]
+#[ignore = "takes minutes, as root; `make docs-check` runs it"]
+fn testbed_walkthrough_needs_sshd_long_run() {
+    let page = "docs/tools/testbed.md";
+    let [open, typed, ..] = &blocks(page)[..] else { panic!("{page} has no walk-through") };
+    let (build, shell) = open.code.trim_end().rsplit_once('\n').expect("the last line opens the shell");
+    // The checkout's `.violet` may hold the keys of a real testbed.
+    let leave_checkout = r#"ln -s "$PWD/target" "$DIR"; cd "$DIR""#;
+    let input = format!("\"$(cat <<'END'\n{}END\n)\"", typed.code);
+    let code =
+        format!("{build}\n{leave_checkout}\n{shell} -exc {input}\ncd .violet; test -s testbed/report.html");
+    let block = Block { line: open.line, mode: Mode::Slow, code };
+    shell::run(&[block], shell::SLOW_TIMEOUT).unwrap_or_else(|error| panic!("{page}: {error}"));
+}
+
+/// Covers the pages whose examples need more than a few ports.
+#[test]
+fn examples_of_other_pages_pass_the_static_checks() {
+    for path in links::pages(&root().join("docs")) {
+        let page = path.strip_prefix(root()).expect("it is below the root").to_string_lossy();
+        if !PAGES.contains(&&*page) {
+            for block in blocks(&page) {
+                let block = Block { mode: Mode::NotRun, ..block };
+                lint::check(&block).unwrap_or_else(|error| panic!("{page}:{}: {error}", block.line));
+            }
+        }
+    }
+}
+
 /// Declares one test per page, so that they run in parallel.
 macro_rules! pages {
     ($($(#[$attribute:meta])* $name:ident: $page:literal,)*) => {

@@ -19,7 +19,7 @@ pub fn broken(root: &Path) -> Vec<String> {
 }
 
 /// Skips hidden directories and build output.
-fn pages(directory: &Path) -> BTreeSet<PathBuf> {
+pub fn pages(directory: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(directory).expect("readable").flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());

@@ -34,7 +34,9 @@ fn check_command(words: &[&str], mode: Mode) -> Result<(), String> {
         }
         "make" => check_targets(arguments),
         image if image.starts_with("violet:") => check_flags("violet", arguments, mode),
-        program @ ("violet" | "violet-client" | "violet-testclient") => check_flags(program, arguments, mode),
+        program @ ("violet" | "violet-client" | "violet-testclient" | "violet-testbed") => {
+            check_flags(program, arguments, mode)
+        }
         _ => Ok(()),
     }
 }
