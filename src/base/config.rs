@@ -152,7 +152,7 @@ settings! {
          Needs memcached-auth-file.";
     format "format": RecordFormat, "format", "auto", ANY,
         "Record format; items (long keys, expiry, conditions, counters) need 2. With auto, a new cluster has items and an \
-         upgraded one keeps its format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
+         upgraded one keeps its record format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
          support them, which ends rollback to release 5895255. Strict mode always has format 2.";
     replicas "replicas": usize, "members", "3", range(1, 7),
         "Replication factor. Must match either the cluster's initial or its current replica count.";
@@ -190,10 +190,10 @@ settings! {
         "Where values are kept: memory (all data must fit memory-mib) or disk (keys and recently used values in memory, the \
          rest in the log). disk needs data.";
     disk_mib "disk-mib": u64, "MiB", "0", range(0, 1 << 30),
-        "Size limit of the data directory with values=disk or backups; 0 leaves only the filesystem's limit. Data can fill up to 70% of \
-         it, or 30% with backups, then PUT returns 'out of space'.";
+        "Size limit of the data directory with values=disk or in RAMCloud mode; 0 leaves only the filesystem's limit. Data can fill up to 70% of \
+         it, or 30% in RAMCloud mode, then PUT returns 'out of space'.";
     scrub_mib_per_s "scrub-mib-per-s": u64, "MiB/s", "8", range(0, 65_536),
-        "Maximum rate at which the background scrub reads the log, and with backups the segments, to find damage; 0 disables it.";
+        "Maximum rate at which the background scrub reads the log, and in RAMCloud mode the segments, to find damage; 0 disables it.";
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
         "Time that a node with a data directory waits for the previous members when the whole cluster \
          restarts. It then serves without them, possibly with stale data. Also the time for which a \

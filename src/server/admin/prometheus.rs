@@ -156,7 +156,7 @@ impl Page<'_> {
         let timers = [
             (
                 "commit_duration_seconds",
-                "Time from the receipt of a write until its acknowledgement, with the waits for replicas, backups and \
+                "Time from the receipt of a write until its acknowledgement, with the waits for replicas, backup nodes and \
                  fsyncs. The node that coordinates the write records it.",
                 Timer::Commit,
             ),
@@ -394,7 +394,7 @@ impl Page<'_> {
             ),
             (
                 "log_writable",
-                "1 if this node's log has a head with all its backups. Otherwise the node serves nothing.",
+                "1 if this node's log has a head on all its backup nodes. Otherwise the node serves nothing.",
                 it.is_writable.into(),
             ),
             ("log_bytes", "Length of this node's log, counting each segment once.", it.log_bytes),
@@ -415,10 +415,14 @@ impl Page<'_> {
                 "Quarantined segments on this node's disk that are not replaced yet.",
                 it.damaged_copies as u64,
             ),
-            ("log_free_bytes", "Further data of this node that the backups' disks admit.", it.log_free_bytes),
+            (
+                "log_free_bytes",
+                "Further data of this node that the backup nodes' disks admit.",
+                it.log_free_bytes,
+            ),
             (
                 "log_full",
-                "1 if this node refuses new keys because the backups' disks are full.",
+                "1 if this node refuses new keys because the backup nodes' disks are full.",
                 it.is_log_full.into(),
             ),
             (

@@ -6,10 +6,6 @@
 //! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
 //! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
 //! expired one.
-//!
-//! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
-//! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
-//! expired one.
 
 use super::Model;
 use crate::sim::fault_log::{FaultLog, Outage, OutageKind, Partition, Window};
@@ -187,7 +183,7 @@ impl Exemptions<'_> {
         self.of_retry(op).or(was_queued.then_some(Exemption::VmPause))
     }
 
-    /// The rows of the table "Network partitions".
+    /// The cases of "Network partitions".
     fn of_partition(self, partition: &Partition, read: &Op, write: &Op) -> Option<Exemption> {
         let (reading, writing) = (read.window(), write.window());
         if !partition.until(partition.recovered).overlaps(reading) {

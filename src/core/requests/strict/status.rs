@@ -41,7 +41,7 @@ pub struct BackupStatus {
     pub backups: usize,
     /// The active members.
     pub members: usize,
-    /// Its log has a head with all its backups. Otherwise it serves nothing.
+    /// Its log has a head on all its backup nodes. Otherwise it serves nothing.
     pub is_writable: bool,
     /// The length of its log, counting each segment once.
     pub log_bytes: u64,

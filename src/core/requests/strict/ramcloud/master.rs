@@ -51,7 +51,7 @@ impl Master {
 }
 
 impl RamCloud {
-    /// Whether this node's log has a head with all its backups, so that a round can end. The caller must hold no slot's lock.
+    /// Whether this node's log has a head on all its backup nodes, so that a round can end. The caller must hold no slot's lock.
     pub(in super::super) fn is_writable(&self) -> bool {
         self.master.lock().replicator.as_ref().is_some_and(Replicator::is_healthy)
     }
