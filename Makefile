@@ -426,7 +426,7 @@ $(LINTERS)/installed:
 	$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 	@touch $@
 
-k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (about 17 minutes); needs root, micromamba, promtool and a static busybox
+k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (about 11 minutes); needs root, micromamba, promtool and a static busybox
 	PYTHONPATH=planetlab/helm:testclient:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \
 	  --tools $(K8S_TOOLS)/bin --logs $(DIR)/k8s-check $(K8S_OPTIONS)
 

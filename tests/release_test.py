@@ -173,6 +173,14 @@ class Resumption(unittest.TestCase):
         self.assertEqual(ran[3:], ["met", "built", "dist-check"])
         self.assertEqual((self.out / "nice").read_text(), "19\n")
 
+    def test_a_step_does_not_wait_for_the_builds_of_later_steps(self):
+        wait = "for _ in $(seq 3000); do test -f out/met && break; sleep 0.02; done; echo built >>out/ran"
+        (self.out / "test-build.sh").write_text(wait)
+        (self.out / "profile-check.sh").write_text("touch out/met")
+        ran = self.check("build,dist-check,profile-check,test")[1]
+        self.assertEqual((ran.count("dist-build"), ran[-2:]), (1, ["built", "test"]))
+        self.assertLess(ran.index("profile-check"), ran.index("built"))
+
     def test_a_failed_background_build_is_left_to_its_step(self):
         (self.out / "dist-build.sh").write_text("exit 1")
         self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-build", "dist-check"]))

@@ -43,23 +43,27 @@ class Check:
 
         A build that fails here fails again in its step, and is reported there.
         """
-        runnable = [step for step in steps if step.builds and not missing(step.needs)]
-        if arguments := [word for step in runnable for word in (step.builds, *step.variables(self.is_full))]:
-            log = self.directory / "builds.log"
-            print(f"== building for later steps in the background: output in {log}", flush=True)
-            self.processes.start_background([*MAKE, "--keep-going", *arguments], log)
+        for step in steps:
+            if step.builds and not missing(step.needs) and self.build_command(step) not in self.processes.queued():
+                log = self.directory / f"{step.builds}.log"
+                print(f"== {step.builds}: in the background, output in {log}", flush=True)
+                self.processes.enqueue(self.build_command(step), log)
+
+    def build_command(self, step: Step) -> list[str]:
+        # Of the budgets, only the choice of releases changes what is compiled.
+        return [*MAKE, step.builds, *(it for it in step.variables(self.is_full) if it.startswith("RELEASE="))]
 
     def run_step(self, step: Step) -> None:
         if tools := missing(step.needs):
             return self.record.set(step.name, Verdict.SKIPPED, 0, f"needs {tools}")
         started = time.monotonic()
-        if step.builds and self.processes.is_background_running():
-            print(f"== {step.name}: waiting for the background builds", flush=True)
-            self.processes.await_background()
+        if self.build_command(step) in self.processes.queued():
+            print(f"== {step.name}: waiting for {step.builds}", flush=True)
+            self.processes.await_queued(self.build_command(step))
         log = self.directory / f"{step.name}.log"
         print(f"== {step.name}: output in {log}", flush=True)
         # `build` has just passed, and would only wait for the lock that Cargo holds in the background.
-        is_built = ["--old-file=build"] if self.processes.is_background_running() else []
+        is_built = ["--old-file=build"] if self.processes.queued() else []
         run = self.processes.run([*MAKE, *is_built, *step.arguments(self.is_full)], log)
         verdict, reason = judge(step, run, log.read_text(errors="replace"))
         if fingerprint() != self.record.tree:

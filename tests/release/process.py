@@ -47,12 +47,14 @@ def _lower_priority() -> None:
 
 
 class Processes:
-    """Runs one command at a time, and optionally another in the background."""
+    """Runs one command at a time, and a queue of others in the background."""
 
     def __init__(self) -> None:
         self._foreground: subprocess.Popen[bytes] | None = None
         self._background: subprocess.Popen[bytes] | None = None
-        #: Of the descendants that have ended. The background command counts as foreign load.
+        #: The background commands that have not ended, with their logs. The first one is running.
+        self._queue: list[tuple[list[str], Path]] = []
+        #: Of the descendants that have ended. The background commands count as foreign load.
         self._own_cpu_seconds = 0.0
         if sys.platform == "linux":
             # Orphans, such as the testbed's nodes, then stay descendants and do not count as foreign load.
@@ -72,19 +74,22 @@ class Processes:
         # The kernel counts in ticks, which says little about a run of under a second.
         return Run(child.returncode, seconds, foreign / (max(seconds, 1) * (os.cpu_count() or 1)), longest_pause)
 
-    def start_background(self, command: list[str], log: Path) -> None:
-        """Starts the command at the lowest priority. Its exit status is ignored."""
-        self._background = _start(command, log, _lower_priority)
+    def enqueue(self, command: list[str], log: Path) -> None:
+        """Runs the command at the lowest priority, after those before it. Its exit status is ignored."""
+        self._queue.append((command, log))
+        self._start_next()
 
-    def is_background_running(self) -> bool:
-        return self._background is not None and self._background.returncode is None
+    def queued(self) -> list[list[str]]:
+        """The background commands that have not ended."""
+        return [command for command, _ in self._queue]
 
-    def await_background(self) -> None:
-        while self.is_background_running():
+    def await_queued(self, command: list[str]) -> None:
+        while command in self.queued():
             self._poll()
 
     def stop(self) -> None:
         """Interrupts the running commands as a terminal would, and then kills what is left of their groups."""
+        self._queue.clear()
         groups = [child.pid for child in (self._foreground, self._background) if child and child.returncode is None]
         deadline = time.monotonic() + STOP_SECONDS_MAX
         with contextlib.suppress(KeyboardInterrupt):
@@ -100,12 +105,18 @@ class Processes:
         with contextlib.suppress(ChildProcessError):
             while (ended := os.wait4(-1, os.WNOHANG))[0]:
                 pid, status, usage = ended
-                if self._background and self._background.returncode is None and pid == self._background.pid:
+                if self._background and pid == self._background.pid:
                     self._background.returncode = os.waitstatus_to_exitcode(status)
+                    self._background, self._queue = None, self._queue[1:]
                     continue
                 self._own_cpu_seconds += usage.ru_utime + usage.ru_stime
                 if self._foreground and pid == self._foreground.pid:
                     self._foreground.returncode = os.waitstatus_to_exitcode(status)
+        self._start_next()
+
+    def _start_next(self) -> None:
+        if self._queue and not self._background:
+            self._background = _start(*self._queue[0], _lower_priority)
 
 
 def _start(command: list[str], log: Path, prepare: Callable[[], None] | None = None) -> subprocess.Popen[bytes]:

@@ -68,7 +68,7 @@ SCENARIOS = (
 BRIEF_SCENARIOS: dict[str, str | None] = {
     **dict.fromkeys(["mass-restart", "restart-full", "power-cut", "power-cut-sync"], "ENDURE_OPTIONS=--rounds=3"),
     **dict.fromkeys(["disk-damage", "disk-damage-strict", "disk-damage-backups"], "ENDURE_OPTIONS=--rounds=8"),
-    **dict.fromkeys(["suspend-few-hints", "bad-node", "many-keys"], None),
+    **dict.fromkeys(["bad-node", "many-keys"], None),
 }
 
 #: The steps that mostly wait come first, so that the builds for the others can run beside them.
@@ -82,7 +82,6 @@ STEPS = [
         for name in SCENARIOS.split()
     ),
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
-    Step("soak", brief="SOAK_OPTIONS=--minutes=4"),
     Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
     Step("model-check", is_real_time=False),
     Step("upgrade", needs="git", brief="RELEASE='5895255 111c48e'", builds="upgrade-build"),
@@ -98,6 +97,8 @@ STEPS = [
         builds="test-build",
     ),
     Step("snapshot-check", brief="SNAPSHOTS=20", builds="test-build"),
+    # A shorter soak writes too little to tell whether resources level off.
+    Step("soak", brief="SOAK_OPTIONS=--minutes=14"),
     Step("instructions", needs="valgrind", is_real_time=False, brief=None),
     Step("sim-check", is_real_time=False, brief=None),
     Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45"),
