@@ -371,6 +371,19 @@ fn every_test_file_belongs_to_its_program() {
     }
 }
 
+/// Clap reports an unknown argument ID only with debug assertions, so such code behaves differently in a release build.
+#[test]
+fn no_program_asks_clap_whether_an_argument_is_defined() {
+    for folder in ["src", "client", "testclient", "planetlab"] {
+        for path in rust_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) {
+            let text = fs::read_to_string(&path).expect("readable");
+            for method in ["try_contains_id", "try_get_one", "try_get_many", "try_get_raw"] {
+                assert!(!text.contains(method), "{} calls {method}", path.display());
+            }
+        }
+    }
+}
+
 /// `make test` selects ignored tests by the end of their names.
 #[test]
 fn ignored_tests_are_named_after_what_they_need() {

@@ -117,7 +117,7 @@ fn node_args() -> [Arg; 3] {
 /// # Errors
 /// One line for bad input. Hosts that fail are named, and the status is 1.
 pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
-    let (plan, fleet) = (Plan::of(matches)?, Fleet::new()?);
+    let (plan, fleet) = (Plan::of(matches, Action::Start)?, Fleet::new()?);
     let results = fleet.on_all(&plan.inventory.all(), at_once(matches), |host| plan.start(&fleet, host));
     let list = local_dir(matches).join("servers.txt");
     std::fs::write(&list, plan.addresses()).with_context(|| list.display().to_string())?;
@@ -149,7 +149,7 @@ pub fn stop(matches: &ArgMatches) -> Result<ExitCode> {
 /// # Errors
 /// As [`start`].
 pub fn restart(matches: &ArgMatches) -> Result<ExitCode> {
-    let (plan, fleet) = (Plan::of(matches)?, Fleet::new()?);
+    let (plan, fleet) = (Plan::of(matches, Action::Restart)?, Fleet::new()?);
     if matches.get_flag("rolling") {
         let seconds = matches.get_one::<u64>("settle-seconds").expect("the flag has a default");
         let settle_time_max = std::time::Duration::from_secs(*seconds);
@@ -242,6 +242,13 @@ fn read<T: serde::de::DeserializeOwned>(stdout: &[u8]) -> Result<T, HostError> {
     })
 }
 
+/// The subcommand whose arguments are read. Only `restart` has the flag `--rolling`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Start,
+    Restart,
+}
+
 /// What the nodes are to be started with.
 struct Plan {
     inventory: Inventory,
@@ -255,13 +262,13 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(matches: &ArgMatches) -> Result<Self> {
+    fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
         let inventory = Inventory::from_matches(matches)?;
         let whole = Inventory::read(&inventory.path)?;
         // A host whose name cannot be looked up is named when it is its turn; the others do not wait for it.
         let members: Vec<String> = whole.hosts.iter().filter_map(member).collect();
         let mut settings = inventory.settings.clone();
-        let given = Given::of(matches)?;
+        let given = Given::of(matches, action)?;
         if given.locked {
             settings.extend(LOCKED_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
@@ -337,7 +344,7 @@ struct Given {
 
 impl Given {
     /// The options given now. If there are none on a restart, or on a start of some hosts only, those given last.
-    fn of(matches: &ArgMatches) -> Result<Self> {
+    fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
         let locked = matches.get_flag("locked");
         let mut given = Self { locked, encrypted: locked, ..Self::default() };
         for text in matches.get_many::<String>("set").into_iter().flatten() {
@@ -353,10 +360,7 @@ impl Given {
         if let Some(gossip) = matches.get_one::<String>("gossip") {
             given.settings.insert("gossip".into(), gossip.clone());
         }
-        // Only `start` has no flag --rolling.
-        let is_restart = matches.try_contains_id("rolling").is_ok();
-        let is_part = is_restart || matches.contains_id("only");
-        if is_part {
+        if action == Action::Restart || matches.contains_id("only") {
             let saved = Self::read(&local_dir(matches).join(GIVEN_FILE))?;
             let is_gradual = matches.contains_id("only") || matches.get_flag("rolling");
             given.encrypted &= !(saved.locked && !saved.encrypted && is_gradual);
@@ -501,7 +505,8 @@ mod tests {
         std::fs::write(&inventory, text).unwrap();
         let check = |command: Command, flags: &[&str]| {
             let common = ["x", "-i", inventory.to_str().unwrap(), "--dir", dir.path().to_str().unwrap()];
-            let plan = Plan::of(&command.get_matches_from([&common, flags].concat())).unwrap();
+            let action = if command.get_name() == "start" { Action::Start } else { Action::Restart };
+            let plan = Plan::of(&command.get_matches_from([&common, flags].concat()), action).unwrap();
             plan.given.keep(dir.path()).unwrap();
             plan.settings.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ")
         };
