@@ -161,8 +161,8 @@ test-manual: test-build
 test-long: ## The release check, with time budgets; FULL=1 runs everything in full (many hours); resumes after Ctrl-C; STEPS=a,b runs only those; KEEP=1 keeps earlier passes after a fix; logs in DIR/test-long
 	PYTHONPATH=tests exec python3 -B -m release --dir $(DIR)/test-long --steps '$(STEPS)' $(if $(FULL),--full) $(if $(KEEP),--keep)
 
-docs-check: test-build ## Check the documentation, including its slow shell examples
-	$(TESTS) --test docs -- $(RUNNABLE)
+docs-check: test-build ## Check the documentation, including its slow shell examples; DOCS_TEST=word selects tests by name
+	$(TESTS) --test docs -- $(RUNNABLE) $(DOCS_TEST)
 
 .PHONY: sim-check
 sim-check: ## Run the simulator's swarm tests with all their seeds; `make test` runs a quarter of them
@@ -282,7 +282,7 @@ recovery: build ## Kill a master of a cluster with backups, verify every key, an
 	PYTHONPATH=testclient exec python3 -B -m recovery --violet $(VIOLET) --dir $(DIR)/recovery $(RECOVERY_OPTIONS)
 
 .PHONY: model-check
-model-check: ## Model-check strict mode's reconfiguration and the logs of backups (3 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample
+model-check: ## Model-check strict mode's reconfiguration and the logs of backups (5 minutes on one core); MODEL=name selects a search, or prints a mutation's counterexample
 	$(CARGO) fmt --manifest-path tests/model/Cargo.toml --check
 	$(CARGO) run --locked --manifest-path tests/model/Cargo.toml --target-dir $(TARGET)/model -- $(MODEL)
 

@@ -171,7 +171,7 @@ package() {
 
 # An upgrade must neither change the settings nor prompt, which fails without standard input.
 upgrade() {
-  [ -n "$old" ] || { skip upgrade 'no earlier package was given'; return; }
+  [ -n "$old" ] || { echo 'upgrade from an earlier package: not requested; make dist-upgrade-check runs it'; return; }
   cp "$old" "$debian/old.deb"
   dpkg_() { within dpkg "$@" </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }; }
   for edit in '' 's/^memory-mib = .*/memory-mib = 200/'; do

@@ -102,8 +102,15 @@ STEPS = [
     Step("instructions", needs="valgrind", is_real_time=False, brief=None),
     Step("sim-check", is_real_time=False, brief=None),
     Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45"),
-    # Its `cargo install` may rebuild the release binaries with other features, which a later step would have to undo.
-    Step("docs-check", needs="curl", reads_documents=True, builds="test-build"),
+    # The other slow examples are builds. They recompile the release binaries with other features, so this step is last.
+    Step(
+        "docs-check",
+        needs="curl",
+        uses="root sshd nsenter",
+        reads_documents=True,
+        brief="DOCS_TEST=testbed",
+        builds="test-build",
+    ),
 ]
 
 
