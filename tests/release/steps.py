@@ -3,7 +3,6 @@
 import enum
 import os
 import re
-import shlex
 import shutil
 from dataclasses import dataclass
 
@@ -51,7 +50,7 @@ class Step:
     builds: str = ""
 
     def variables(self, is_full: bool) -> list[str]:
-        return [] if is_full else shlex.split(self.brief or "")
+        return [] if is_full else (self.brief or "").split()
 
     def arguments(self, is_full: bool) -> list[str]:
         """The arguments of `make`."""
@@ -68,7 +67,7 @@ SCENARIOS = (
 BRIEF_SCENARIOS: dict[str, str | None] = {
     **dict.fromkeys(["mass-restart", "restart-full", "power-cut", "power-cut-sync"], "ENDURE_OPTIONS=--rounds=3"),
     **dict.fromkeys(["disk-damage", "disk-damage-strict", "disk-damage-backups"], "ENDURE_OPTIONS=--rounds=8"),
-    **dict.fromkeys(["bad-node", "many-keys"], None),
+    **dict.fromkeys(["suspend-few-hints", "bad-node", "many-keys"], None),
 }
 
 #: The steps that mostly wait come first, so that the builds for the others can run beside them.
@@ -84,7 +83,7 @@ STEPS = [
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
     Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
     Step("model-check", is_real_time=False),
-    Step("upgrade", needs="git", brief="RELEASE='5895255 111c48e'", builds="upgrade-build"),
+    Step("upgrade", needs="git", brief="RELEASE=111c48e", builds="upgrade-build"),
     Step("testbed", needs="root sshd nsenter", brief="NODES=5", builds="testbed-build"),
     Step("dist-check", reads_documents=True, builds="dist-build"),
     Step("dist-upgrade-check", needs="git", reads_documents=True, brief=None, builds="dist-build"),
