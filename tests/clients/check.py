@@ -100,6 +100,15 @@ def dalli(script: str) -> Command:
     return ["ruby", HERE / script]
 
 
+def dalli_with_password(*arguments: str | Path) -> str:
+    # RUBYLIB may name Dalli 5 for the leases, and that version cannot log in.
+    system = ["env", "-u", "RUBYLIB"]
+    command = dalli("dalli_tls.rb")
+    if not succeeds(*system, "ruby", "-e", "require 'dalli'; exit Dalli::VERSION.to_i < 5"):
+        raise Skipped("needs an installed Dalli before version 5")
+    return run(*system, *command, *arguments)
+
+
 def dalli_leases(addresses: list[str]) -> str:
     command = dalli("dalli_leases.rb")
     if not succeeds("ruby", "-e", "require 'dalli'; exit Dalli::Client.method_defined?(:fetch_with_lock)"):
@@ -187,7 +196,7 @@ class Checks:
         with self.cluster("tls", NODES, "memcached-tls=require", *files) as cluster:
             arguments = (cluster.addresses[0].replace("127.0.0.1", "localhost"), certificate, "app", "s3cret")
             self.check("pymemcache, TLS", lambda: run(*python(self.directory, "pymemcache_tls.py"), *arguments))
-            self.check("Dalli, TLS", lambda: run(*dalli("dalli_tls.rb"), *arguments))
+            self.check("Dalli, TLS", partial(dalli_with_password, *arguments))
 
     def across_nodes(self, mode: str, addresses: list[str]) -> None:
         self.check(f"increments, {mode}", partial(self.python, "increments", *addresses))

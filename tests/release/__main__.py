@@ -75,10 +75,10 @@ class Check:
 
 
 def report(record: Record, steps: list[Step]) -> Counter[Verdict]:
-    print(f"\n{'step':26}{'verdict':10}{'seconds':>8}")
+    print(f"\n{'step':28}{'verdict':10}{'seconds':>8}")
     for step in steps:
         verdict, seconds, reason = record.get(step.name)
-        print(f"{step.name:26}{verdict.value:10}{seconds:8}  {reason}".rstrip())
+        print(f"{step.name:28}{verdict.value:10}{seconds:8}  {reason}".rstrip())
     counts = Counter(record.get(step.name)[0] for step in steps)
     minutes = sum(record.get(step.name)[1] for step in steps) / 60
     print(", ".join(f"{counts[verdict]} {verdict.value.lower()}" for verdict in Verdict), f"({minutes:.0f} minutes)")
