@@ -47,6 +47,8 @@ class Generator:
     def __init__(self, seed: int, version: tuple[int, ...]) -> None:
         self.random = random.Random(seed)
         self.is_recent = version >= REFERENCE
+        # Earlier releases search past a counter of 2**63 or more for a minus sign, and then fail at random.
+        self.counter_max = 2**64 - 1 if version >= (1, 6, 22) else 2**63 - 1
         self.chosen_tokens = itertools.count(CHOSEN_MIN)
 
     def chance(self, share: float) -> bool:
@@ -75,7 +77,7 @@ class Generator:
 
     def counter_limits(self) -> str:
         value, delta = (self.random.choice([0, 1, 9, 2**63 - 1]) for _ in range(2))
-        start = str(self.random.choice([value, 2**64 - 1 - value]))
+        start = str(self.random.choice([value, self.counter_max - value]))
         return f"set limit 0 0 {len(start)}\r\n{start}\r\n{self.random.choice(['incr', 'decr'])} limit {delta}"
 
     def classic_read(self, key: str) -> str:
