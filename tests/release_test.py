@@ -186,8 +186,11 @@ class Resumption(unittest.TestCase):
         self.assertEqual(self.check("build,dist-check"), (3, ["build", "dist-build", "dist-check"]))
 
     def test_an_interruption_ends_the_background_build(self):
-        (self.out / "dist-build.sh").write_text("echo $$ >out/builder; kill $(cat out/pid); exec sleep 600")
-        self.assertEqual(self.check("build,dist-check"), (130, ["build", "dist-build"]))
+        (self.out / "dist-build.sh").write_text("echo $$ >out/builder; exec sleep 600")
+        # A later step sends the signal, so that the check has finished starting the build.
+        wait = "for _ in $(seq 3000); do test -s out/builder && break; sleep 0.02; done"
+        (self.out / "model-check.sh").write_text(f"{wait}; kill $(cat out/pid)")
+        self.assertEqual(self.check("build,model-check,dist-check")[0], 130)
         self.assertRaises(ProcessLookupError, os.kill, int((self.out / "builder").read_text()), 0)
 
     def test_a_whole_name_is_no_prefix(self):
