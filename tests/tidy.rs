@@ -8,7 +8,19 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "src/base",
-        &["inject", "limits", "ids", "time", "events", "metrics", "allocator", "clock", "config", "peer"],
+        &[
+            "sorted",
+            "inject",
+            "limits",
+            "ids",
+            "time",
+            "events",
+            "metrics",
+            "allocator",
+            "clock",
+            "config",
+            "peer",
+        ],
     ),
     ("src/store", &["log", "backup", "storage", "simulated"]),
     ("src/core", &["outbox", "cluster", "replica", "requests", "node", "control", "memcached"]),

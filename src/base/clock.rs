@@ -10,6 +10,7 @@
 //! Down members still count for the median, so a wrong clock cannot win by outliving them.
 
 use crate::ids::Version;
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -161,7 +162,7 @@ impl HybridClock {
     /// Derives cluster time from the offsets of the other members' clocks. It can move back only before the node has joined.
     pub fn synchronize(&self, now: Instant, mut offsets: Vec<i64>, has_joined: bool) {
         offsets.push(0);
-        offsets.sort_unstable();
+        offsets.compact_sort();
         // Of two clocks the slower one wins: cluster time can be advanced later, but never set back.
         let (median, upper_median) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
         let reached = if has_joined { &self.offset } else { &self.floor };

@@ -11,4 +11,5 @@ pub mod inject;
 pub mod limits;
 pub mod metrics;
 pub mod peer;
+pub mod sorted;
 pub mod time;

@@ -42,6 +42,7 @@ use crate::peer::{FrameKey, MemberStatus, Message};
 use crate::replica::anti_entropy::Verdict;
 use crate::replica::state::catch_up::Progress;
 use crate::replica::state::{Join, SyncReason};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use awaiting::Awaited;
 use claim::Refusal;
@@ -50,7 +51,6 @@ use event_log::EventLog;
 use founding::Founder;
 use layouts::{site_numbers, view_of};
 use loading::Loads;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 pub use tick::Tick;
@@ -88,12 +88,12 @@ pub struct Control {
     membership: Membership,
     applicants: Applicants,
     /// The generation of each member that passed the cluster id check.
-    admitted: BTreeMap<MemberId, Generation>,
-    peers: BTreeMap<MemberId, Arc<Peer>>,
-    published: BTreeMap<MemberId, Known>,
+    admitted: VecMap<MemberId, Generation>,
+    peers: VecMap<MemberId, Arc<Peer>>,
+    published: VecMap<MemberId, Known>,
     layouts: Layouts,
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
-    unplaced: BTreeSet<MemberId>,
+    unplaced: VecSet<MemberId>,
     /// The known members that have sent heartbeats while replaying their logs.
     loads: Loads,
     founder: Founder,
@@ -161,7 +161,7 @@ impl Control {
         let mut membership = Membership::new(name, &boot.members, config.gossip, boot.seed, boot.now);
         membership.place_on_sites(&boot.sites);
         let me = Member { id: name.id, address, state: MemberState::Alive, peer: Arc::default() };
-        let mut peers = BTreeMap::new();
+        let mut peers = VecMap::new();
         let placed = membership.known().keys().copied().chain([me.id]).collect();
         let sites = site_numbers(&membership);
         let layouts = Layouts::new(Layout::on_sites(placed, &sites, config.replicas, config.partitions_log2));
@@ -172,7 +172,7 @@ impl Control {
         let mut control = Self {
             node: Arc::clone(&node),
             key: FrameKey::gossip(&boot.accord),
-            admitted: BTreeMap::new(),
+            admitted: VecMap::new(),
             applicants: Applicants::new(boot.accord.clone(), (me.id, address), boot.generation(), boot.seed),
             me,
             generation: boot.generation(),
@@ -187,8 +187,8 @@ impl Control {
             membership,
             peers,
             layouts,
-            unplaced: BTreeSet::new(),
-            loads: BTreeMap::new(),
+            unplaced: VecSet::new(),
+            loads: VecMap::new(),
             founder: Founder::new(config),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),

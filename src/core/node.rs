@@ -70,6 +70,7 @@ use crate::requests::access::{Access, AccessKeys};
 use crate::requests::scan::Scans;
 use crate::requests::strict::ramcloud::RamCloud;
 use crate::requests::{InProgress, NodeRequest, Parts, Protocol, Requests, Settings, Shared};
+use crate::sorted::VecSet;
 use crate::storage::chunks::Chunks;
 use crate::storage::ram::{Ram, Tiered};
 use crate::storage::{Budget, Engine};
@@ -81,7 +82,7 @@ use operations::Refusal;
 use outdated::DirectoryCheck;
 use parking_lot::Mutex;
 use persisted_state::PersistedState;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -210,7 +211,7 @@ pub struct Node {
     /// [`Node::needs_own_ids`].
     needs_own_ids: AtomicBool,
     /// Members that the controller is to forget. A leaf lock.
-    to_forget: Mutex<BTreeSet<MemberId>>,
+    to_forget: Mutex<VecSet<MemberId>>,
     /// A leaf lock.
     evictions: Mutex<evictions::Evictions>,
     /// [`Node::replicas_change`].

@@ -10,6 +10,7 @@ pub use network::LONG_PARTITION;
 use super::host::{DiskState, Host, ReadFaults, State};
 use super::profile::{FaultProfile, Variant};
 use super::world::World;
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use violet_link::Rng;
 
@@ -343,7 +344,7 @@ pub fn plan(
         plan_slow_replays(nodes, &mut plan, from, until, rng);
     }
     // A stable sort: what was planned first happens first.
-    plan.sort_by_key(|(at, _)| *at);
+    plan.compact_sort_by_key(|(at, _)| *at);
     plan
 }
 

@@ -45,6 +45,6 @@ pub use violet_base::inject::Bugs;
 pub use violet_store::simulated::{disk, segment_disk};
 
 use crate as sim;
-use violet_base::{config, ids, limits, metrics, peer, time};
+use violet_base::{config, ids, limits, metrics, peer, sorted, time};
 use violet_core::{cluster, control, memcached, node, outbox, replica, requests};
 use violet_store::{backup, log, storage};

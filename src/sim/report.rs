@@ -9,6 +9,7 @@ use super::checker::Coverage;
 use super::command;
 use super::faults::Tally;
 use super::swarm::{Options, Run};
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -93,7 +94,7 @@ impl Summary {
     /// How many reads were stale, and by how much.
     fn staleness_text(&self) -> String {
         let mut ages = self.staleness.clone();
-        ages.sort_unstable();
+        ages.compact_sort();
         let at = |percent: usize| {
             let place = (ages.len() * percent).div_ceil(100).saturating_sub(1);
             ages.get(place).copied().unwrap_or_default().as_secs_f64()

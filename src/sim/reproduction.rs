@@ -8,6 +8,7 @@ use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
 use crate::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 
 /// What 'nodes' waits before the first command.
@@ -49,7 +50,7 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
         |op: &&Op| name_of(&world.history, op.key) == key || matches!(op.action, Action::Wipe { .. });
     let asked = world.history.ops.iter().filter(of_key).map(|op| (op.invoked, request(op, key)));
     let mut lines: Vec<(Instant, String)> = world.journal.iter().cloned().chain(asked).collect();
-    lines.sort_by_key(|(at, _)| *at);
+    lines.compact_sort_by_key(|(at, _)| *at);
     let mut now = BEGIN + SETTLE;
     for (at, line) in lines {
         let wait = at.since(now).as_millis();

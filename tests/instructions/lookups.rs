@@ -1,11 +1,11 @@
 //! How many preference lists one core looks up in a second: the only time that is measured here, printed
 //! and compared with nothing.
 
-use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use violet_base::sorted::VecSet;
 
 use violet_base::ids::MemberId;
 use violet_client::Key;
@@ -44,7 +44,7 @@ fn view_of(members: u16) -> ClusterView {
         Member { id: MemberId::of(address), address, state: MemberState::Alive, peer: Arc::default() }
     };
     let members: Vec<Member> = (4410..4410 + members).map(member).collect();
-    let ids: BTreeSet<MemberId> = members.iter().map(|member| member.id).collect();
+    let ids: VecSet<MemberId> = members.iter().map(|member| member.id).collect();
     let layout = Layout::new(ids, REPLICAS, suggested_partitions_log2(REPLICAS));
     let me = members[0].id;
     ClusterView::new(members, me, &Layouts::new(layout))

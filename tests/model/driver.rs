@@ -14,6 +14,9 @@ mod common;
 mod log;
 mod register;
 mod searches;
+#[allow(dead_code, unused_imports, unfulfilled_lint_expectations)]
+#[path = "../../src/base/sorted/mod.rs"]
+mod sorted;
 mod strict;
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};

@@ -5,10 +5,10 @@
 //! attempt at any time. A vote and its fsync are one step, because a crash between them equals a lost request.
 
 use crate::common::{Network, Shared, first_process, founding, next_process};
+use crate::sorted::VecSet;
 use crate::strict::chains::{Chains, Change, Epoch, Id, Process, Update};
 use crate::strict::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
 use stateright::{Model, Property};
-use std::collections::BTreeSet;
 
 /// The limits of one search.
 #[derive(Clone, Copy, Debug)]
@@ -197,7 +197,7 @@ impl RegisterModel {
     fn begin(&self, state: &State, id: Id) -> Option<State> {
         let mut node = state.node(id).clone();
         let (_, wanted) = self.bounds.proposers.iter().find(|(proposer, _)| *proposer == id)?;
-        let (voters, quorum, change): (BTreeSet<Id>, _, _) = match &node.chains {
+        let (voters, quorum, change): (VecSet<Id>, _, _) = match &node.chains {
             None if self.bounds.is_founded => return None,
             None => {
                 let quorum = wanted.len() - usize::from(self.has(Mutation::FoundingLacksOneFounder));

@@ -6,6 +6,7 @@
 //! A datagram from a member's address must be a frame. A raw reply is also a valid raw request, so two nodes could
 //! otherwise loop, and status 5 would read as WIPEOUT.
 
+use crate::sorted::CompactSort;
 use std::net::{SocketAddr, SocketAddrV4};
 
 /// A client passes the filter of 100 members with a probability of 5%.
@@ -30,8 +31,8 @@ impl Addresses {
         for (word, bit) in set.ipv4.iter().copied().map(filter_place) {
             set.ipv4_filter[word] |= bit;
         }
-        set.ipv4.sort_unstable();
-        set.ipv6.sort_unstable();
+        set.ipv4.compact_sort();
+        set.ipv6.compact_sort();
         set
     }
 

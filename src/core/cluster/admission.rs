@@ -13,8 +13,8 @@
 use crate::ids::{Generation, MemberId};
 use crate::peer::FrameVersions;
 use crate::peer::greeting::{Accord, Greeting};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,9 +45,9 @@ pub struct Applicants {
     start: Generation,
     seed: u64,
     /// Keyed by source address.
-    refused: BTreeMap<SocketAddr, Applicant>,
+    refused: VecMap<SocketAddr, Applicant>,
     /// Generations under address validation, keyed by advertised address.
-    claims: BTreeMap<(SocketAddr, Generation), Claim>,
+    claims: VecMap<(SocketAddr, Generation), Claim>,
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Applicants {
     /// Creates empty tables for generation `start` of the member `id` at `me`.
     #[must_use]
     pub fn new(accord: Accord, (id, me): (MemberId, SocketAddr), start: Generation, seed: u64) -> Self {
-        Self { accord, me, id, start, seed, refused: BTreeMap::new(), claims: BTreeMap::new() }
+        Self { accord, me, id, start, seed, refused: VecMap::new(), claims: VecMap::new() }
     }
 
     /// The keys and settings that members must share.
@@ -350,12 +350,12 @@ mod tests {
     #[test]
     fn unanswered_challenges_are_bounded() {
         let mut here = node(1, "3");
-        let mut sent = BTreeMap::<SocketAddr, usize>::new();
+        let mut sent = VecMap::<SocketAddr, usize>::new();
         for now in (0..50_000).step_by(100) {
             let outcome = here.doubt(at(now), address(3), (address(2), 9), 0);
             outcome.greetings.iter().for_each(|(to, _)| *sent.entry(*to).or_default() += 1);
         }
-        assert_eq!(sent, BTreeMap::from([(address(2), CHALLENGES_MAX as usize), (address(3), 10)]));
+        assert_eq!(sent, VecMap::from([(address(2), CHALLENGES_MAX as usize), (address(3), 10)]));
     }
 
     #[test]

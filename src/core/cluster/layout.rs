@@ -18,9 +18,10 @@ use super::REPLICAS_MAX;
 use super::placement::PartitionTable;
 use crate::ids::MemberId;
 use crate::peer::MemberStatus;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -76,15 +77,15 @@ pub struct Layout {
 impl Layout {
     /// The layout of these members.
     #[must_use]
-    pub fn new(ids: BTreeSet<MemberId>, replicas: usize, partitions_log2: u8) -> Self {
-        Self::on_sites(ids, &BTreeMap::new(), replicas, partitions_log2)
+    pub fn new(ids: VecSet<MemberId>, replicas: usize, partitions_log2: u8) -> Self {
+        Self::on_sites(ids, &VecMap::new(), replicas, partitions_log2)
     }
 
     /// The layout of these members, of which some are on sites ([`crate::ids::Site::number`]).
     #[must_use]
     pub fn on_sites(
-        ids: BTreeSet<MemberId>,
-        sites: &BTreeMap<MemberId, u64>,
+        ids: VecSet<MemberId>,
+        sites: &VecMap<MemberId, u64>,
         replicas: usize,
         partitions_log2: u8,
     ) -> Self {
@@ -123,7 +124,7 @@ impl Layout {
     /// The members' sites in order; empty if no member has a site.
     fn sites_of<'a>(
         list: &'a [MemberId],
-        sites: &'a BTreeMap<MemberId, u64>,
+        sites: &'a VecMap<MemberId, u64>,
     ) -> impl Iterator<Item = u64> + 'a {
         let ids = Self::members_of(list);
         let site_of = |id: &MemberId| sites.get(id).copied().unwrap_or(0);
@@ -133,7 +134,7 @@ impl Layout {
 
     /// Whether it is the layout of these members on these sites.
     #[must_use]
-    pub fn is_on(&self, ids: &BTreeSet<MemberId>, sites: &BTreeMap<MemberId, u64>) -> bool {
+    pub fn is_on(&self, ids: &VecSet<MemberId>, sites: &VecMap<MemberId, u64>) -> bool {
         self.list.iter().eq(ids) && self.sites.iter().copied().eq(Self::sites_of(&self.list, sites))
     }
 
@@ -420,13 +421,13 @@ mod tests {
     #[test]
     fn another_number_of_replicas_is_another_layout_of_the_same_members() {
         let three = layout(&[1, 2, 3, 4, 5]);
-        let mut list: BTreeSet<MemberId> = three.ids().iter().copied().collect();
+        let mut list: VecSet<MemberId> = three.ids().iter().copied().collect();
         list.insert(replicas_as_id(5));
         let five = Layout::new(list.clone(), 3, 6);
         assert_eq!((five.ids(), five.list().len()), (three.ids(), 6));
         assert_eq!((three.table().replicas(), five.table().replicas()), (3, 5));
         assert!(five.hash() != three.hash() && five.is_of(five.list()) && !three.is_of(five.list()));
-        assert!(five.is_on(&list, &BTreeMap::new()) && !three.is_on(&list, &BTreeMap::new()));
+        assert!(five.is_on(&list, &VecMap::new()) && !three.is_on(&list, &VecMap::new()));
         assert_eq!(
             (replicas_in(five.list()), replicas_in(three.list()), replicas_in(&[])),
             (Some(5), None, None)
@@ -435,18 +436,18 @@ mod tests {
 
     #[test]
     fn sites_make_another_layout_and_none_the_same() {
-        let ids: BTreeSet<MemberId> = (1..=6).map(MemberId).collect();
+        let ids: VecSet<MemberId> = (1..=6).map(MemberId).collect();
         let on = |of: fn(u64) -> u64| {
             let sites = (1..=6).map(|id| (MemberId(id), of(id))).collect();
             (Layout::on_sites(ids.clone(), &sites, 3, 6), sites)
         };
         let plain = Layout::new(ids.clone(), 3, 6);
         let (none, _) = on(|_| 0);
-        assert_eq!((none.hash(), none.is_on(&ids, &BTreeMap::new())), (plain.hash(), true));
+        assert_eq!((none.hash(), none.is_on(&ids, &VecMap::new())), (plain.hash(), true));
         let (three, sites) = on(|id| id % 3 + 1);
         assert!(three.hash() != plain.hash() && three.table() != plain.table());
         assert!(
-            three.is_on(&ids, &sites) && !three.is_on(&ids, &BTreeMap::new()) && !plain.is_on(&ids, &sites)
+            three.is_on(&ids, &sites) && !three.is_on(&ids, &VecMap::new()) && !plain.is_on(&ids, &sites)
         );
     }
 

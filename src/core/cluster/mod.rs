@@ -18,6 +18,7 @@ mod turn;
 
 use crate::ids::MemberId;
 use crate::peer::MemberLists;
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use addresses::Addresses;
 use layout::{Layout, Layouts};
@@ -142,7 +143,7 @@ impl ClusterView {
     /// When `me` is not among them: every node is a member of its own view.
     #[must_use]
     pub fn new(mut members: Vec<Member>, me: MemberId, layouts: &Layouts) -> Self {
-        members.sort_by_key(|member| member.id);
+        members.compact_sort_by_key(|member| member.id);
         let me = members.binary_search_by_key(&me, |member| member.id);
         let me = me.expect("every node is a member of its own view");
         let addresses = Addresses::of(members.iter().map(|member| member.address));
@@ -310,7 +311,7 @@ impl ClusterView {
     pub fn completion_holders(&self, partition: u16) -> Vec<u16> {
         let recent = self.recent.iter().flat_map(|table| table.replicas_of(partition)).copied();
         let mut all: Vec<u16> = self.former_replicas(partition).chain(recent).collect();
-        all.sort_unstable();
+        all.compact_sort();
         all.dedup();
         all
     }
@@ -463,7 +464,7 @@ impl ClusterView {
         let Some(spare) = place.checked_sub(self.table.replicas()) else { return Instant::ZERO };
         let absent = list[..place].iter().filter(|before| !is_usable(**before));
         let mut gone_at: Vec<Instant> = absent.map(|gone| self.member(*gone).peer.heard_at()).collect();
-        gone_at.sort_unstable();
+        gone_at.compact_sort();
         gone_at.get(spare).copied().unwrap_or(Instant::FAR)
     }
 

@@ -16,13 +16,13 @@ use crate::outbox::Outbox;
 use crate::peer::Message;
 use crate::peer::greeting::IdMode;
 use crate::replica::state::Join;
+use crate::sorted::{CompactSort, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 
 /// The members that a process waits for before it joins.
 #[derive(Debug)]
 pub(super) struct Awaited {
-    pub(super) members: BTreeSet<MemberId>,
+    pub(super) members: VecSet<MemberId>,
     until: Instant,
     /// This process has data itself, which may be older than theirs.
     has_data: bool,
@@ -40,7 +40,7 @@ impl Awaited {
     pub(super) fn new(expected: usize, now: Instant) -> Self {
         let log_at = now + LOG_WAIT_AFTER;
         Self {
-            members: BTreeSet::new(),
+            members: VecSet::new(),
             until: Instant::ZERO,
             has_data: false,
             log_wait_at: log_at,
@@ -63,7 +63,7 @@ impl Control {
         let persisted = self.node.persisted();
         let layouts = persisted.layouts();
         let listed = || self.membership.known().keys().copied().collect();
-        let mut members: BTreeSet<MemberId> =
+        let mut members: VecSet<MemberId> =
             if layouts.is_empty() { listed() } else { layouts.into_iter().flatten().collect() };
         self.recall_replica_count(&persisted);
         members.retain(|member| replicas_in(&[*member]).is_none());
@@ -234,7 +234,7 @@ impl Control {
     }
 
     /// Records the partitions that only these members held when the cluster stopped.
-    fn note_orphans(&self, now: Instant, missing: &BTreeSet<MemberId>) {
+    fn note_orphans(&self, now: Instant, missing: &VecSet<MemberId>) {
         let layouts = self.node.persisted().layouts();
         // The oldest layout in use had all the data.
         let Some(list) = layouts.get(1).or(layouts.first()) else { return };
@@ -297,7 +297,7 @@ impl Control {
         statuses.clone().any(|theirs| theirs.awaits_data) && !statuses.any(|theirs| theirs.joined)
     }
 
-    fn names_of(&self, missing: &BTreeSet<MemberId>) -> String {
+    fn names_of(&self, missing: &VecSet<MemberId>) -> String {
         const NAMED_MAX: usize = 5;
         let name = |id: &MemberId| match self
             .membership
@@ -309,7 +309,7 @@ impl Control {
             None => id.to_string(),
         };
         let mut addresses: Vec<String> = missing.iter().map(name).collect();
-        addresses.sort_unstable();
+        addresses.compact_sort();
         addresses.truncate(NAMED_MAX);
         let (count, plural) = (missing.len(), if missing.len() == 1 { "" } else { "s" });
         let more = if addresses.len() < count { " …" } else { "" };

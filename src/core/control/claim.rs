@@ -19,8 +19,9 @@ use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
 use crate::peer::OWN_IDS_SINCE;
 use crate::peer::greeting::{Accord, Greeting, IdMode, IdReport};
+use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -92,9 +93,9 @@ pub struct Claim {
     has_met_old_release: bool,
     /// A member has answered about this candidate.
     has_met_member: bool,
-    targets: BTreeSet<SocketAddr>,
+    targets: VecSet<SocketAddr>,
     /// The seeds and the holders that they name. Their cluster is the one to join, whatever its ID.
-    trusted: BTreeSet<SocketAddr>,
+    trusted: VecSet<SocketAddr>,
     /// The targets that have not answered about this candidate, the next to ask first. Empty once a member has.
     pending: VecDeque<SocketAddr>,
     /// Where a process with this ID may be running.
@@ -136,7 +137,7 @@ impl Claim {
         let recalled = if identity.is_split_off { Vec::new() } else { state.members() };
         let former = state.identity.as_ref().map(|stored| stored.name.address);
         let others = boot.members.iter().copied().chain(recalled.iter().map(|name| name.address));
-        let targets: BTreeSet<_> = others.filter(|other| *other != address).collect();
+        let targets: VecSet<_> = others.filter(|other| *other != address).collect();
         let timeout = TIMEOUT[usize::from(config.gossip == GossipPreset::Wan)];
         let mut members = state.layouts().into_iter().flatten().filter(|id| replicas_in(&[*id]).is_none());
         Ok(Self {
@@ -181,7 +182,7 @@ impl Claim {
         if self.ask_at <= now {
             self.ask_at = now + ASK_EVERY;
             let count = self.pending.len().min(ASKS_PER_ROUND_MAX);
-            let due: BTreeSet<_> = self.pending.iter().take(count).copied().chain(self.holder).collect();
+            let due: VecSet<_> = self.pending.iter().take(count).copied().chain(self.holder).collect();
             self.pending.rotate_left(count);
             let request = self.seal(Greeting { asks: self.nonce(), ..self.greeting() });
             sends.extend(due.into_iter().map(|to| (to, request.clone())));

@@ -16,8 +16,8 @@ use crate::ids::{Generation, MemberId};
 use crate::outbox::Outbox;
 use crate::peer::OWN_IDS_SINCE;
 use crate::peer::greeting::{Greeting, IdMode, IdReport};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// A newcomer that still sends after this long is checked again.
@@ -46,7 +46,7 @@ enum Verdict {
 
 /// Challenges by the newcomer's ID and generation.
 #[derive(Debug, Default)]
-pub(super) struct Challenges(BTreeMap<(MemberId, Generation), Challenge>);
+pub(super) struct Challenges(VecMap<(MemberId, Generation), Challenge>);
 
 impl Control {
     /// Whether the sender's ID is known at another address.

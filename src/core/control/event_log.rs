@@ -13,8 +13,8 @@ use crate::metrics::Metric;
 use crate::node::Impairment;
 use crate::node::watchdog::Duty;
 use crate::outbox::Outbox;
+use crate::sorted::{CompactSort, VecMap};
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 
 /// Membership changes of one kind within this window share a line.
 const COALESCE_WINDOW: Duration = Duration::from_secs(1);
@@ -111,9 +111,9 @@ struct CatchUp {
 /// The last snapshot and the events that wait to be logged.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
-    members: BTreeMap<MemberId, MemberSnapshot>,
+    members: VecMap<MemberId, MemberSnapshot>,
     /// Per kind of change: when it was last logged, and the members still to log.
-    pending: BTreeMap<MemberChange, (Instant, Vec<String>)>,
+    pending: VecMap<MemberChange, (Instant, Vec<String>)>,
     has_joined: bool,
     polled_at: Instant,
     /// When this node last detected a pause.
@@ -127,7 +127,7 @@ pub(super) struct EventLog {
     is_disk_full: bool,
     is_log_damaged: bool,
     /// Per warning: when it was last logged, and the counter's value then.
-    logged: BTreeMap<&'static str, (Instant, u64)>,
+    logged: VecMap<&'static str, (Instant, u64)>,
 }
 
 /// The counters of shed requests, reported as one sum.
@@ -193,7 +193,7 @@ impl Control {
         (known.clone().filter(|known| known.state == MemberState::Alive).count() + 1, known.count() + 1)
     }
 
-    fn members_now(&self, now: Instant) -> BTreeMap<MemberId, MemberSnapshot> {
+    fn members_now(&self, now: Instant) -> VecMap<MemberId, MemberSnapshot> {
         let snapshot = |&Known { name, state, standing }: &Known| {
             let status = self.peers.get(&name.id).map(|peer| peer.member_status()).unwrap_or_default();
             let snapshot = MemberSnapshot {
@@ -366,7 +366,7 @@ impl EventLog {
                 continue;
             }
             let (level, name, one, several) = change.description();
-            members.sort_unstable();
+            members.compact_sort();
             let more = members.len().saturating_sub(NAMED_MAX);
             let named = members[..members.len() - more].join(", ");
             let text = match members.len() {

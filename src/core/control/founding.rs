@@ -11,8 +11,8 @@ use crate::cluster::membership::cluster_id::{ClusterTag, Founded};
 use crate::cluster::membership::{Known, Name, Standing};
 use crate::config::{Config, RecordFormat};
 use crate::peer::FOUNDING_SINCE;
+use crate::sorted::VecSet;
 use crate::time::Instant;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// The controller's state for the founding.
@@ -23,7 +23,7 @@ pub(super) struct Founder {
     /// The log had records but no cluster ID, so their age is unknown.
     pub(super) has_unnamed_data: bool,
     /// Seeds that belong to a refused cluster. They get no gossip, or they would keep placing this node.
-    pub(super) refused_seeds: BTreeSet<SocketAddr>,
+    pub(super) refused_seeds: VecSet<SocketAddr>,
 }
 
 impl Founder {
@@ -32,7 +32,7 @@ impl Founder {
             format: config.format,
             bootstrap_expect: config.bootstrap_expect,
             has_unnamed_data: false,
-            refused_seeds: BTreeSet::new(),
+            refused_seeds: VecSet::new(),
         }
     }
 }

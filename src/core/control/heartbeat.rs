@@ -11,8 +11,8 @@ use crate::ids::MemberId;
 use crate::node::Boot;
 use crate::node::persisted_state::PersistedState;
 use crate::peer::greeting::{Accord, Greeting};
+use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no eviction.
@@ -62,7 +62,7 @@ impl Heartbeat {
 
     /// Takes the addresses that the seed list resolves to now.
     pub fn update_seeds(&mut self, seeds: &[SocketAddr]) {
-        let all: BTreeSet<SocketAddr> = self.recalled.iter().chain(seeds).copied().collect();
+        let all: VecSet<SocketAddr> = self.recalled.iter().chain(seeds).copied().collect();
         self.targets = all.into_iter().filter(|target| *target != self.greeting.address).collect();
     }
 

@@ -10,6 +10,7 @@ use crate::node::identity::StoredIdentity;
 use crate::outbox::Outbox;
 use crate::peer::greeting::IdMode;
 use crate::peer::{ITEMS_SINCE, OWN_IDS_SINCE};
+use crate::sorted::CompactSort;
 use crate::time::Instant;
 use std::cmp::Reverse;
 
@@ -78,7 +79,7 @@ impl Control {
         };
         let tombstones = known().filter(|known| known.standing == Standing::Forgotten);
         let mut forgotten: Vec<Name> = tombstones.map(|known| known.name).collect();
-        forgotten.sort_by_key(|name| Reverse(name.generation));
+        forgotten.compact_sort_by_key(|name| Reverse(name.generation));
         forgotten.truncate(if inject!(self.node.replica(), tombstones_are_not_persisted) {
             0
         } else {

@@ -10,8 +10,8 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::node::watchdog::Duty;
 use crate::outbox::Outbox;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Control {
@@ -56,7 +56,7 @@ impl Control {
     }
 
     /// Reports the members that are down and lose their place in the next layout.
-    fn note_evictions(&self, placed: &BTreeSet<MemberId>) {
+    fn note_evictions(&self, placed: &VecSet<MemberId>) {
         let expected = || self.membership.known().iter().filter(|(_, known)| !known.standing.is_gone());
         let absent = || expected().filter(|(id, _)| !placed.contains(id));
         let evicted = absent().filter(|(id, known)| {
@@ -79,10 +79,10 @@ impl Control {
     }
 
     /// The member list of the next layout, including any replica count marker.
-    fn placed(&self) -> BTreeSet<MemberId> {
+    fn placed(&self) -> VecSet<MemberId> {
         let known =
             self.membership.known().keys().zip(&self.held_data).filter(|(_, holds_data)| **holds_data);
-        let mut placed: BTreeSet<MemberId> = known.map(|(id, _)| *id).collect();
+        let mut placed: VecSet<MemberId> = known.map(|(id, _)| *id).collect();
         if placed.is_empty() && self.announce_leave_until.is_none() {
             // All other members want to leave as well, or are gone: one must keep the data.
             let _ = self.node.cancel_leave();
@@ -97,9 +97,9 @@ impl Control {
     }
 
     /// The site of each member that has one.
-    pub(super) fn sites(&self) -> BTreeMap<MemberId, u64> {
+    pub(super) fn sites(&self) -> VecMap<MemberId, u64> {
         if inject!(self.node.replica(), sites_are_ignored) {
-            return BTreeMap::new();
+            return VecMap::new();
         }
         site_numbers(&self.membership)
     }
@@ -186,7 +186,7 @@ impl Control {
     }
 }
 
-pub(super) fn site_numbers(membership: &Membership) -> BTreeMap<MemberId, u64> {
+pub(super) fn site_numbers(membership: &Membership) -> VecMap<MemberId, u64> {
     let names = membership.known().values().map(|known| known.name).chain([membership.own_name()]);
     names.filter(|name| !name.site.is_none()).map(|name| (name.id, name.site.number())).collect()
 }
@@ -194,7 +194,7 @@ pub(super) fn site_numbers(membership: &Membership) -> BTreeMap<MemberId, u64> {
 pub(super) fn view_of(
     me: &Member,
     membership: &Membership,
-    peers: &mut BTreeMap<MemberId, Arc<Peer>>,
+    peers: &mut VecMap<MemberId, Arc<Peer>>,
     layouts: &Layouts,
 ) -> ClusterView {
     let mut members = vec![me.clone()];

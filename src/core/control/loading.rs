@@ -14,8 +14,8 @@ use crate::ids::{Generation, MemberId};
 use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::HEARTBEATS_SINCE;
 use crate::peer::greeting::Greeting;
+use crate::sorted::VecMap;
 use crate::time::Instant;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// Consecutive processes of a member whose heartbeats count. A crash loop must not prevent re-replication.
@@ -47,7 +47,7 @@ impl Load {
 }
 
 /// By member and source address, so that a process with a mistaken ID cannot supersede the member's own heartbeats.
-pub(super) type Loads = BTreeMap<MemberId, BTreeMap<SocketAddr, Load>>;
+pub(super) type Loads = VecMap<MemberId, VecMap<SocketAddr, Load>>;
 
 impl Control {
     /// Handles a signed greeting that is a heartbeat.
@@ -99,7 +99,7 @@ impl Control {
     }
 
     fn loads_of(&self, id: MemberId) -> impl Iterator<Item = &Load> {
-        self.loads.get(&id).into_iter().flat_map(BTreeMap::values)
+        self.loads.get(&id).into_iter().flat_map(VecMap::values)
     }
 
     /// Whether a member has been down, and has sent no heartbeat, for `forget-after-ms`.

@@ -10,6 +10,7 @@ use crate::metrics::Metrics;
 use crate::node::identity::StoredIdentity;
 use crate::node::persisted_state::PersistedState;
 use crate::peer::greeting::{Accord, Greeting, IdReport};
+use std::collections::{BTreeMap, BTreeSet};
 
 const BEGIN: Instant = Instant::from_nanos(1_800_000_000_000_000_000);
 

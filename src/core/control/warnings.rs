@@ -4,8 +4,8 @@ use super::Control;
 use crate::events::Level;
 use crate::node::operations::Refusal;
 use crate::outbox::Outbox;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Under-replication is logged only after this long: routine repair ends sooner.
@@ -17,7 +17,7 @@ const VOTER_GRACE: Duration = Duration::from_secs(3);
 pub(super) struct Warnings {
     checked_at: Instant,
     /// The current conditions by event name: since when, and whether it was logged.
-    active: BTreeMap<&'static str, (Instant, bool)>,
+    active: VecMap<&'static str, (Instant, bool)>,
     replicas: Option<usize>,
 }
 
@@ -102,7 +102,7 @@ impl Control {
                 if grace <= now.since(*since) && !std::mem::replace(is_logged, true) {
                     outbox.say(Level::Warn, name, text);
                 }
-            } else if let Some((_, true)) = self.warnings.active.remove(name) {
+            } else if let Some((_, true)) = self.warnings.active.remove(&name) {
                 outbox.say(Level::Info, name, resolved.to_owned());
             }
         }

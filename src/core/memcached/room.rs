@@ -3,6 +3,7 @@
 //! The largest buffers stop first, so clients that stall with large values do not delay those with ordinary ones.
 
 use super::output::OUTPUT_BYTES_MAX;
+use crate::sorted::CompactSort;
 
 /// A longer buffer is large.
 const MEDIUM_BYTES_MAX: usize = 128 * 1024;
@@ -57,7 +58,7 @@ pub struct Holder {
 /// are closed only if they alone take up that room, because they would otherwise wait for each other forever.
 #[must_use]
 pub fn to_close<T>(mut holders: Vec<(Holder, T)>, mut held_bytes: usize, bytes_max: usize) -> Vec<T> {
-    holders.sort_by_key(|(holder, _)| (holder.awaits_buffer, std::cmp::Reverse(holder.bytes)));
+    holders.compact_sort_by_key(|(holder, _)| (holder.awaits_buffer, std::cmp::Reverse(holder.bytes)));
     let waiters = holders.iter().filter(|(holder, _)| holder.awaits_buffer);
     let mut waiters_bytes: usize = waiters.map(|(holder, _)| holder.bytes).sum();
     let (mut selected, mut spared_large) = (Vec::new(), false);

@@ -14,8 +14,8 @@
 use super::sweep::DEPARTURE_MARGIN;
 use crate::ids::MemberId;
 use crate::peer::notice::ReturnHistory;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 
 /// Shorter outages are not tracked. Members that exchange writes lose contact within this time of each other.
 pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ impl Absence {
 
 /// The absences of all members.
 #[derive(Debug, Default)]
-pub(super) struct Absences(pub(super) BTreeMap<MemberId, Absence>);
+pub(super) struct Absences(pub(super) VecMap<MemberId, Absence>);
 
 impl Absences {
     /// Records an outage, or that one goes on. `peers` is the number of other members that were ever heard.

@@ -12,10 +12,10 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::peer::EVICTION_NOTICES_SINCE;
 use crate::peer::notice::Notice;
-use std::collections::BTreeMap;
+use crate::sorted::VecMap;
 
 /// The evicted members that have not acknowledged a notice, each with this node's catch-up round at its eviction.
-pub(super) type Evictions = BTreeMap<MemberId, u64>;
+pub(super) type Evictions = VecMap<MemberId, u64>;
 
 impl Node {
     /// Records the members that a new layout evicts. `is_majority` says whether it still places most members.

@@ -19,8 +19,8 @@ use crate::events::Level;
 use crate::ids::MemberId;
 use crate::peer::notice::{Copies, CopiesQuery, GcHistory, Notice};
 use crate::peer::{PRUNING_SINCE, PartitionSet};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -38,7 +38,7 @@ pub(super) struct Healing {
     period: Range<u64>,
     /// The partitions that they may belong to.
     partitions: PartitionSet,
-    answers: BTreeMap<MemberId, Copies>,
+    answers: VecMap<MemberId, Copies>,
     ask_at: Instant,
     /// Set when the wait begins.
     warn_at: Option<Instant>,
@@ -84,8 +84,7 @@ impl Node {
         };
         self.replica.completeness.set_salvaged(true);
         let (ask_at, warn_at) = (Instant::ZERO, None);
-        *self.healing.lock() =
-            Some(Healing { period, partitions, answers: BTreeMap::new(), ask_at, warn_at });
+        *self.healing.lock() = Some(Healing { period, partitions, answers: VecMap::new(), ask_at, warn_at });
     }
 
     /// While the node heals, the latest version that a lost entry can have superseded.
@@ -106,7 +105,7 @@ impl Node {
     pub(super) fn has_good_copies(
         &self,
         turn: &mut Turn<'_>,
-        histories: &mut BTreeMap<MemberId, GcHistory>,
+        histories: &mut VecMap<MemberId, GcHistory>,
     ) -> bool {
         let mut guard = self.healing.lock();
         let Some(healing) = &mut *guard else { return true };
@@ -146,7 +145,7 @@ impl Node {
         &self,
         turn: &Turn<'_>,
         healing: &Healing,
-        histories: &BTreeMap<MemberId, GcHistory>,
+        histories: &VecMap<MemberId, GcHistory>,
     ) -> PartitionSet {
         let answered = healing.answers.values().filter(|copies| copies.lost_period.is_none());
         let sets = answered.map(|copies| &copies.partitions).chain(histories.values().map(|it| &it.vouched));

@@ -11,8 +11,8 @@ use crate::peer::notice::{Notice, Report};
 use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::eviction::is_nearly_full;
 use crate::replica::state::ReplicaState;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,7 @@ pub(super) struct Reports {
     own: Report,
     serial: u64,
     sent_at: Instant,
-    members: BTreeMap<MemberId, Exchange>,
+    members: VecMap<MemberId, Exchange>,
 }
 
 /// What was exchanged with one process of a member.

@@ -21,10 +21,10 @@ use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::completeness::group_by_origin;
 use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::SyncReason;
+use crate::sorted::{VecMap, VecSet};
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
 pub(super) const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub(super) const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
 /// The progress of the check.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryCheck {
-    histories: BTreeMap<MemberId, GcHistory>,
+    histories: VecMap<MemberId, GcHistory>,
     /// Once decided: the remaining partitions, each with the version time up to which its records are discarded.
     to_discard: Option<Vec<(u16, u64)>>,
     /// Runs first, and takes the partitions that it has compared off that list.
@@ -42,7 +42,7 @@ pub(super) struct DirectoryCheck {
     /// Partitions that were chosen for a discard.
     chosen: PartitionSet,
     /// Members that were absent at startup and whose history is not evaluated yet.
-    unchecked: BTreeSet<MemberId>,
+    unchecked: VecSet<MemberId>,
     paused_until: Instant,
 }
 
@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// The node starts without these members of its previous cluster.
-    pub(crate) fn defer_directory_check(&self, absent: &BTreeSet<MemberId>) {
+    pub(crate) fn defer_directory_check(&self, absent: &VecSet<MemberId>) {
         if self.states.condition().is_unverified() {
             self.directory_check.lock().unchecked.clone_from(absent);
         }
@@ -260,7 +260,7 @@ impl Node {
         let (persisted, live, mut vouchers) = (self.persisted(), merge_live(histories), Vec::new());
         let synced_until = persisted.synced_until().unwrap_or(persisted.until);
         let lost_until = self.lost_until().filter(|_| !inject!(self.replica, salvaged_logs_are_not_pruned));
-        let mut cutoffs: BTreeMap<u16, u64> = BTreeMap::new();
+        let mut cutoffs: VecMap<u16, u64> = VecMap::new();
         for (id, own) in histories.iter() {
             let history = if own.is_live { &live } else { own };
             let is_outdated = synced_until.as_nanos() < history.horizon
@@ -312,7 +312,7 @@ impl Node {
 }
 
 /// Live members share one history, of which each may know only a part: some have joined since.
-fn merge_live(histories: &BTreeMap<MemberId, GcHistory>) -> GcHistory {
+fn merge_live(histories: &VecMap<MemberId, GcHistory>) -> GcHistory {
     let mut merged = GcHistory::default();
     for history in histories.values().filter(|history| history.is_live) {
         merged.horizon = merged.horizon.max(history.horizon);

@@ -18,9 +18,9 @@ use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
 use crate::replica::state::Directory;
+use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
@@ -41,7 +41,7 @@ pub struct PersistedState {
     /// Addresses of the live members, one per line, for release `5895255`.
     pub addresses: String,
     /// Absent members, and the last contact with each; zero if there was none.
-    pub departed: BTreeMap<MemberId, Instant>,
+    pub departed: VecMap<MemberId, Instant>,
     /// Tombstones before this time were eligible for GC.
     pub swept: u64,
     /// Partitions that were not in sync.
@@ -169,7 +169,7 @@ impl PersistedState {
     fn limit_departed(&mut self) {
         if DEPARTED_MAX < self.departed.len() {
             let mut all: Vec<_> = std::mem::take(&mut self.departed).into_iter().collect();
-            all.sort_by_key(|(_, seen_at)| *seen_at);
+            all.compact_sort_by_key(|(_, seen_at)| *seen_at);
             self.departed = all.into_iter().rev().take(DEPARTED_MAX).collect();
         }
     }

@@ -21,8 +21,8 @@ use crate::peer::{ITEMS_SINCE, SCOPED_FLOORS_SINCE};
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::floors::Floors;
 use crate::replica::state::SyncReason;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The first member names the scope of a new cluster. The others wait this long for it before they name their own.
@@ -32,9 +32,9 @@ const FOUNDER_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     /// The processes that have the same scope, and since when that is known.
-    agreed: BTreeMap<MemberId, (Generation, Instant)>,
+    agreed: VecMap<MemberId, (Generation, Instant)>,
     /// The members with which this node's data has a common history.
-    familiar: BTreeSet<MemberId>,
+    familiar: VecSet<MemberId>,
     merge: Option<Merge>,
     joined_at: Option<Instant>,
     /// What all members were sent, and the member that was sent it again last.

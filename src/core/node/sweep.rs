@@ -13,9 +13,9 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::PRUNING_SINCE;
 use crate::replica::reclaim::Horizons;
+use crate::sorted::VecMap;
 use crate::storage::ram::TOMBSTONE_NANOS_MIN;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 
 /// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
 const HINT_KEEPS: u32 = 24;
@@ -41,7 +41,7 @@ pub(super) struct EarlyGc {
     /// Former replicas may still have the values that expired items replaced.
     awaits_handoff: bool,
     /// The returning members that were told that they have missed no tombstone.
-    holds: BTreeMap<MemberId, Hold>,
+    holds: VecMap<MemberId, Hold>,
 }
 
 #[derive(Clone, Copy, Debug)]

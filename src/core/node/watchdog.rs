@@ -28,12 +28,12 @@ use crate::ids::MemberId;
 use crate::peer::PROGRESS_SINCE;
 use crate::peer::notice::Notice;
 use crate::peer::progress::{Impairment, Probes, ProgressReport};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use disks::Disks;
 use links::{Links, Silence};
 use meter::{Meter, SLOW_FROM};
 use probation::Probation;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// A disk without progress for this long is stalled. The members are asked from half of it on.
@@ -76,7 +76,7 @@ pub(super) struct Watchdog {
     queried_at: Instant,
     disks: Disks,
     links: Links,
-    reports: BTreeMap<MemberId, (Instant, ProgressReport)>,
+    reports: VecMap<MemberId, (Instant, ProgressReport)>,
     probation: Probation,
     duty: Duty,
     withdrawn_at: Instant,

@@ -28,10 +28,10 @@ use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::ids::MemberId;
 use crate::replica::state::{ReplicaStates, Rules};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use partner::{Item, Partner};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The steady-state interval between comparisons of a partition with each other replica.
@@ -120,12 +120,12 @@ pub struct AntiEntropy {
 
 #[derive(Debug, Default)]
 struct State {
-    partners: BTreeMap<MemberId, Partner>,
+    partners: VecMap<MemberId, Partner>,
     /// Partitions of which this node is a current or former replica.
-    owned: BTreeSet<u16>,
+    owned: VecSet<u16>,
     /// The subset for which all members send writes here. Only these are served.
-    sure: BTreeSet<u16>,
-    leftovers: BTreeSet<u16>,
+    sure: VecSet<u16>,
+    leftovers: VecSet<u16>,
     /// What the comparisons are valid for: the layout, whether it is settled, and the fence round.
     basis: Option<(u64, bool, u64)>,
     basis_at: Instant,
@@ -321,7 +321,7 @@ impl State {
     }
 
     fn make_items(&mut self, local: &Local, turn: &Turn<'_>) {
-        let mut old: BTreeMap<MemberId, BTreeMap<u16, Item>> = BTreeMap::new();
+        let mut old: VecMap<MemberId, VecMap<u16, Item>> = VecMap::new();
         for (member, partner) in &mut self.partners {
             old.insert(*member, std::mem::take(&mut partner.items));
         }

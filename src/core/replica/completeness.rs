@@ -10,6 +10,7 @@
 
 use crate::ids::MemberId;
 use crate::peer::PartitionSet;
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -150,7 +151,7 @@ impl Completeness {
         }
         orphans.partitions.extend([partition]);
         orphans.missing.extend(replicas.iter().map(|id| id.0));
-        orphans.missing.sort_unstable();
+        orphans.missing.compact_sort();
         orphans.missing.dedup();
         orphans.since = cluster_time;
     }
@@ -215,7 +216,7 @@ impl Completeness {
 /// Groups partitions by origin, the latest first. No partition gets an earlier origin than it has.
 #[must_use]
 pub fn group_by_origin(mut origins: Vec<(u16, u64)>) -> Vec<(u64, PartitionSet)> {
-    origins.sort_unstable_by_key(|(_, origin)| std::cmp::Reverse(*origin));
+    origins.compact_sort_by_key(|(_, origin)| std::cmp::Reverse(*origin));
     let mut groups: Vec<(u64, PartitionSet)> = Vec::new();
     for (partition, origin) in origins {
         let is_full = groups.len() == ORIGIN_GROUPS_MAX;

@@ -7,8 +7,8 @@
 //!
 //! Invariant: adding a cluster is the only way in which the floor falls, and the records that it hid are dropped first.
 
+use crate::sorted::VecMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The clusters that a node tells apart, so that the floors fit into one datagram. Those with the highest IDs are forgotten, and
 /// their records come under the floors of the others.
@@ -16,11 +16,11 @@ const CLUSTERS_MAX: usize = 48;
 
 /// The floor of each cluster, by cluster ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Floors(BTreeMap<u64, u64>);
+pub struct Floors(VecMap<u64, u64>);
 
 impl FromIterator<(u64, u64)> for Floors {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(pairs: I) -> Self {
-        let mut floors = BTreeMap::new();
+        let mut floors = VecMap::new();
         for (cluster, floor) in pairs {
             let known = floors.entry(cluster).or_default();
             *known = floor.max(*known);

@@ -11,6 +11,7 @@
 
 use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::peer::Write;
+use crate::sorted::VecMap;
 use crate::storage::siblings::{self, Joined};
 use crate::storage::{Budget, Record};
 use crate::time::{Duration, Instant};
@@ -96,9 +97,9 @@ const SKIPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 struct Kept {
-    by_owner: BTreeMap<MemberId, Owner>,
+    by_owner: VecMap<MemberId, Owner>,
     /// The oldest version times of the writes that have skipped each member.
-    skipped: BTreeMap<MemberId, BTreeSet<u64>>,
+    skipped: VecMap<MemberId, BTreeSet<u64>>,
     bytes: usize,
 }
 

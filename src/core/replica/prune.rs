@@ -11,10 +11,11 @@ use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
 use crate::peer::PartitionSet;
 use crate::peer::transfer::{self, Listed};
+use crate::sorted::VecMap;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use violet_client::Key;
 use violet_client::members::paging::{Page, PageRequest};
@@ -53,7 +54,7 @@ pub struct Prune {
     /// Where the listing of its first partition continues.
     listing_cursor: u64,
     /// The hashes of the keys that it has listed, by partition.
-    confirmed: BTreeMap<u16, Vec<u64>>,
+    confirmed: VecMap<u16, Vec<u64>>,
     /// The partitions that are listed in full, and where the local scan of the last one continues.
     listed: Vec<u16>,
     scan_cursor: Cursor,

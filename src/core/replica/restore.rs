@@ -16,10 +16,10 @@ use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
 use crate::ids::Version;
 use crate::log::{Entry, Log, Replay, ReplayError, ReplayProgress, SegmentBytes};
+use crate::sorted::VecMap;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Logged, Tombstone};
 use crate::time::Instant;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +91,7 @@ impl<'a> Restorer<'a> {
         executor: &'a dyn Executor,
         now: Instant,
     ) -> Self {
-        let mut shards: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
+        let mut shards: VecMap<usize, Vec<u16>> = VecMap::new();
         for partition in 0..view.partitions() {
             shards.entry(replica.engine.shard_of(partition)).or_default().push(partition);
         }

@@ -11,9 +11,10 @@ use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
 use crate::peer::{Write, WriteOutcome};
+use crate::sorted::VecMap;
 use crate::storage::Tombstone;
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use violet_client::Key;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 
@@ -61,7 +62,7 @@ pub struct Transfer {
 /// One transfer in progress, from one source.
 #[derive(Debug, Default)]
 pub struct Pull {
-    partitions: BTreeMap<u16, Transfer>,
+    partitions: VecMap<u16, Transfer>,
     /// The source runs a release that pages its listings.
     is_paged: bool,
     /// Partitions and their leaves to stream, and then those to list.
@@ -112,7 +113,7 @@ impl Pull {
 
     /// Its partitions.
     #[must_use]
-    pub fn partitions(&self) -> &BTreeMap<u16, Transfer> {
+    pub fn partitions(&self) -> &VecMap<u16, Transfer> {
         &self.partitions
     }
 

@@ -6,6 +6,7 @@
 
 use crate::ids::{Form, Generation, MemberId, RequestKey, Version};
 use crate::peer::{PartitionSet, Write};
+use crate::sorted::CompactSort;
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
 use ahash::RandomState;
@@ -135,7 +136,7 @@ impl Witnesses {
             return Vec::new();
         }
         let mut all = self.by_key.lock().get(key).map(|of_key| of_key.to_vec()).unwrap_or_default();
-        all.sort_unstable_by_key(|witnessed| witnessed.version);
+        all.compact_sort_by_key(|witnessed| witnessed.version);
         all
     }
 
@@ -192,7 +193,7 @@ impl Witnesses {
         }
         let look_at = if earliest == Instant::FAR { earliest } else { earliest.max(now + LOOK_EVERY) };
         self.look_at.store(look_at.as_nanos(), Ordering::Relaxed);
-        due.sort_unstable_by_key(|witnessed| witnessed.version);
+        due.compact_sort_by_key(|witnessed| witnessed.version);
         due
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Output, PATIENCE, Script, key_named, short, value_of};
 use crate::sim::client::ClientProfile;
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 use violet_client::wire::batch::{self, Batch};
 use violet_client::{Format, MessageId, Operation, Request, RetryPolicy, Status, Value, wire};
@@ -56,7 +57,7 @@ fn encode(words: &str, client: usize) -> Result<Vec<u8>, String> {
 fn describe(datagram: &[u8]) -> Option<String> {
     let decode = |bytes| wire::decode_response(FORMAT, batch::COMMAND, bytes).ok();
     let mut replies: Vec<_> = batch::replies(decode(datagram)?.value?.bytes).collect();
-    replies.sort_unstable();
+    replies.compact_sort();
     let texts = replies.iter().map(|(_, reply)| match reply.and_then(decode) {
         Some(response) if response.status != Status::Success => response.status.to_string(),
         Some(response) => {

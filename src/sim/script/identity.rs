@@ -3,6 +3,7 @@
 use super::{Output, Script, time_of};
 use crate::node::state::ReportedState;
 use crate::sim::host::Host;
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 
 const READY_CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -70,6 +71,6 @@ fn roster(hosts: &[Host], node: usize) -> String {
         if reported.doing == ReportedState::Alive { name } else { format!("{name}:{state}") }
     });
     let mut members: Vec<String> = members.collect();
-    members.sort_unstable();
+    members.compact_sort();
     members.join(" ")
 }

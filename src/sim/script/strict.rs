@@ -5,6 +5,7 @@ use crate::ids::MemberId;
 use crate::requests::strict::status::{Recovery, StrictStatus};
 use crate::sim::failover::{Gaps, Probes};
 use crate::sim::world::World;
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 
 impl Script {
@@ -99,6 +100,6 @@ fn name(world: &World, id: MemberId) -> String {
 
 fn sorted(names: impl Iterator<Item = String>) -> String {
     let mut names: Vec<String> = names.collect();
-    names.sort_unstable();
+    names.compact_sort();
     names.join(" ")
 }

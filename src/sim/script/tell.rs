@@ -11,6 +11,7 @@ use crate::sim::convergence;
 use crate::sim::host::State;
 use crate::sim::trace;
 use crate::sim::world::World;
+use crate::sorted::CompactSort;
 use std::collections::BTreeMap;
 
 impl Script {
@@ -129,6 +130,6 @@ fn some_or_none(items: impl Iterator<Item = String>) -> Vec<String> {
 
 fn names(addresses: &[std::net::SocketAddr]) -> String {
     let mut names: Vec<String> = addresses.iter().map(|address| trace::name(*address)).collect();
-    names.sort_unstable();
+    names.compact_sort();
     names.join(" ")
 }

@@ -9,6 +9,7 @@ use crate::sim::network::quiet;
 use crate::sim::profile::FaultProfile;
 use crate::sim::world::World;
 use crate::sim::{checker, convergence, faults};
+use crate::sorted::CompactSort;
 use crate::time::Duration;
 use violet_client::{Format, RetryPolicy};
 use violet_link::{Ends, Jitter, Settings};
@@ -125,7 +126,7 @@ impl Stage {
     fn is_in_two(&self) -> bool {
         let mut seen = self.world.living().into_iter().map(|node| {
             let mut alive = self.world.hosts[node].alive();
-            alive.sort_unstable();
+            alive.compact_sort();
             alive
         });
         let first = seen.next();

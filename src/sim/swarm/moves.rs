@@ -5,6 +5,7 @@
 use super::Stage;
 use crate::ids::MemberId;
 use crate::sim::host::{Host, State};
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(20);
@@ -157,7 +158,7 @@ impl Stage {
         let wrong = |stage: &Self| {
             let running = || stage.world.hosts.iter().filter(|host| host.process.is_some());
             let mut expected: Vec<_> = running().map(|host| (host.id, host.address)).collect();
-            expected.sort_unstable();
+            expected.compact_sort();
             let listed = |host: &Host| -> Vec<_> {
                 let view = host.process.as_ref().map(|process| process.node.view());
                 view.iter()

@@ -4,7 +4,7 @@
 //! Invariant: no member gets more bytes than it has free. What fits nowhere stays unassigned.
 
 use super::{Id, Size};
-use std::collections::BTreeMap;
+use crate::sorted::{CompactSort, VecMap};
 
 /// A member gets the partitions that the gossip layout gives it up to this much of an even share. Each exception costs a
 /// second move.
@@ -25,7 +25,7 @@ pub struct Orphan {
 
 /// The further partitions for each member, given its free bytes.
 #[must_use]
-pub fn assign(mut orphans: Vec<Orphan>, free_bytes: &BTreeMap<Id, u64>) -> BTreeMap<Id, Vec<u16>> {
+pub fn assign(mut orphans: Vec<Orphan>, free_bytes: &VecMap<Id, u64>) -> VecMap<Id, Vec<u16>> {
     // Partitions of unknown size still count.
     let add =
         |sum: Size, it: Size| Size { bytes: sum.bytes + it.bytes, records: sum.records + it.records + 1 };
@@ -34,9 +34,9 @@ pub fn assign(mut orphans: Vec<Orphan>, free_bytes: &BTreeMap<Id, u64>) -> BTree
         (it.bytes as f64 / total.bytes.max(1) as f64).max(it.records as f64 / total.records as f64)
             * free_bytes.len() as f64
     };
-    let mut loads: BTreeMap<Id, Size> = free_bytes.keys().map(|id| (*id, Size::default())).collect();
-    let mut assigned: BTreeMap<Id, Vec<u16>> = BTreeMap::new();
-    orphans.sort_by(|a, b| {
+    let mut loads: VecMap<Id, Size> = free_bytes.keys().map(|id| (*id, Size::default())).collect();
+    let mut assigned: VecMap<Id, Vec<u16>> = VecMap::new();
+    orphans.compact_sort_by(|a, b| {
         b.assignee.is_some().cmp(&a.assignee.is_some()).then(share(b.size).total_cmp(&share(a.size)))
     });
     // Targets come first, so that the exceptions do not take their room.

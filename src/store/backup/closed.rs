@@ -7,8 +7,9 @@ use super::message::{Ack, Append, COPIES_PER_PAGE};
 use super::scatter::Candidate;
 use super::stream::{Stream, Transport};
 use super::{Backup, Id, LogId, Name, SegmentNumber};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A copy that is not fsynced after this long no longer counts.
 const FSYNC_WITHIN: Duration = Duration::from_secs(5);
@@ -53,10 +54,10 @@ pub struct ClosedSegments {
     segments: BTreeMap<SegmentNumber, Segment>,
     last: Option<(SegmentNumber, u32)>,
     /// Derived from `segments`: the copies per member, and the newest segment that no present member has.
-    loads: BTreeMap<Id, usize>,
+    loads: VecMap<Id, usize>,
     newest_lost: Option<SegmentNumber>,
     /// Members that may have more or fewer copies than listed here.
-    pub to_audit: BTreeSet<Id>,
+    pub to_audit: VecSet<Id>,
 }
 
 impl Segment {
@@ -109,7 +110,7 @@ impl ClosedSegments {
 
     /// Takes the active members from the register.
     pub fn follow(&mut self, now: Instant, members: &[Candidate]) {
-        let members: BTreeMap<Id, &Candidate> = members.iter().map(|it| (it.backup.id, it)).collect();
+        let members: VecMap<Id, &Candidate> = members.iter().map(|it| (it.backup.id, it)).collect();
         for segment in self.segments.values_mut() {
             segment.holders.retain_mut(|holder| {
                 let Some(member) = members.get(&holder.backup.id) else {

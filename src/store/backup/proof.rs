@@ -12,6 +12,7 @@
 
 use super::message::{Condition, CopyInfo};
 use super::{Id, SegmentNumber};
+use crate::sorted::CompactSort;
 use std::collections::BTreeMap;
 
 /// What keeps a log from being proven complete.
@@ -130,7 +131,7 @@ fn longest_before<'a>(copies: &Copies<'a>, segment: SegmentNumber) -> Option<&'a
 fn spread_reads(parts: &mut [Part]) {
     let mut last_read = BTreeMap::new();
     for (index, part) in parts.iter_mut().enumerate() {
-        part.holders.sort_by_key(|id| (last_read.get(id).copied(), *id));
+        part.holders.compact_sort_by_key(|id| (last_read.get(id).copied(), *id));
         last_read.extend(part.holders.first().map(|id| (*id, index)));
     }
 }

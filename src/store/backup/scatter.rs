@@ -5,8 +5,8 @@
 
 use super::space::Room;
 use super::{Backup, Id};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The members that are compared for one copy.
@@ -32,14 +32,14 @@ pub struct Candidate {
 pub struct Scatter {
     site: u64,
     random: u64,
-    avoided: BTreeMap<Id, Instant>,
+    avoided: VecMap<Id, Instant>,
 }
 
 impl Scatter {
     /// For a master on this site.
     #[must_use]
     pub fn new(site: u64, seed: u64) -> Self {
-        Self { site, random: seed, avoided: BTreeMap::new() }
+        Self { site, random: seed, avoided: VecMap::new() }
     }
 
     /// Prefers other members for a while.

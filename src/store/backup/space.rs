@@ -3,6 +3,7 @@
 //!
 //! Invariant: a log stays near half of its quota at most, because a recovery writes it again before it is deleted.
 
+use crate::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
 
 /// A backup with less space gets no new head: a header and the largest chunk must fit.
@@ -157,7 +158,7 @@ impl Quota {
 
 /// The longest log whose copies fit these shares. No share can take two copies of a segment.
 fn longest_log(mut shares: Vec<u64>, backups: usize) -> u64 {
-    shares.sort_unstable_by(|a, b| b.cmp(a));
+    shares.compact_sort_by(|a, b| b.cmp(a));
     let without_largest = |count: usize| shares.iter().skip(count).sum::<u64>() / (backups - count) as u64;
     (0..backups).map(without_largest).min().unwrap_or(0)
 }

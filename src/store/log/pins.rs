@@ -4,9 +4,9 @@
 //! [`PIN_IDLE_MAX`], or when the disk is full and the writer needs its slots.
 
 use super::{Log, PinnedLog};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::members::snapshot::Refusal;
 
@@ -16,7 +16,7 @@ pub const PINS_MAX: usize = 4;
 pub const PIN_IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Pins by ID. A leaf lock.
-pub(super) type Pins = Mutex<BTreeMap<u64, Pin>>;
+pub(super) type Pins = Mutex<VecMap<u64, Pin>>;
 
 #[derive(Debug)]
 pub(super) struct Pin {

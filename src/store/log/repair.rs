@@ -9,6 +9,7 @@
 use super::format::{BatchHead, Head, PAGE_BYTES, Page, RECREATED_MAGIC, pages_of};
 use super::load::Catalogue;
 use super::{Damage, Entry, Geometry, Integrity, Slots, is_damage};
+use crate::sorted::CompactSort;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -221,7 +222,7 @@ impl Planner<'_> {
     fn find_free(&mut self, segments: &BTreeMap<u64, (u32, Head)>, preferred: &[u32]) {
         let used: BTreeSet<u32> = segments.values().map(|(slot, _)| *slot).collect();
         self.plan.free = (0..self.plan.count).rev().filter(|slot| !used.contains(slot)).collect();
-        self.plan.free.sort_by_key(|slot| preferred.contains(slot));
+        self.plan.free.compact_sort_by_key(|slot| preferred.contains(slot));
     }
 
     /// Repairs a segment that has a successor. It gets `new_head` if it was not found.

@@ -18,6 +18,7 @@ use super::load::{Epoch, Loaded};
 use super::{Batch, EPOCHS_MAX, Geometry, Integrity, Log, Pressure, Space};
 use crate::ids::Generation;
 use crate::inject::Bugs;
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
@@ -507,7 +508,7 @@ impl Writer {
     /// The next segment is begun, if there is a slot for it.
     fn turn(&mut self, now: Instant) {
         if self.space.is_some() && !self.is_new {
-            self.free.sort_unstable_by(|a, b| b.cmp(a));
+            self.free.compact_sort_by(|a, b| b.cmp(a));
         }
         let Some(slot) = self.free.pop() else { return self.make_slot(now) };
         self.write_tail();

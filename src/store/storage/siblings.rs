@@ -44,7 +44,7 @@ mod encoding;
 use super::Record;
 use crate::ids::Form;
 use crate::ids::Version;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::sorted::{CompactSort, VecMap, VecSet};
 use violet_client::wire::siblings::{CONTEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use violet_client::wire::{self, Context, VALUE_BYTES_MAX, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -106,7 +106,7 @@ struct Seen {
 
 /// The writers that a set has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Writers(BTreeMap<u64, Seen>);
+struct Writers(VecMap<u64, Seen>);
 
 impl Writers {
     fn covers(&self, dot: Dot) -> bool {
@@ -133,7 +133,7 @@ impl Writers {
         }
         let idle = self.0.iter().filter(|(writer, _)| !is_needed(**writer));
         let mut idle: Vec<_> = idle.map(|(&writer, seen)| (seen.used_at, seen.counter, writer)).collect();
-        idle.sort_unstable();
+        idle.compact_sort();
         for (_, _, writer) in &idle[..excess.min(idle.len())] {
             self.0.remove(writer);
         }
@@ -215,8 +215,8 @@ pub struct Siblings {
     seen: Writers,
     /// Single events that a client has replaced before they came here. Nearly always empty: they go as
     /// soon as a merge brings what their writers have seen.
-    superseded: BTreeSet<Dot>,
-    values: BTreeMap<Dot, Written>,
+    superseded: VecSet<Dot>,
+    values: VecMap<Dot, Written>,
     /// Values from before this time are gone: the key was removed, or overwritten by a plain PUT.
     gone_before: u64,
 }
@@ -395,7 +395,7 @@ impl Siblings {
         self.values.retain(|_, written| gone_before <= written.time);
         let mut newest_first: Vec<(u64, Dot, usize)> =
             self.values.iter().map(|(&dot, written)| (written.time, dot, written.encoded_bytes())).collect();
-        newest_first.sort_unstable_by(|left, right| right.cmp(left));
+        newest_first.compact_sort_by(|left, right| right.cmp(left));
         let mut newer_bytes = 0;
         for (place, (_, dot, bytes)) in newest_first.into_iter().enumerate() {
             if SIBLINGS_MAX <= place || NEWER_BYTES_MAX < newer_bytes {
@@ -409,7 +409,7 @@ impl Siblings {
             let oldest = self.superseded.iter().copied().min_by_key(|dot| (dot.counter, dot.writer));
             self.superseded.remove(&oldest.expect("there are more than the limit"));
         }
-        let needed: BTreeSet<u64> = self.values.keys().map(|dot| dot.writer).collect();
+        let needed: VecSet<u64> = self.values.keys().map(|dot| dot.writer).collect();
         self.seen.prune(|writer| needed.contains(&writer));
     }
 
@@ -423,7 +423,7 @@ impl Siblings {
     #[must_use]
     pub fn values(&self) -> Vec<Value<'_>> {
         let mut newest_first: Vec<(&Dot, &Written)> = self.values.iter().collect();
-        newest_first.sort_unstable_by_key(|(dot, written)| std::cmp::Reverse((written.time, **dot)));
+        newest_first.compact_sort_by_key(|(dot, written)| std::cmp::Reverse((written.time, **dot)));
         newest_first.into_iter().map(|(_, written)| written.value()).collect()
     }
 

@@ -2,6 +2,7 @@
 
 use super::super::fields::{Reader, push_members, push_u64};
 use crate::ids::MemberId;
+use crate::sorted::CompactSort;
 
 /// Most member lists that are decoded. Four bytes encode a copy of the first list, so one frame could otherwise expand to
 /// hundreds of megabytes. A node sends at most 41: the current layout, 16 previous, 16 retired and 8 settled ones.
@@ -69,7 +70,7 @@ impl<'a> MemberLists<'a> {
             let mut list: Vec<MemberId> =
                 lists[0].iter().filter(|id| !missing.contains(id)).copied().collect();
             list.extend(added);
-            list.sort_unstable();
+            list.compact_sort();
             lists.push(list);
         }
         lists

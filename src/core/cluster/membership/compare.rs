@@ -179,7 +179,7 @@ mod tests {
         let list = list(2_000);
         let refs: Vec<_> = list.iter().collect();
         let (from, to) = (member(9_000, State::Alive), member(9_001, State::Alive));
-        let mut arrived = std::collections::BTreeSet::new();
+        let mut arrived = crate::sorted::VecSet::new();
         for start in (0..2_000).step_by(500) {
             let packets = record_packets(&from, to.id(), &refs, start);
             assert_eq!(packets.len(), COMPARE_PACKETS_MAX);

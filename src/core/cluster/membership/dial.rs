@@ -3,8 +3,8 @@
 
 use super::{FocaRuntime, Membership, Name, pace};
 use crate::ids::MemberId;
+use crate::sorted::VecSet;
 use crate::time::Instant;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Bound;
 
@@ -13,8 +13,7 @@ impl Membership {
     pub(super) fn dial(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let (every, at_most) = pace::DIAL;
         self.dial_at = now + every;
-        let active: BTreeSet<SocketAddr> =
-            self.foca.iter_members().map(|member| member.id().address).collect();
+        let active: VecSet<SocketAddr> = self.foca.iter_members().map(|member| member.id().address).collect();
         let known = self.known.values().filter(|known| !known.standing.is_removed());
         let absent = known.map(|known| known.name.address).chain(self.seeds.keys().copied());
         let absent = absent.filter(|address| *address != self.me && !active.contains(address));
@@ -22,7 +21,7 @@ impl Membership {
         let is_untried = |address: &SocketAddr| {
             self.seeds.get(address) == Some(&0) && !self.dialled_at.contains_key(address)
         };
-        let mut due: BTreeSet<SocketAddr> = absent.clone().filter(is_untried).collect();
+        let mut due: VecSet<SocketAddr> = absent.clone().filter(is_untried).collect();
         if due.is_empty() {
             due = absent.filter(|address| self.is_my_turn(now, *address, &active)).collect();
         }
@@ -37,7 +36,7 @@ impl Membership {
 
     /// Whether this node is the one of all active members to dial an absent one in this second. Clocks that are apart,
     /// and members that do not know the same others, cost a packet too many or too few now and then.
-    fn is_my_turn(&self, now: Instant, address: SocketAddr, active: &BTreeSet<SocketAddr>) -> bool {
+    fn is_my_turn(&self, now: Instant, address: SocketAddr, active: &VecSet<SocketAddr>) -> bool {
         let dialled_at = self.dialled_at.get(&address).copied().unwrap_or_default();
         if self.dials_alone {
             return pace::DIAL_ONE_EVERY <= now.since(dialled_at);

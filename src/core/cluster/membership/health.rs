@@ -20,9 +20,9 @@
 //! all was heard during a probe stands in for its absence.
 
 use super::Name;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use foca::{Header, Incarnation, Message, ProbeNumber};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// Highest score: time-outs are eight times as long.
@@ -77,9 +77,9 @@ pub(super) struct Health {
     score: u32,
     probe: Option<Probe>,
     /// Members that failed to answer since the last answer.
-    failing: BTreeSet<SocketAddr>,
+    failing: VecSet<SocketAddr>,
     /// Members that this node accused lately.
-    blamed: BTreeMap<SocketAddr, Name>,
+    blamed: VecMap<SocketAddr, Name>,
     /// The last of them that proved to be alive.
     proof: Option<(SocketAddr, Instant)>,
     pardons: u32,
@@ -98,8 +98,8 @@ impl Health {
             answer_within,
             score: 0,
             probe: None,
-            failing: BTreeSet::new(),
-            blamed: BTreeMap::new(),
+            failing: VecSet::new(),
+            blamed: VecMap::new(),
             proof: None,
             pardons: 0,
             quiet_until: Instant::ZERO,

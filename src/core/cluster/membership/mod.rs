@@ -42,6 +42,7 @@ mod world;
 use super::MemberState;
 use crate::config::GossipPreset;
 use crate::ids::{Generation, MemberId};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use compare::{Body, Comparison, KIND_FOCA};
 use foca::{Codec, Foca, Member, PostcardCodec, State, Timer};
@@ -52,7 +53,6 @@ use pace::Pace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 pub use roster::{Known, Standing};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use timers::{Timers, Waiting};
 
@@ -78,8 +78,8 @@ pub struct Membership {
     /// What this process calls its cluster; 0 = it does not know yet.
     cluster: u64,
     /// The seed addresses, each with the latest generation seen there; 0 = none.
-    seeds: BTreeMap<SocketAddr, Generation>,
-    known: BTreeMap<MemberId, Known>,
+    seeds: VecMap<SocketAddr, Generation>,
+    known: VecMap<MemberId, Known>,
     has_own_ids: bool,
     changes: u64,
     /// `known` may be behind foca.
@@ -89,7 +89,7 @@ pub struct Membership {
     /// The last address dialled: the next is the one behind it.
     dialled: SocketAddr,
     /// When each was dialled last.
-    dialled_at: BTreeMap<SocketAddr, Instant>,
+    dialled_at: VecMap<SocketAddr, Instant>,
     /// Planted: the members take no turns.
     pub(crate) dials_alone: bool,
     compare_at: Instant,
@@ -114,7 +114,7 @@ impl Membership {
     #[must_use]
     pub fn new(name: Name, seeds: &[SocketAddr], preset: GossipPreset, seed: u64, now: Instant) -> Self {
         let me = name.address;
-        let seeds: BTreeMap<_, _> = seeds.iter().filter(|seed| **seed != me).map(|seed| (*seed, 0)).collect();
+        let seeds: VecMap<_, _> = seeds.iter().filter(|seed| **seed != me).map(|seed| (*seed, 0)).collect();
         let guesses = seeds.keys().map(|seed| Name::at(*seed, 0)).filter(|guess| guess.id != name.id);
         let known = guesses
             .map(|name| (name.id, Known { name, state: MemberState::Alive, standing: Standing::Seed }));
@@ -129,7 +129,7 @@ impl Membership {
             health: Health::new(pace.config().probe_rtt),
             timers: Timers::default(),
             dialled: first.copied().unwrap_or(me),
-            dialled_at: BTreeMap::new(),
+            dialled_at: VecMap::new(),
             dials_alone: false,
             rng,
             born: now,

@@ -11,9 +11,10 @@
 use super::compare::record_packets;
 use super::{MemberState, Membership, Name, REFRESH_EVERY, SEED_GRACE};
 use crate::ids::{MemberId, Site};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::Instant;
 use foca::{Incarnation, Member, State};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const FORGOTTEN: Incarnation = Incarnation::MAX;
@@ -78,7 +79,7 @@ pub struct Known {
 impl Membership {
     /// Every known member except this node.
     #[must_use]
-    pub fn known(&self) -> &BTreeMap<MemberId, Known> {
+    pub fn known(&self) -> &VecMap<MemberId, Known> {
         &self.known
     }
 
@@ -142,7 +143,7 @@ impl Membership {
 
     /// Adds the addresses that the seed list resolves to now. If it `is_complete`, they replace the others.
     pub fn update_seeds(&mut self, addresses: &[SocketAddr], is_complete: bool) {
-        let addresses: BTreeSet<SocketAddr> = addresses.iter().copied().filter(|it| *it != self.me).collect();
+        let addresses: VecSet<SocketAddr> = addresses.iter().copied().filter(|it| *it != self.me).collect();
         if is_complete {
             self.seeds.retain(|address, _| addresses.contains(address));
         }

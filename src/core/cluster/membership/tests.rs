@@ -1,8 +1,9 @@
 //! What membership must do, in the test network of [`super::world`]. Figures are printed; see them with
-//! `cargo test -p violet-core --lib membership -- --nocapture`, and the long runs with `--ignored` as well.
+//! `cargo test --lib membership -- --nocapture`, and the long runs with `--ignored` as well.
 
 use super::world::{BEGIN, Starved, World, address_of, ms};
 use super::*;
+use crate::sorted::VecMap;
 
 const LAN: GossipPreset = GossipPreset::Lan;
 
@@ -254,7 +255,7 @@ fn on_a_bad_network_nobody_has_to_come_back() {
 fn nobody_dials_faster_than_allowed() {
     let all: Vec<_> = (0..100).map(address_of).collect();
     let mut alone = Membership::new(Name::at(all[0], 1), &all, LAN, 1, BEGIN);
-    let mut dialled = BTreeMap::<SocketAddr, usize>::new();
+    let mut dialled = VecMap::<SocketAddr, usize>::new();
     let mut now = BEGIN;
     while now < BEGIN + secs(60) {
         let mut sends = Vec::new();

@@ -10,11 +10,12 @@ use crate::config::GossipPreset;
 use crate::ids::MemberId;
 use crate::ids::Site;
 use crate::peer::ENVELOPE_BYTES;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::net::SocketAddr;
 
 const FENCE_AFTER: Duration = Duration::from_millis(300);
@@ -86,7 +87,7 @@ pub(super) struct Host {
     /// It has read, and has yet to tick.
     has_read: bool,
     ticked_at: Instant,
-    seen: BTreeMap<MemberId, Known>,
+    seen: VecMap<MemberId, Known>,
     seen_changes: u64,
     pub(super) packets_sent: u64,
     pub(super) bytes_sent: u64,
@@ -143,7 +144,7 @@ impl World {
             spell: (Instant::ZERO, Instant::ZERO),
             has_read: false,
             ticked_at: Instant::ZERO,
-            seen: BTreeMap::new(),
+            seen: VecMap::new(),
             seen_changes: 0,
             packets_sent: 0,
             bytes_sent: 0,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the bounds leave enough capacity to fill every replica slot.
 
-use std::collections::BTreeMap;
+use crate::sorted::VecMap;
 
 /// The replica slots of the fullest member, as a fraction of the mean: `LOAD_MAX.0 / LOAD_MAX.1`.
 const LOAD_MAX: (usize, usize) = (11, 10);
@@ -21,7 +21,7 @@ pub(super) struct Sites {
 
 impl Sites {
     pub(super) fn new(sites: &[u64], replicas: usize) -> Self {
-        let mut numbers = BTreeMap::new();
+        let mut numbers = VecMap::new();
         let mut members: Vec<usize> = Vec::new();
         let mut number_of = |site: u64| {
             let new = members.len() as u16;

@@ -4,8 +4,9 @@
 
 use crate::cluster::{Member, Turn};
 use crate::ids::{Generation, MemberId};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The whole bulk request of a probe. Its response is empty.
 pub(in crate::node) const PROBE: &[u8] = &[60];
@@ -39,7 +40,7 @@ struct Link {
 /// This node's outgoing links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    links: BTreeMap<MemberId, Link>,
+    links: VecMap<MemberId, Link>,
     probes: u64,
 }
 
@@ -127,7 +128,7 @@ impl Silence {
 /// Whether a member has a blocked link to one with fewer silent links. IDs break a tie.
 pub(super) fn is_at_fault(member: MemberId, silences: &[Silence]) -> bool {
     let rank =
-        |id: MemberId| (silences.iter().filter_map(|it| it.opposite(id)).collect::<BTreeSet<_>>().len(), id);
+        |id: MemberId| (silences.iter().filter_map(|it| it.opposite(id)).collect::<VecSet<_>>().len(), id);
     let blocked = silences.iter().filter(|it| BLOCKED_AFTER <= it.lasts);
     blocked.filter_map(|it| it.opposite(member)).any(|other| rank(other) < rank(member))
 }

@@ -3,8 +3,8 @@
 use super::{ASK_AGAIN, AntiEntropy, Local, Partner, SYNC_RETRY_AFTER, State};
 use crate::cluster::Turn;
 use crate::peer::Roots;
+use crate::sorted::{CompactSort, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 
 impl AntiEntropy {
     /// Compares a partition with its other replicas at the next tick.
@@ -23,7 +23,7 @@ impl State {
         // The most overdue first, so that the limit starves no member.
         let mut due: Vec<_> =
             self.partners.iter_mut().filter(|(_, partner)| partner.due <= turn.now).collect();
-        due.sort_by_key(|(_, partner)| partner.due);
+        due.compact_sort_by_key(|(_, partner)| partner.due);
         for (member, partner) in due {
             let Some(index) = turn.view.index_of(*member).filter(|index| turn.is_usable(*index)) else {
                 continue;
@@ -78,7 +78,7 @@ impl Partner {
         local: &Local,
         turn: &mut Turn<'_>,
         index: u16,
-        skipped: &BTreeSet<u16>,
+        skipped: &VecSet<u16>,
     ) -> usize {
         let takes = self.takes(turn, index);
         let mut roots = Vec::new();

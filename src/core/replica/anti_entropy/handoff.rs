@@ -9,8 +9,8 @@
 use super::{Local, State, status_of};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
+use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 
 /// The watermark trails the comparison by this much, to allow for clock skew.
 const AGREE_MARGIN: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ impl State {
     /// confirmation for those that all replicas cover.
     pub(super) fn find_leftovers(&mut self, local: &Local, turn: &mut Turn<'_>) {
         let held = local.replica.partitions_held();
-        let leftovers: BTreeSet<u16> =
+        let leftovers: VecSet<u16> =
             held.into_iter().filter(|partition| !self.owned.contains(partition)).collect();
         if leftovers != self.leftovers {
             self.leftovers = leftovers;

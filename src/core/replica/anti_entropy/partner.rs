@@ -4,14 +4,15 @@ use super::pulling::Running;
 use super::scanning::Scanning;
 use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The comparisons with one member.
 #[derive(Debug, Default)]
 pub(super) struct Partner {
     pub(super) generation: Generation,
-    pub(super) items: BTreeMap<u16, Item>,
+    pub(super) items: VecMap<u16, Item>,
     /// It keeps tombstones from this time on.
     pub(super) tombstones_from: u64,
     /// The earliest `due` of the items.
@@ -20,16 +21,16 @@ pub(super) struct Partner {
     pub(super) unanswered_since: Option<Instant>,
     /// Its last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
-    pub(super) wanted: BTreeSet<u16>,
+    pub(super) wanted: VecSet<u16>,
     /// Partitions of which it has records that could not be copied, and when that is retried.
-    pub(super) uncopied: BTreeSet<u16>,
+    pub(super) uncopied: VecSet<u16>,
     pub(super) retry_at: Instant,
     /// The last `verified_at` of the partitions of which it has ceased to be a replica.
     pub(super) copied_until: BTreeMap<u16, Instant>,
     pub(super) running: Option<Running>,
     pub(super) scanning: Option<Scanning>,
     /// The syncing partitions that it was asked to scan.
-    pub(super) offered: BTreeSet<u16>,
+    pub(super) offered: VecSet<u16>,
     pub(super) not_before: Instant,
 }
 
@@ -89,7 +90,7 @@ impl Partner {
 
 /// The state for a reply's sender, reset if it has restarted.
 pub(super) fn partner_of<'a>(
-    partners: &'a mut BTreeMap<MemberId, Partner>,
+    partners: &'a mut VecMap<MemberId, Partner>,
     turn: &Turn<'_>,
     from: u16,
 ) -> Option<&'a mut Partner> {

@@ -13,9 +13,9 @@ use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::{NOTICES_SINCE, Roots};
 use crate::replica::transfer::{Outcome, Pull, Step};
+use crate::sorted::{CompactSort, VecSet};
 use crate::storage::Usage;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 
 /// Backoff after a failed pull.
 const PULL_BACKOFF: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ impl AntiEntropy {
 
 impl State {
     /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
-    pub(super) fn half_streamed(&self, now: Instant) -> BTreeSet<u16> {
+    pub(super) fn half_streamed(&self, now: Instant) -> VecSet<u16> {
         let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
         running
             .filter(|running| running.is_active(now))
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// The partitions of the scans, and of the pulls that have not stalled.
-    pub(super) fn in_transfer(&self, now: Instant) -> BTreeSet<u16> {
+    pub(super) fn in_transfer(&self, now: Instant) -> VecSet<u16> {
         let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
         let active = running.filter(|running| running.is_active(now));
         active.flat_map(|running| running.pull.partitions().keys().copied()).chain(self.in_scans()).collect()
@@ -121,7 +121,7 @@ impl State {
             .iter_mut()
             .filter(|(_, partner)| partner.running.is_none() && !partner.wanted.is_empty())
             .collect();
-        sources.sort_by_key(|(member, _)| **member <= self.pulled_from);
+        sources.compact_sort_by_key(|(member, _)| **member <= self.pulled_from);
         self.pulls_waiting = 0;
         for (member, partner) in sources {
             let Some(index) = usable_index(turn, *member) else { continue };
@@ -147,7 +147,7 @@ impl State {
             let unoffered = partner.unoffered(local, turn, *member);
             let free = partner
                 .wanted
-                .extract_if(.., |partition| !unoffered.contains(partition) && in_transfer.insert(*partition));
+                .extract_if(|partition| !unoffered.contains(partition) && in_transfer.insert(*partition));
             let partitions = free
                 .take(limits.partitions_per_pull)
                 .map(|partition| (partition, local.may_stream(partition)));
@@ -181,9 +181,9 @@ impl State {
     }
 
     /// The partitions of which a reachable replica has a complete copy; none unless this node lacks something.
-    fn served_while_lacking(&self, turn: &Turn<'_>) -> BTreeSet<u16> {
+    fn served_while_lacking(&self, turn: &Turn<'_>) -> VecSet<u16> {
         if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
-            return BTreeSet::new();
+            return VecSet::new();
         }
         let reachable = self.partners.iter().filter(|(member, _)| usable_index(turn, **member).is_some());
         let items = reachable.flat_map(|(_, partner)| &partner.items);
@@ -202,7 +202,7 @@ impl State {
                 // The comparison with a complete replica shows what is still missing.
                 partner.uncopied.retain(|partition| !has_source.contains(partition));
                 for partition in
-                    partner.uncopied.extract_if(.., |partition| !partner.items.contains_key(partition))
+                    partner.uncopied.extract_if(|partition| !partner.items.contains_key(partition))
                 {
                     local.replica.completeness.add_orphan(
                         partition,

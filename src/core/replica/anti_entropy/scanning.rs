@@ -10,8 +10,8 @@ use crate::metrics::Metric;
 use crate::peer::transfer::{self, Copied};
 use crate::peer::{LOG_SCANS_SINCE, PartitionSet, Write, WriteOutcome};
 use crate::replica::log_scan::{LogScan, RESUME_EVERY};
+use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeSet;
 
 /// A scan without a response for this long is left to other sources.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
@@ -134,10 +134,10 @@ impl State {
 
 impl Partner {
     /// The wanted partitions that are offered for a scan before they are pulled.
-    pub(super) fn unoffered(&self, local: &Local, turn: &Turn<'_>, member: MemberId) -> BTreeSet<u16> {
+    pub(super) fn unoffered(&self, local: &Local, turn: &Turn<'_>, member: MemberId) -> VecSet<u16> {
         let can_scan = |index| local.link.speaks(&turn.view.member(index).peer, LOG_SCANS_SINCE);
         if local.replica.tiered().is_none() || !turn.view.index_of(member).is_some_and(can_scan) {
-            return BTreeSet::new();
+            return VecSet::new();
         }
         self.wanted
             .difference(&self.offered)

@@ -4,8 +4,8 @@
 
 use super::Completions;
 use crate::ids::MemberId;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A member is abandoned after this many unanswered polls. A timeout would blame it for this node's own slowness.
@@ -21,11 +21,11 @@ pub(super) struct CatchUp {
     /// The best kind of member that has answered.
     pub(super) answered_by: Option<Responder>,
     polled_at: Instant,
-    known: BTreeSet<MemberId>,
+    known: VecSet<MemberId>,
     /// Members whose frames were dropped as stale. They are running, even if gossip has them down.
-    stale: BTreeSet<MemberId>,
+    stale: VecSet<MemberId>,
     /// Members that may have hints, with their unanswered polls; `None` before the first poll.
-    waiting: Option<BTreeMap<MemberId, u32>>,
+    waiting: Option<VecMap<MemberId, u32>>,
 }
 
 /// How current a member's knowledge of the cluster is.
@@ -69,8 +69,8 @@ impl CatchUp {
             completions: Completions::Complete,
             answered_by: None,
             polled_at: Instant::ZERO,
-            known: BTreeSet::new(),
-            stale: BTreeSet::new(),
+            known: VecSet::new(),
+            stale: VecSet::new(),
             waiting: None,
         }
     }
@@ -79,8 +79,8 @@ impl CatchUp {
     pub(super) fn poll(
         &mut self,
         now: Instant,
-        mut members: BTreeSet<MemberId>,
-        awaited: &BTreeSet<MemberId>,
+        mut members: VecSet<MemberId>,
+        awaited: &VecSet<MemberId>,
         has_joined: bool,
     ) -> Progress {
         members.extend(&self.stale);

@@ -37,13 +37,14 @@ pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules
 use crate::clock::HybridClock;
 use crate::cluster::isolation::Review;
 use crate::ids::MemberId;
+use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
 use catch_up::{Answer, CatchUp, Progress, Responder};
 use condition::Event;
 use crossbeam_utils::atomic::AtomicCell;
 use parking_lot::Mutex;
 use pauses::Heartbeats;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const _: () = assert!(AtomicCell::<Condition>::is_lock_free());
@@ -81,7 +82,7 @@ struct History {
     /// When a data directory was restored, and its latest version in cluster time.
     restored: Option<(Instant, Instant)>,
     /// Partitions that were synced while none of their earlier replicas was reachable.
-    orphans: BTreeSet<u16>,
+    orphans: VecSet<u16>,
 }
 
 /// Transitions.
@@ -104,7 +105,7 @@ impl ReplicaStates {
                 dropped_write_at: None,
                 missed_write_at: BTreeMap::new(),
                 restored: None,
-                orphans: BTreeSet::new(),
+                orphans: VecSet::new(),
             }),
         }
     }
@@ -142,7 +143,7 @@ impl ReplicaStates {
         &self,
         now: Instant,
         live: impl Iterator<Item = MemberId>,
-        awaited: &BTreeSet<MemberId>,
+        awaited: &VecSet<MemberId>,
     ) -> Progress {
         let condition = self.condition();
         if !condition.is_fenced() {

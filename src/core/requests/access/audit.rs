@@ -35,7 +35,7 @@ struct Bucket {
 
 /// The buckets by event name and command. A leaf lock.
 #[derive(Debug, Default)]
-pub(super) struct Audit(Mutex<std::collections::BTreeMap<(&'static str, Option<&'static str>), Bucket>>);
+pub(super) struct Audit(Mutex<crate::sorted::VecMap<(&'static str, Option<&'static str>), Bucket>>);
 
 impl Audit {
     pub(super) fn log(&self, now: Instant, incident: Incident, source: SocketAddr, outbox: &mut Outbox) {

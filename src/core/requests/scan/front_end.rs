@@ -18,8 +18,8 @@ use crate::peer::{Message, SCANS_SINCE};
 use crate::requests::op::Client;
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::pending::Next;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 use violet_client::wire::batch::pieces::{self, Overflow};
 use violet_client::wire::scan::{DISABLED, INCOMPLETE, Page, Query};
 use violet_client::{Status, Value, wire};
@@ -43,7 +43,7 @@ pub(super) struct PageOp {
     cursor: Cursor,
     step: Step,
     /// The requests of this step that have no response yet.
-    waiting: BTreeMap<MemberId, Request>,
+    waiting: VecMap<MemberId, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
     required: u64,
 }
@@ -92,7 +92,7 @@ impl Scanner<'_> {
         if pages.is_full() {
             return shared.shed(turn, client, Metric::ShedPending);
         }
-        let (step, waiting) = (Step::Idle, BTreeMap::new());
+        let (step, waiting) = (Step::Idle, VecMap::new());
         let op = PageOp {
             client: *client,
             request,
@@ -195,7 +195,7 @@ impl Scanner<'_> {
         turn: &mut Turn<'_>,
         mut op: Box<PageOp>,
         plan: Plan,
-        requests: BTreeMap<MemberId, ListRequest>,
+        requests: VecMap<MemberId, ListRequest>,
     ) {
         op.waiting = requests.into_iter().map(|(member, request)| (member, Request::List(request))).collect();
         op.step = Step::List { plan, listings: Listings::new(), is_unreadable: false };
@@ -271,8 +271,8 @@ impl Scanner<'_> {
 }
 
 /// What each member must list for a new plan.
-fn list_requests(op: &PageOp, plan: &Plan) -> BTreeMap<MemberId, ListRequest> {
-    let mut requests = BTreeMap::new();
+fn list_requests(op: &PageOp, plan: &Plan) -> VecMap<MemberId, ListRequest> {
+    let mut requests = VecMap::new();
     for (partition, sources) in (op.cursor.partition..).zip(plan) {
         for source in sources {
             let empty = || ListRequest { prefix: op.prefix.clone(), ..ListRequest::default() };

@@ -7,9 +7,9 @@ use super::plan::Plan;
 use crate::ids::MemberId;
 use crate::peer::scan::Part;
 use crate::replica::names::NAMES_BYTES_MAX;
-use std::collections::BTreeMap;
+use crate::sorted::VecMap;
 
-pub(super) type Listings = BTreeMap<MemberId, Vec<Part>>;
+pub(super) type Listings = VecMap<MemberId, Vec<Part>>;
 
 /// The content of a reply.
 #[derive(Debug)]

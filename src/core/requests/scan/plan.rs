@@ -18,12 +18,12 @@ use crate::ids::MemberId;
 use crate::peer::scan::{CopyReport, Coverage, Survey};
 use crate::replica::state::Network;
 use crate::requests::strict::Strict;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::sorted::{CompactSort, VecMap, VecSet};
 use std::ops::Range;
 
 /// The sources of consecutive partitions. Each has at least one.
 pub(super) type Plan = Vec<Vec<Source>>;
-pub(super) type Surveys = BTreeMap<MemberId, Survey>;
+pub(super) type Surveys = VecMap<MemberId, Survey>;
 
 /// Why a partition cannot be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) enum Obstacle {
 
 impl Scanner<'_> {
     /// The members whose surveys a plan needs. In the default mode any member may have hints or know of an orphan.
-    pub(super) fn members_to_survey(&self, turn: &Turn<'_>, window: Range<u16>) -> BTreeSet<MemberId> {
+    pub(super) fn members_to_survey(&self, turn: &Turn<'_>, window: Range<u16>) -> VecSet<MemberId> {
         match self.strict {
             Some(strict) => {
                 window.flat_map(|partition| strict.known_chain(partition).members).map(MemberId).collect()
@@ -57,7 +57,7 @@ impl Scanner<'_> {
         if self.strict.is_none() {
             self.check_connected(turn, surveys)?;
         }
-        let (mut plan, mut listing) = (Plan::new(), BTreeSet::new());
+        let (mut plan, mut listing) = (Plan::new(), VecSet::new());
         for partition in window {
             let sources = match self.strict {
                 Some(strict) => self.choose_tail(strict, partition, surveys),
@@ -121,7 +121,7 @@ impl Scanner<'_> {
         turn: &Turn<'_>,
         partition: u16,
         surveys: &Surveys,
-        listing: &BTreeSet<MemberId>,
+        listing: &VecSet<MemberId>,
     ) -> Result<Vec<Source>, Obstacle> {
         let mut copies: Vec<(MemberId, CopyReport)> = surveys
             .iter()
@@ -149,10 +149,10 @@ impl Scanner<'_> {
         }
         let me = turn.view.member(turn.view.me()).id;
         copies.retain(|(_, copy)| copy.coverage.is_current());
-        copies.sort_by_key(|(member, copy)| {
+        copies.compact_sort_by_key(|(member, copy)| {
             (awaits_hints(member), copy.coverage, *member != me, !listing.contains(member))
         });
-        let mut roots = BTreeSet::new();
+        let mut roots = VecSet::new();
         copies.retain(|(_, copy)| (roots.is_empty() || copy.root != 0) && roots.insert(copy.root));
         if inject!(self.shared.replica, scans_list_one_copy) {
             copies.truncate(1);

@@ -4,6 +4,7 @@
 //! Concurrent responses are therefore both applied, and a response to a finished operation finds nothing.
 
 use crate::ids::Token;
+use crate::sorted::CompactSort;
 use crate::time::Instant;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
@@ -181,7 +182,7 @@ impl<Op> Pending<Op> {
             shard.deadlines.clear();
             earliest.store(u64::MAX, Ordering::Relaxed);
         }
-        all.sort_unstable_by_key(|(token, _)| *token);
+        all.compact_sort_by_key(|(token, _)| *token);
         all.into_iter().map(|(_, op)| op).collect()
     }
 

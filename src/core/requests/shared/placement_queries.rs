@@ -8,6 +8,7 @@ use super::Shared;
 use crate::cluster::{ClusterView, Member, MemberState, Turn};
 use crate::metrics::Metric;
 use crate::requests::op::Client;
+use crate::sorted::CompactSort;
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Key, Response, Status, Value};
 
@@ -75,7 +76,7 @@ pub(crate) fn list_members(view: &ClusterView) -> String {
     };
     let mut lines: Vec<String> =
         view.members().iter().map(|member| format!("{} {}\n", member.address, state(member))).collect();
-    lines.sort_unstable();
+    lines.compact_sort();
     lines.concat()
 }
 

@@ -7,10 +7,11 @@
 
 use crate::metrics::Metric;
 use crate::requests::op::{Action, ReplyTo};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Key;
 
@@ -35,7 +36,7 @@ pub struct Watch {
     until: AtomicU64,
     requests: AtomicU64,
     /// A leaf lock. Text is formatted and serialized outside it, to keep critical sections short.
-    watchers: Mutex<BTreeMap<Subscription, Watcher>>,
+    watchers: Mutex<VecMap<Subscription, Watcher>>,
 }
 
 /// Identifies a watcher. Older clients send no ID, so those with the same filters share their buffers.
@@ -209,7 +210,7 @@ impl Watch {
 }
 
 /// Returns whether another watcher fits, after evicting an idle one if necessary.
-fn make_room(watchers: &mut BTreeMap<Subscription, Watcher>, now: Instant) -> bool {
+fn make_room(watchers: &mut VecMap<Subscription, Watcher>, now: Instant) -> bool {
     if watchers.len() < WATCHERS_MAX {
         return true;
     }

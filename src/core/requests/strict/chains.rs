@@ -8,9 +8,9 @@
 use super::logs::{LogUpdate, Logs};
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::placement::{PARTITIONS_LOG2_MAX, PARTITIONS_LOG2_MIN, PartitionTable};
+use crate::sorted::VecMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
 
 /// The number of a [`MemberId`](crate::ids::MemberId).
 pub type Id = u64;
@@ -20,7 +20,7 @@ pub type Ids = SmallVec<[Id; 3]>;
 /// bits keep apart the epochs of two registers or two recoveries.
 pub type Epoch = u64;
 /// The voters, each with the [directory](Process::directory) that holds its votes.
-pub type Voters = BTreeMap<Id, u64>;
+pub type Voters = VecMap<Id, u64>;
 
 /// Members that a chain remembers as sources for a recovery.
 const FORMER_MAX: usize = 2;
@@ -82,7 +82,7 @@ pub struct Chains {
     /// The number of this value.
     pub epoch: Epoch,
     /// All members that are active, vote or are in a chain.
-    pub members: BTreeMap<Id, Member>,
+    pub members: VecMap<Id, Member>,
     /// Who decides on the next value.
     pub voters: Voters,
     /// By partition.
@@ -138,7 +138,7 @@ pub struct Founding {
     /// [`Chains::register`].
     pub register: u64,
     /// Each member's process and site.
-    pub members: BTreeMap<Id, (Process, u64)>,
+    pub members: VecMap<Id, (Process, u64)>,
     /// [`Chains::voters`].
     pub voters: Voters,
     /// The replica count.
@@ -182,7 +182,7 @@ pub struct Proposal {
 
 /// A chain with indexes for IDs: how far its epoch is behind, its members, its former members, and `needs_two`.
 type PackedChain = (u64, Vec<usize>, Vec<usize>, bool);
-type Packed = (u64, Epoch, BTreeMap<Id, Member>, Voters, Vec<PackedChain>);
+type Packed = (u64, Epoch, VecMap<Id, Member>, Voters, Vec<PackedChain>);
 
 impl Chains {
     /// The value after a change; `None` if the change does not fit the value before it.
@@ -444,7 +444,7 @@ impl Chain {
     /// Shrinks the chain to its active members that kept running. Without any, one restarted member with intact data takes
     /// over: it has every acknowledged write, but restarted members may differ in the others. Failing that, the chain
     /// waits for its inactive members. A [`Choice`] overrides the takeover.
-    fn follow_members(&mut self, before: &BTreeMap<Id, Member>, now: &BTreeMap<Id, Member>, epoch: Epoch) {
+    fn follow_members(&mut self, before: &VecMap<Id, Member>, now: &VecMap<Id, Member>, epoch: Epoch) {
         let processes = |id: &Id| (before[id].process, now[id].process);
         let has_restarted = |id: &Id| before[id].process.incarnation != now[id].process.incarnation;
         let running = self.members.iter().copied().filter(|id| !has_restarted(id));

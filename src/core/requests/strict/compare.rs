@@ -16,9 +16,9 @@
 
 use super::chains::{CHAIN_MAX, Chain, Chains, Choice, Epoch, Id, Ids, Process, Update};
 use super::link::Sequence;
+use crate::sorted::VecSet;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 /// The last write of a copy. As with Raft's term and index, a copy has every committed write of those at a lower position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -110,7 +110,7 @@ pub struct Comparison {
     /// Those of them in which a returning member had a lesser copy.
     pub differing: usize,
     /// Members that should stay inactive, so that their damaged logs can be compared with those of absent members.
-    pub waiting: BTreeSet<Id>,
+    pub waiting: VecSet<Id>,
 }
 
 impl Label {
@@ -199,7 +199,7 @@ pub fn needs_comparison(chains: &Chains, update: &Update, chain: &Chain) -> bool
 /// Compares the copies of every chain that [needs it](needs_comparison).
 #[must_use]
 pub fn compare(chains: &Chains, update: &Update, copies_of: impl Fn(u16) -> Vec<Candidate>) -> Comparison {
-    let (mut comparison, mut may_wait) = (Comparison::default(), BTreeSet::new());
+    let (mut comparison, mut may_wait) = (Comparison::default(), VecSet::new());
     for (partition, chain) in (0..).zip(&chains.chains) {
         if !needs_comparison(chains, update, chain) {
             comparison.choices.push(Choice::Default);
@@ -230,7 +230,7 @@ pub fn compare(chains: &Chains, update: &Update, copies_of: impl Fn(u16) -> Vec<
     }
     // Chains that can serve do not wait for the others.
     if comparison.resumed == 0 {
-        comparison.waiting.append(&mut may_wait);
+        comparison.waiting.extend(may_wait);
     }
     comparison
 }

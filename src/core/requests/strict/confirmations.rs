@@ -15,8 +15,8 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::metrics::times::Timer;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::BTreeMap;
 
 /// How long the tail collects confirmations.
 const CONFIRM_AFTER: Duration = Duration::from_millis(4);
@@ -175,7 +175,7 @@ impl Strict {
     }
 
     fn send_confirmations(&self, turn: &mut Turn<'_>, output: &mut Output) {
-        let (mut owed, mut logged_until) = (BTreeMap::<Id, (Vec<_>, Vec<u8>)>::new(), 0);
+        let (mut owed, mut logged_until) = (VecMap::<Id, (Vec<_>, Vec<u8>)>::new(), 0);
         for partition in self.slots.to_confirm.take() {
             let slot = self.slots.lock(partition);
             logged_until = logged_until.max(slot.logged_until);

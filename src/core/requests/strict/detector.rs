@@ -4,9 +4,9 @@
 //! Invariant: only availability depends on it. A wrong verdict shortens a chain, and never breaks one.
 
 use super::chains::{Epoch, Id, Process};
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// What a member tells all others, periodically and when it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ struct Peer {
     /// When its previous incarnation was last heard.
     restarted_at: Instant,
     /// Since when it has reported each of its suspects.
-    suspects: BTreeMap<Id, Instant>,
+    suspects: VecMap<Id, Instant>,
 }
 
 /// The latest heartbeats. Its clock runs only while this node does, so that a local pause is not taken for silence.
@@ -71,14 +71,14 @@ pub struct Detector {
     /// The real time of the last [`Detector::advance`].
     advanced_at: Instant,
     timeout: Duration,
-    peers: BTreeMap<Id, Peer>,
+    peers: VecMap<Id, Peer>,
 }
 
 impl Detector {
     /// A detector that has heard no member.
     #[must_use]
     pub fn new(me: Id, timeout: Duration) -> Self {
-        Self { me, now: Instant::ZERO, advanced_at: Instant::FAR, timeout, peers: BTreeMap::new() }
+        Self { me, now: Instant::ZERO, advanced_at: Instant::FAR, timeout, peers: VecMap::new() }
     }
 
     /// Sets the time and the timeout. Call it many times per timeout: most of a longer gap does not count.

@@ -12,8 +12,8 @@ use super::detector::{Detector, Heartbeat};
 use super::withdrawal::has_last_copy;
 use crate::cluster::ClusterView;
 use crate::ids::MemberId;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of voters among this many members.
 fn voters_among(members: usize) -> usize {
@@ -27,7 +27,7 @@ pub fn review_members(
     chains: &Chains,
     detector: &Detector,
     (me, own): (Id, Process),
-    withdrawn: &BTreeSet<Id>,
+    withdrawn: &VecSet<Id>,
 ) -> Option<Update> {
     let timeout = detector.timeout();
     let process_of = |id: Id| {
@@ -39,7 +39,7 @@ pub fn review_members(
         let heartbeat = detector.connected(id).filter(is_current);
         if id == me { Some(own) } else { heartbeat.map(|it| it.process) }
     };
-    let (mut healthy, mut is_any_late) = (BTreeSet::new(), false);
+    let (mut healthy, mut is_any_late) = (VecSet::new(), false);
     for (&id, member) in chains.members.iter().filter(|(_, member)| member.is_active) {
         let is_me = id == me && member.process == own;
         let silence = if is_me { Duration::ZERO } else { detector.silence(id, &member.process) };
@@ -54,7 +54,7 @@ pub fn review_members(
         }
     }
     // A member that has crashed is suspected by some a little earlier than by the leader.
-    let cuts = |id: &Id, among: &BTreeSet<Id>| {
+    let cuts = |id: &Id, among: &VecSet<Id>| {
         among.iter().filter(|other| detector.are_cut(*id, **other, timeout / 2)).count()
     };
     while let Some((1.., worst)) =
@@ -116,8 +116,8 @@ pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
 
 /// Picks voters among members with sites: from the least used site, and then by lowest rank.
 #[must_use]
-pub fn choose_voters<R: Ord>(sites: &BTreeMap<Id, u64>, rank: impl Fn(Id) -> R) -> BTreeSet<Id> {
-    let mut chosen = BTreeSet::new();
+pub fn choose_voters<R: Ord>(sites: &VecMap<Id, u64>, rank: impl Fn(Id) -> R) -> VecSet<Id> {
+    let mut chosen = VecSet::new();
     for _ in 0..voters_among(sites.len()) {
         let neighbours = |site: u64| chosen.iter().filter(|id| sites[*id] == site).count();
         let others = sites.iter().filter(|(id, _)| !chosen.contains(*id));

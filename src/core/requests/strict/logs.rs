@@ -6,8 +6,8 @@
 
 use super::chains::{Chain, Epoch, Id, Member};
 use crate::backup::{LogId, SegmentNumber};
+use crate::sorted::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The last head that took writes without its predecessor being closed. No earlier segment can be the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -26,27 +26,27 @@ pub struct DeadLog {
     /// An operator has accepted that it is recovered with gaps.
     pub accepts_loss: bool,
     /// The partitions that have no new master yet, by the member that recovers them. No set is empty.
-    pub shares: BTreeMap<Option<Id>, BTreeSet<u16>>,
+    pub shares: VecMap<Option<Id>, VecSet<u16>>,
 }
 
 /// All logs that are needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Logs {
     /// One per active member.
-    pub live: BTreeMap<LogId, Anchor>,
+    pub live: VecMap<LogId, Anchor>,
     /// Those that still have partitions.
-    pub dead: BTreeMap<LogId, DeadLog>,
+    pub dead: VecMap<LogId, DeadLog>,
 }
 
 /// The part of a change that concerns only logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogUpdate {
     /// New anchors of live logs.
-    pub anchors: BTreeMap<LogId, Anchor>,
+    pub anchors: VecMap<LogId, Anchor>,
     /// Unassigned partitions, by the member that is to recover them.
-    pub assignments: BTreeMap<Id, Vec<u16>>,
+    pub assignments: VecMap<Id, Vec<u16>>,
     /// Dead logs whose gaps an operator has accepted.
-    pub accepted: BTreeSet<LogId>,
+    pub accepted: VecSet<LogId>,
 }
 
 impl DeadLog {
@@ -74,7 +74,7 @@ impl Logs {
     }
 
     /// Whether they refer only to these members and partitions.
-    pub(super) fn fits(&self, members: &BTreeMap<Id, Member>, partitions: usize) -> bool {
+    pub(super) fn fits(&self, members: &VecMap<Id, Member>, partitions: usize) -> bool {
         self.live.keys().all(|log| members.contains_key(&log.master))
             && self
                 .dead
@@ -87,13 +87,13 @@ impl Logs {
     /// without. A deactivated process may still run, but its log can be fenced at any time, so it starts afresh too.
     pub(super) fn follow_members(
         &mut self,
-        [before, now]: [&BTreeMap<Id, Member>; 2],
+        [before, now]: [&VecMap<Id, Member>; 2],
         chains: &mut [Chain],
         epoch: Epoch,
     ) {
         let has_ended =
             |id: Id| !now[&id].is_active || now[&id].process.incarnation != before[&id].process.incarnation;
-        for (log, anchor) in self.live.extract_if(.., |log, _| has_ended(log.master)) {
+        for (log, anchor) in self.live.extract_if(|log, _| has_ended(log.master)) {
             for dead in self.dead.values_mut() {
                 for partition in dead.shares.remove(&Some(log.master)).unwrap_or_default() {
                     chains[usize::from(partition)].epoch = epoch;

@@ -10,8 +10,9 @@ use super::chains::Epoch;
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::transfer::{self, Copied, Request};
 use crate::peer::{Write, WriteOutcome};
+use crate::sorted::VecMap;
 use crate::storage::digest::Digest;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use violet_client::Key;
 use violet_client::members::paging::{Page, PageRequest, Summary};
 
@@ -40,7 +41,7 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     /// The partitions and their epochs. The first response may drop some.
-    pub(super) partitions: BTreeMap<u16, Epoch>,
+    pub(super) partitions: VecMap<u16, Epoch>,
     stage: Stage,
     has_digests: bool,
     /// Partitions and their leaves.
@@ -48,14 +49,14 @@ pub(super) struct Mirror {
     to_list: VecDeque<(u16, u32)>,
     cursor: u64,
     /// The head's keys in the ranges that are being listed.
-    listed: BTreeMap<u16, BTreeSet<Key>>,
+    listed: VecMap<u16, BTreeSet<Key>>,
     wanted: VecDeque<(u16, Key)>,
     /// Records stored since the caller last took the count.
     pub(super) copied: u64,
 }
 
 impl Mirror {
-    pub(super) fn new(partitions: BTreeMap<u16, Epoch>) -> Self {
+    pub(super) fn new(partitions: VecMap<u16, Epoch>) -> Self {
         Self { partitions, ..Self::default() }
     }
 

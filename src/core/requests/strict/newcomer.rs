@@ -21,8 +21,9 @@ use crate::cluster::Turn;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::STRICT_SESSIONS_SINCE;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use violet_client::Status;
 
@@ -43,11 +44,11 @@ const REGISTER_TICKET: u64 = 0;
 /// The copies in progress.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    batches: BTreeMap<Id, Batch>,
+    batches: VecMap<Id, Batch>,
     /// The offers that await a new epoch, by head, and when they were last sent.
-    offers: BTreeMap<Id, (Vec<Offer>, Instant)>,
+    offers: VecMap<Id, (Vec<Offer>, Instant)>,
     /// Partitions that wait until this time, unless their epoch changes.
-    delayed: BTreeMap<u16, (Epoch, Instant)>,
+    delayed: VecMap<u16, (Epoch, Instant)>,
     preloaded: Preloaded,
     tickets: u64,
     asked_at: Instant,
@@ -67,7 +68,7 @@ impl Copies {
 /// The partitions that are copied from one head.
 #[derive(Debug)]
 struct Batch {
-    partitions: BTreeMap<u16, Epoch>,
+    partitions: VecMap<u16, Epoch>,
     stage: Stage,
     /// The request that is under way.
     ticket: Option<u64>,
@@ -152,7 +153,7 @@ impl Strict {
         copies.delayed.retain(|partition, (epoch, until)| {
             now < *until && chains.chains[usize::from(*partition)].epoch == *epoch
         });
-        let mut wanted: BTreeMap<Id, BTreeMap<u16, Epoch>> = BTreeMap::new();
+        let mut wanted: VecMap<Id, VecMap<u16, Epoch>> = VecMap::new();
         let is_leaving = turn.view.member(turn.view.me()).peer.member_status().leaving;
         let (held, has_space) = (replica.partitions_held(), !self.is_full());
         for (partition, chain) in (0..).zip(&chains.chains) {
@@ -307,7 +308,7 @@ impl Strict {
             Ok(false) => {}
             Err(failure) => {
                 turn.outbox.count(Metric::RepairPullsFailed);
-                let mut unfit = BTreeMap::new();
+                let mut unfit = VecMap::new();
                 if let (Failure::NoSpace(partition), Stage::Mirror(mirror)) = (failure, &batch.stage) {
                     // With `backups` a copy is a second master's, which is not worth keeping for later.
                     let is_useless = |it: u16| it == partition || self.ramcloud.is_some();
@@ -380,8 +381,8 @@ impl Strict {
         Stage::Fsync(offset)
     }
 
-    fn take_session(&self, now: Instant, epochs: &BTreeMap<u16, Epoch>, summary: &Summary) {
-        for (&partition, &epoch) in summary.partitions.iter().filter_map(|it| epochs.get_key_value(it)) {
+    fn take_session(&self, now: Instant, epochs: &VecMap<u16, Epoch>, summary: &Summary) {
+        for (&partition, &epoch) in summary.partitions.iter().filter_map(|it| Some((it, epochs.get(it)?))) {
             let slot = &mut *self.slots.lock(partition);
             if slot.link.is_spare(epoch) && !inject!(self, sessions_are_not_copied) {
                 self.adopt_session(now, partition, slot, summary);
@@ -391,7 +392,7 @@ impl Strict {
 
     fn take_freezes(&self, batch: &mut Batch, response: &[u8]) -> Option<bool> {
         let freezes: Vec<Freeze> = postcard::from_bytes(response).ok()?;
-        let (mut differing, mut is_draining) = (BTreeMap::new(), false);
+        let (mut differing, mut is_draining) = (VecMap::new(), false);
         batch.matched.clear();
         for ((&partition, &epoch), freeze) in batch.partitions.iter().zip(freezes) {
             match freeze {
@@ -423,7 +424,7 @@ impl Strict {
     fn take_records(
         &self,
         now: Instant,
-        epochs: &BTreeMap<u16, Epoch>,
+        epochs: &VecMap<u16, Epoch>,
         (partitions, skip): (&mut VecDeque<u16>, &mut usize),
         response: &[u8],
     ) -> Option<()> {

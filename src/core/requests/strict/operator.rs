@@ -9,8 +9,8 @@ use crate::cluster::{ClusterView, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::replica::anti_entropy::Backlog;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A condition is logged once it has lasted this long, and again when it ends.
 const LOG_AFTER: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ pub(super) struct Logged {
     /// A recovery that an operator has started through this node.
     pub(super) accepted: Option<Recovery>,
     /// For each warning: since when it applies, and whether it was logged.
-    warnings: BTreeMap<&'static str, (Instant, bool)>,
+    warnings: VecMap<&'static str, (Instant, bool)>,
 }
 
 impl Strict {
@@ -86,7 +86,7 @@ impl Strict {
         &self,
         register: &Register,
         chains: &Chains,
-    ) -> BTreeMap<Id, super::chains::Process> {
+    ) -> VecMap<Id, super::chains::Process> {
         let connected = register.detector.all_connected().filter(|(_, it)| it.register == chains.register);
         connected.map(|(id, it)| (id, it.process)).chain([(self.me, self.process())]).collect()
     }
@@ -194,7 +194,7 @@ impl Strict {
         let awaited_by = |chain: &Chain| {
             if chain.members.iter().any(is_silent) { &chain.members } else { &chain.former }.clone()
         };
-        let last: BTreeSet<Id> =
+        let last: VecSet<Id> =
             down.filter(|chain| !chain.members.is_empty()).flat_map(awaited_by).filter(is_silent).collect();
         let last = names(&mut last.into_iter().map(MemberId));
         let is_awaited = |id: &MemberId| id.0 != self.me && register.detector.connected(id.0).is_none();
@@ -232,7 +232,7 @@ impl Strict {
                         format!("strict: {text}"),
                     );
                 }
-            } else if warnings.remove(name).is_some_and(|(_, is_logged)| is_logged) {
+            } else if warnings.remove(&name).is_some_and(|(_, is_logged)| is_logged) {
                 turn.outbox.say(Level::Info, name, format!("strict: the condition \"{name}\" has ended"));
             }
         }

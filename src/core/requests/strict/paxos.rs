@@ -9,8 +9,8 @@
 //! because the model checker needs state that is `Clone` and `Hash`.
 
 use super::chains::{Change, Id};
+use crate::sorted::VecSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// Orders the attempts at one decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -72,17 +72,18 @@ impl Acceptor {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer {
     ballot: Ballot,
-    voters: BTreeSet<Id>,
+    voters: VecSet<Id>,
     quorum: usize,
     change: Change,
     /// The ballot under which a voter had accepted `change`.
     adopted: Option<Ballot>,
     is_accepting: bool,
-    votes: BTreeSet<Id>,
+    votes: VecSet<Id>,
 }
 
 /// What a vote leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a step is returned, and never stored")]
 pub enum Step {
     /// Nothing yet.
     Wait,
@@ -97,8 +98,8 @@ pub enum Step {
 impl Proposer {
     /// An attempt under a ballot that was never used before.
     #[must_use]
-    pub fn new(ballot: Ballot, voters: BTreeSet<Id>, quorum: usize, change: Change) -> Self {
-        Self { ballot, voters, quorum, change, adopted: None, is_accepting: false, votes: BTreeSet::new() }
+    pub fn new(ballot: Ballot, voters: VecSet<Id>, quorum: usize, change: Change) -> Self {
+        Self { ballot, voters, quorum, change, adopted: None, is_accepting: false, votes: VecSet::new() }
     }
 
     /// The message of the current phase.
@@ -135,7 +136,7 @@ impl Proposer {
         } else if self.is_accepting {
             Step::Decided(self.change.clone())
         } else {
-            (self.is_accepting, self.votes) = (true, BTreeSet::new());
+            (self.is_accepting, self.votes) = (true, VecSet::new());
             Step::Ask
         }
     }

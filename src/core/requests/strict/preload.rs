@@ -10,7 +10,7 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::LOG_SCANS_SINCE;
 use crate::replica::log_scan::LogScan;
-use std::collections::BTreeMap;
+use crate::sorted::VecMap;
 
 /// A scan in progress.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Preload {
 
 /// The epoch in which each partition was last offered for a scan.
 #[derive(Debug, Default)]
-pub(super) struct Preloaded(BTreeMap<u16, Epoch>);
+pub(super) struct Preloaded(VecMap<u16, Epoch>);
 
 impl Preloaded {
     /// A scan of the partitions that this node should copy from a head, unless all were offered in their current epoch.
@@ -51,7 +51,7 @@ impl Preloaded {
         if !strict.shared.link.speaks(peer, LOG_SCANS_SINCE) || strict.is_full() {
             return None;
         }
-        let (targets, mut partitions) = (Targets::new(turn.view, chains), BTreeMap::new());
+        let (targets, mut partitions) = (Targets::new(turn.view, chains), VecMap::new());
         for (partition, chain) in (0..).zip(&chains.chains) {
             let is_wanted = chains.is_up(chain)
                 && chain.members.first() == Some(&head)

@@ -11,8 +11,8 @@ use super::resume::log_comparison;
 use super::status::Recovery;
 use crate::cluster::{ClusterView, Turn};
 use crate::ids::MemberId;
+use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
-use std::collections::BTreeMap;
 
 /// What an operator's request still needs. It ends with the register's epoch.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +66,7 @@ impl Strict {
         }
         // The lost voters may have moved any chain away from the reachable members.
         if replaces_voters && !inject!(self, recovery_trusts_a_stale_layout) {
-            plan.emptied.sort_unstable();
+            plan.emptied.compact_sort();
             plan.rolled_back =
                 (0..self.slots.count()).filter(|it| plan.emptied.binary_search(it).is_err()).collect();
         }
@@ -109,7 +109,7 @@ impl Strict {
 }
 
 /// The update by which the reachable members replace the voters.
-fn replacement(chains: &Chains, view: &ClusterView, reachable: &BTreeMap<Id, Process>) -> Update {
+fn replacement(chains: &Chains, view: &ClusterView, reachable: &VecMap<Id, Process>) -> Update {
     let sites = reachable.keys().map(|id| (*id, view.current().site_of(MemberId(*id)))).collect();
     let voters = choose_voters(&sites, |_| ());
     Update {
@@ -124,7 +124,7 @@ fn replacement(chains: &Chains, view: &ClusterView, reachable: &BTreeMap<Id, Pro
 fn stuck_members(
     register: &mut Register,
     chains: &Chains,
-    reachable: &BTreeMap<Id, Process>,
+    reachable: &VecMap<Id, Process>,
 ) -> Result<Update, &'static str> {
     let is_returning = |(id, process): &(Id, Process)| {
         let awaits_it = |chain: &Chain| !chains.is_up(chain) && chain.members.contains(id);

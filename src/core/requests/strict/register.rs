@@ -27,8 +27,9 @@ use super::withdrawal::{has_withdrawn, withdrawn};
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,7 +58,7 @@ const VOTES_MAX: usize = 16;
 pub(super) struct Register {
     pub(super) seed: u64,
     /// The addresses in the seed list.
-    seeds: BTreeSet<SocketAddr>,
+    seeds: VecSet<SocketAddr>,
     /// When the log was replayed, and the offset after the entry that records this start.
     pub(super) started_at: Option<(Instant, u64)>,
     pub(super) chains: Option<Arc<Chains>>,
@@ -99,7 +100,7 @@ impl Register {
     pub(super) fn new(me: Id, seed: u64, now: Instant, timeout: Duration) -> Self {
         Self {
             seed,
-            seeds: BTreeSet::new(),
+            seeds: VecSet::new(),
             started_at: None,
             chains: None,
             acceptor: Acceptor::default(),
@@ -227,7 +228,7 @@ impl Strict {
     }
 
     /// At the leader, queues the division of dead logs. What exceeds one change waits for the next division.
-    pub(super) fn propose_assignments(&self, now: Instant, mut assignments: BTreeMap<Id, Vec<u16>>) {
+    pub(super) fn propose_assignments(&self, now: Instant, mut assignments: VecMap<Id, Vec<u16>>) {
         let each_max = ASSIGNMENTS_MAX.div_ceil(assignments.len().max(1));
         assignments.values_mut().for_each(|partitions| partitions.truncate(each_max));
         self.register.lock().log_update.assignments = assignments;
@@ -531,7 +532,7 @@ impl Strict {
             let heartbeat = heartbeat.filter(|it| it.is_candidate && it.register == 0)?;
             Some((member.id.0, (heartbeat.process, turn.view.current().site_of(member.id))))
         };
-        let members: Option<BTreeMap<_, _>> = founders(turn).map(founder).collect();
+        let members: Option<VecMap<_, _>> = founders(turn).map(founder).collect();
         let Some(members) = members.filter(|members| members.keys().next() == Some(&self.me)) else {
             register.proposer = None;
             return;
@@ -555,7 +556,7 @@ impl Strict {
         &self,
         turn: &Turn<'_>,
         register: &mut Register,
-        voters: BTreeSet<Id>,
+        voters: VecSet<Id>,
         quorum: usize,
         change: Change,
     ) {

@@ -12,8 +12,8 @@ use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::peer::COPY_REPORTS_SINCE;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the first members of a chain to return wait for the others. Later ones join as newcomers.
 const GATHER_FOR: Duration = Duration::from_secs(1);
@@ -86,12 +86,12 @@ impl Strict {
         chains: &Chains,
         update: &Update,
     ) -> Option<Comparison> {
-        let mut members: BTreeMap<Id, Process> = self.reachable(register, chains);
+        let mut members: VecMap<Id, Process> = self.reachable(register, chains);
         members.retain(|&id, process| {
             update.activate.contains(&(id, *process))
                 || (chains.is_active(id) && chains.lists(id, process) && !update.deactivate.contains(&id))
         });
-        let pages: BTreeSet<u16> = (0_u16..)
+        let pages: VecSet<u16> = (0_u16..)
             .zip(&chains.chains)
             .filter(|(_, chain)| needs_comparison(chains, update, chain))
             .map(|(partition, _)| partition / PAGE_PARTITIONS)

@@ -10,9 +10,9 @@ use super::message::Control;
 use super::register::Register;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A page takes at most two or three datagrams.
 pub(super) const PAGE_PARTITIONS: u16 = 64;
@@ -37,8 +37,8 @@ pub struct Page {
 /// The pages so far, by member and number.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    pages: BTreeMap<(Id, u16), Page>,
-    in_flight: BTreeSet<(Id, u16)>,
+    pages: VecMap<(Id, u16), Page>,
+    in_flight: VecSet<(Id, u16)>,
     retry_at: Instant,
 }
 
@@ -52,7 +52,7 @@ impl Survey {
     pub(super) fn candidates(
         &self,
         chains: &Chains,
-        members: &BTreeMap<Id, Process>,
+        members: &VecMap<Id, Process>,
         partition: u16,
     ) -> Vec<Candidate> {
         let is_down = !chains.is_up(&chains.chains[usize::from(partition)]);
@@ -77,8 +77,8 @@ impl Strict {
         &self,
         turn: &mut Turn<'_>,
         register: &mut Register,
-        members: &BTreeMap<Id, Process>,
-        numbers: &BTreeSet<u16>,
+        members: &VecMap<Id, Process>,
+        numbers: &VecSet<u16>,
     ) -> bool {
         let epoch = register.epoch();
         for &number in numbers {
@@ -88,7 +88,7 @@ impl Strict {
             }
         }
         let survey = &mut register.survey;
-        let missing: BTreeSet<(Id, u16)> = members
+        let missing: VecSet<(Id, u16)> = members
             .keys()
             .filter(|id| **id != self.me)
             .flat_map(|id| numbers.iter().map(|number| (*id, *number)))

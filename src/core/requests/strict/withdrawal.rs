@@ -10,7 +10,7 @@ use super::chains::{Chain, Chains, Id};
 use crate::cluster::{ClusterView, Member};
 use crate::ids::MemberId;
 use crate::peer::progress::Impairment;
-use std::collections::BTreeSet;
+use crate::sorted::VecSet;
 
 impl Strict {
     /// Whether these members can decide without this node, and are in all its chains.
@@ -30,7 +30,7 @@ pub(super) fn has_withdrawn(view: &ClusterView, id: Id) -> bool {
 }
 
 /// The members that ask to be inactive.
-pub(super) fn withdrawn(chains: &Chains, view: &ClusterView) -> BTreeSet<Id> {
+pub(super) fn withdrawn(chains: &Chains, view: &ClusterView) -> VecSet<Id> {
     let asks = |member: &&Member| match chains.logs {
         Some(_) => member.peer.withdrawn_for() == Some(Impairment::ReplicationStalled),
         None => member.peer.member_status().ejected,
@@ -39,7 +39,7 @@ pub(super) fn withdrawn(chains: &Chains, view: &ClusterView) -> BTreeSet<Id> {
 }
 
 /// Whether a member is in a chain that has none of the other healthy ones.
-pub(super) fn has_last_copy(chains: &Chains, id: Id, healthy: &BTreeSet<Id>) -> bool {
+pub(super) fn has_last_copy(chains: &Chains, id: Id, healthy: &VecSet<Id>) -> bool {
     let mut own = chains.chains.iter().filter(|chain| chain.members.contains(&id));
     chains.logs.is_none()
         && own.any(|chain| chain.members.iter().all(|it| *it == id || !healthy.contains(it)))

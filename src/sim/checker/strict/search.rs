@@ -5,6 +5,7 @@
 //! interchangeable, so a configuration only counts how many it has used.
 
 use crate::sim::history::OpId;
+use crate::sorted::CompactSort;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +92,7 @@ impl Frontier {
 /// Looks for an order of the requests, which are sorted by their start, from one of the initial values.
 pub(super) fn check(initial: &[Option<Value>], requests: &[Request]) -> Result<(), Failure> {
     let mut replies: Vec<&Request> = requests.iter().filter(|it| it.returned != Instant::FAR).collect();
-    replies.sort_by_key(|request| request.returned);
+    replies.compact_sort_by_key(|request| request.returned);
     let (mut sweep, mut frontier) = (Sweep::default(), Frontier::default());
     for &value in initial {
         frontier.insert(Configuration { value, applied: BTreeSet::new() }, Optional::default());

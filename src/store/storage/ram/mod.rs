@@ -34,6 +34,7 @@ use super::{
 };
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
+use crate::sorted::CompactSort;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
@@ -320,7 +321,7 @@ impl Engine for Ram {
         for (index, shard) in self.shards.iter().enumerate() {
             held.extend(shard.lock().held().map(|slot| self.partition(slot, index)));
         }
-        held.sort_unstable();
+        held.compact_sort();
         held
     }
 

@@ -1,7 +1,7 @@
 //! How sets and contexts stand in memory and on the wire.
 
 use super::{CausalContext, DOT_BYTES, Dot, SET_BYTES_MAX, Siblings, WRITERS_MAX, Writers, Written};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::sorted::{VecMap, VecSet};
 use violet_client::wire::VALUE_BYTES_MAX;
 
 const LAYOUT: u8 = 2;
@@ -138,8 +138,8 @@ impl<'a> Reader<'a> {
         Some(writers)
     }
 
-    fn superseded(&mut self, seen: &Writers) -> Option<BTreeSet<Dot>> {
-        let mut superseded = BTreeSet::new();
+    fn superseded(&mut self, seen: &Writers) -> Option<VecSet<Dot>> {
+        let mut superseded = VecSet::new();
         for _ in 0..self.byte()? {
             let dot = self.dot()?;
             let is_next = superseded.last().is_none_or(|&last| last < dot);
@@ -148,9 +148,9 @@ impl<'a> Reader<'a> {
         Some(superseded)
     }
 
-    fn values(&mut self, seen: &Writers) -> Option<BTreeMap<Dot, Written>> {
+    fn values(&mut self, seen: &Writers) -> Option<VecMap<Dot, Written>> {
         let writers: Vec<u64> = seen.0.keys().copied().collect();
-        let mut values = BTreeMap::new();
+        let mut values = VecMap::new();
         for _ in 0..self.byte()? {
             let writer = *writers.get(usize::from(self.byte()?))?;
             let dot = Dot { writer, counter: self.number()? };

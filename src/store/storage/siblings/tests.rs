@@ -3,6 +3,7 @@
 use super::encoding::CONTEXT_OF_READ;
 use super::*;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 const BLIND: &[u8] = b"";
 

@@ -25,6 +25,7 @@ use crate::requests::shared::commit::Committed;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::store::{Update, Versioning};
 use crate::requests::shared::targets::TargetState;
+use crate::sorted::CompactSort;
 use crate::storage::ColdValue;
 use crate::time::Instant;
 use violet_client::{Format, Response, Status};
@@ -59,7 +60,7 @@ impl Coordinator {
         if may_be_known || room.is_some() {
             let mut others = turn.view.completion_holders(partition);
             others.extend(holders.iter().map(|holder| holder.member));
-            others.sort_unstable();
+            others.compact_sort();
             others.dedup();
             let usable = |member: &u16| turn.is_usable(*member);
             others.retain(|member| *member != turn.view.me() && usable(member));

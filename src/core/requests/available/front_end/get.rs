@@ -23,6 +23,7 @@ use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::requests::shared::{InlineVec, Shared};
+use crate::sorted::CompactSort;
 use crate::storage::{ColdValue, Meta};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
@@ -201,7 +202,7 @@ impl FrontEnd {
             return ranked.min_by_key(|(rank, _)| *rank).map(|(_, member)| member).into_iter().collect();
         }
         let mut ranked: InlineVec<_> = ranked.collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.compact_sort_by_key(|(rank, _)| *rank);
         ranked.iter().map(|(_, member)| *member).collect()
     }
 

@@ -1,7 +1,7 @@
 //! The reply cache against a model, under overload and at its limits.
 
 use super::*;
-use std::collections::BTreeMap;
+use crate::sorted::VecMap;
 use violet_client::Status;
 use violet_link::Rng;
 
@@ -71,7 +71,7 @@ fn a_replicated_write_overrides_a_completion_check() {
 #[test]
 fn it_agrees_with_a_map_through_removals_resizes_and_epoch_wraps() {
     let (cache, mut rng, mut now) = (cache(256 * KIB), Rng::of_part(1, "cache", 0), 0);
-    let mut expiries = BTreeMap::new();
+    let mut expiries = VecMap::new();
     for _ in 0..200_000 {
         now += if rng.chance(200) { rng.below(45_000) } else { rng.below(8) };
         let number = rng.below(3_000);

@@ -16,9 +16,9 @@ use crate::peer::BACKUP_ROOM_SINCE;
 use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Id};
 use crate::requests::strict::message::Body;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -31,7 +31,7 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 /// The reports, and what follows from them.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    rooms: Mutex<BTreeMap<Id, (Room, Instant)>>,
+    rooms: Mutex<VecMap<Id, (Room, Instant)>>,
     refuses_growth: AtomicBool,
     refuses_overwrites: AtomicBool,
     /// Writes wait at this log offset for the next review; 0 before the first.

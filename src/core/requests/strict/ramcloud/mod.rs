@@ -33,9 +33,9 @@ use crate::cluster::{ClusterView, Turn};
 use crate::config::{Config, Durability};
 use crate::ids::MemberId;
 use crate::log::Log;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The tickets of this module's bulk requests have this bit.
@@ -92,7 +92,7 @@ enum Purpose {
 /// The bulk requests in flight: at most one per member, because each has one connection.
 #[derive(Debug, Default)]
 struct Asks {
-    open: BTreeMap<Id, (u64, Purpose)>,
+    open: VecMap<Id, (u64, Purpose)>,
     tickets: u64,
 }
 
@@ -259,8 +259,7 @@ impl Strict {
         ticket: u64,
         answer: Answer<'_>,
     ) {
-        let Some((from, (_, purpose))) = control.asks.open.extract_if(.., |_, it| it.0 == ticket).next()
-        else {
+        let Some((from, (_, purpose))) = control.asks.open.extract_if(|_, it| it.0 == ticket).next() else {
             return;
         };
         match purpose {

@@ -20,8 +20,8 @@ use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Epoch, Id, Proposal};
 use crate::requests::strict::logs::{DeadLog, Logs};
 use crate::requests::strict::target::Targets;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The leader waits this long for the surveys of further dead logs.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ pub(super) struct Dead {
 /// Partitions that were replayed, with their epochs.
 #[derive(Debug)]
 struct Claim {
-    partitions: BTreeMap<u16, Epoch>,
+    partitions: VecMap<u16, Epoch>,
     /// The log must be fsynced up to here first; 0 once they are proposed.
     offset: u64,
 }
@@ -48,7 +48,7 @@ struct Claim {
 /// The controller's state.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    pub(super) dead: BTreeMap<LogId, Dead>,
+    pub(super) dead: VecMap<LogId, Dead>,
     pub(super) replay: Option<Replay>,
     claims: Vec<Claim>,
     /// See [`NO_SPACE_PAUSE`].
@@ -118,7 +118,7 @@ impl Strict {
                 && logs.dead.get(&log).is_some_and(|it| !it.shares.contains_key(&None))
         };
         cloud.store.lock().collect(|log| logs.is_gone(log, chains.epoch) || is_freed_early(log));
-        for (log, dead) in recovery.dead.extract_if(.., |log, _| !logs.dead.contains_key(log)) {
+        for (log, dead) in recovery.dead.extract_if(|log, _| !logs.dead.contains_key(log)) {
             let millis = turn.now.since(dead.noticed_at).as_millis();
             let text = format!(
                 "backups: all partitions of {} have new masters, after {millis} ms",
@@ -190,7 +190,7 @@ impl Strict {
         chains: &Chains,
         logs: &Logs,
     ) -> bool {
-        let (members, mut has_news): (BTreeSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
+        let (members, mut has_news): (VecSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
         let is_replaying = recovery.is_replaying();
         for (log, Dead { survey, noticed_at }) in &mut recovery.dead {
             let Some(dead) = logs.dead.get(log) else { continue };
@@ -243,7 +243,7 @@ impl Strict {
             return;
         }
         let (targets, mut orphans, mut free_bytes) =
-            (Targets::new(turn.view, chains), Vec::new(), BTreeMap::new());
+            (Targets::new(turn.view, chains), Vec::new(), VecMap::new());
         for (log, dead, findings) in
             logs.dead.iter().filter_map(|(log, dead)| Some((log, dead, recovery.usable(*log, dead)?)))
         {
@@ -276,7 +276,7 @@ impl Strict {
             };
             let partitions =
                 share.iter().map(|partition| (*partition, chains.chains[usize::from(*partition)].epoch));
-            let partitions: BTreeMap<u16, Epoch> = partitions
+            let partitions: VecMap<u16, Epoch> = partitions
                 .filter(|(partition, epoch)| {
                     !is_claimed(*partition, *epoch) && self.clear_for_replay(turn.now, *partition, *epoch)
                 })

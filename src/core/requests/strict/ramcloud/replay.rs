@@ -18,8 +18,9 @@ use crate::requests::strict::logs::DeadLog;
 use crate::requests::strict::message::Effect;
 use crate::requests::strict::slots::Slot;
 use crate::requests::strict::stored::RESET;
+use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use violet_client::{Format, Status};
 
 /// The bounds of how many segments are fetched ahead.
@@ -53,9 +54,9 @@ struct Fetch {
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) log: LogId,
-    pub(super) partitions: BTreeMap<u16, Epoch>,
+    pub(super) partitions: VecMap<u16, Epoch>,
     /// Those that did not fit, since the caller last took them.
-    pub(super) abandoned: BTreeMap<u16, Epoch>,
+    pub(super) abandoned: VecMap<u16, Epoch>,
     /// The entries so far, and the segments that are done out of all.
     pub(super) replayed_bytes: u64,
     pub(super) segments: (usize, usize),
@@ -69,7 +70,7 @@ pub(super) struct Replay {
 
 impl Replay {
     /// A replay of these partitions of a log.
-    pub(super) fn new(log: LogId, dead: &DeadLog, plan: &Plan, partitions: BTreeMap<u16, Epoch>) -> Self {
+    pub(super) fn new(log: LogId, dead: &DeadLog, plan: &Plan, partitions: VecMap<u16, Epoch>) -> Self {
         let fetch = |part: &Part| Fetch {
             part: part.clone(),
             cursor: Some(0),
@@ -83,7 +84,7 @@ impl Replay {
             readers: dead.shares.len() as u16,
             ahead: (dead.partitions().count() / partitions.len()).clamp(AHEAD_MIN, AHEAD_MAX),
             partitions,
-            abandoned: BTreeMap::new(),
+            abandoned: VecMap::new(),
             replayed_bytes: 0,
             segments: (0, plan.parts.len()),
             fetches: plan.parts.iter().map(fetch).collect(),

@@ -9,8 +9,8 @@ use crate::events::Level;
 use crate::requests::strict::Strict;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::status::{BackupStatus, Recovery, StrictStatus};
+use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Overwrites may have taken a node's data beyond its capacity by less than this fraction (1/n).
@@ -21,7 +21,7 @@ const OWN_RESERVE_SHARE: usize = 32;
 pub(super) struct Report {
     status: BackupStatus,
     /// The dead logs that were surveyed, and whether each has a gap.
-    has_gap: BTreeMap<LogId, bool>,
+    has_gap: VecMap<LogId, bool>,
     /// This node takes no partitions for now.
     is_full: bool,
     /// Since when closed segments have lacked copies.
@@ -132,7 +132,7 @@ impl RamCloud {
                 logs.push(*log);
             }
         }
-        plan.rolled_back.sort_unstable();
+        plan.rolled_back.compact_sort();
         match chains.logs.as_ref().filter(|_| plan.is_empty()) {
             Some(all) if all.live.len() <= self.backups => {
                 Err("nothing is served, because each member needs `backups` others; start or add nodes")

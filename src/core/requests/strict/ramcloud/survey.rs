@@ -8,8 +8,8 @@ use crate::backup::message::{Inventory, Request, Response};
 use crate::backup::proof::{Plan, prove_among};
 use crate::backup::{Id, LogId, SegmentNumber, Size};
 use crate::cluster::Turn;
+use crate::sorted::{CompactSort, VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A round goes on without the members that have not answered after this long, beyond some RTTs.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -21,12 +21,12 @@ const REPEAT_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Findings {
     pub(super) plan: Plan,
-    pub(super) sizes: BTreeMap<u16, Size>,
+    pub(super) sizes: VecMap<u16, Size>,
     /// Of the members that have answered.
-    pub(super) free_bytes: BTreeMap<Id, u64>,
+    pub(super) free_bytes: VecMap<Id, u64>,
     at: Instant,
     /// The processes that were active.
-    members: BTreeSet<LogId>,
+    members: VecSet<LogId>,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ struct Answers {
 pub(super) struct Survey {
     pub(super) findings: Option<Findings>,
     /// The running round: when it began, and what each member has answered.
-    round: Option<(Instant, BTreeMap<Id, Answers>)>,
+    round: Option<(Instant, VecMap<Id, Answers>)>,
 }
 
 impl Survey {
@@ -51,13 +51,13 @@ impl Survey {
     }
 
     /// Begins a round if there are no findings, or they are old or from other members. `members` are the live logs.
-    pub(super) fn refresh(&mut self, now: Instant, members: &BTreeSet<LogId>) {
+    pub(super) fn refresh(&mut self, now: Instant, members: &VecSet<LogId>) {
         let is_due = self
             .findings
             .as_ref()
             .is_none_or(|it| REPEAT_AFTER <= now.since(it.at) || it.members != *members);
         if is_due && self.round.is_none() {
-            self.round = Some((now, BTreeMap::new()));
+            self.round = Some((now, VecMap::new()));
         }
     }
 
@@ -67,7 +67,7 @@ impl Survey {
         turn: &mut Turn<'_>,
         asks: &mut Asks,
         (log, anchor): (LogId, SegmentNumber),
-        members: &BTreeSet<LogId>,
+        members: &VecSet<LogId>,
         are_all_active: bool,
     ) -> bool {
         let Some((begun_at, answers)) = &mut self.round else { return false };
@@ -100,10 +100,10 @@ impl Survey {
         let newest = complete().map(|(_, it)| it).filter(|it| !it.sizes.is_empty());
         let newest = newest.max_by_key(|it| it.copies.last().map(|copy| copy.segment));
         let sizes = newest.iter().flat_map(|it| it.sizes.iter().copied()).collect();
-        let free_bytes: BTreeMap<Id, u64> = complete().map(|(id, it)| (id, it.free_bytes)).collect();
+        let free_bytes: VecMap<Id, u64> = complete().map(|(id, it)| (id, it.free_bytes)).collect();
         // A gap counts only if every active member has answered, because an operator may give up data for it.
         if plan.gap.is_some() && free_bytes.len() < members.len() {
-            (self.findings, self.round) = (None, Some((turn.now, BTreeMap::new())));
+            (self.findings, self.round) = (None, Some((turn.now, VecMap::new())));
             return false;
         }
         self.findings = Some(Findings { plan, sizes, free_bytes, at: turn.now, members: members.clone() });
@@ -121,7 +121,7 @@ impl Survey {
             return answers.not_before = now + RETRY_AFTER;
         };
         page.copies.append(&mut answers.inventory.copies);
-        page.copies.sort_by_key(|copy| copy.segment);
+        page.copies.compact_sort_by_key(|copy| copy.segment);
         (answers.is_complete, answers.inventory) = (page.next.is_none(), page);
     }
 }
