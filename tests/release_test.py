@@ -203,6 +203,6 @@ class Resumption(unittest.TestCase):
         self.assertEqual(self.check("nothing"), (2, []))
         self.check("build")
         record = json.loads((self.out / "verdicts.json").read_text())
-        record["steps"] = {step.name: record["steps"]["build"] for step in STEPS[:-1]}
+        record["steps"] = {step.name: record["steps"]["build"] for step in STEPS if step.name != "sim-long"}
         (self.out / "verdicts.json").write_text(json.dumps(record))
-        self.assertEqual(self.check(""), (0, [STEPS[-1].name]))
+        self.assertEqual(self.check(""), (0, ["sim-long"]))

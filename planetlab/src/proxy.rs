@@ -402,12 +402,14 @@ fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
 }
 
 #[cfg(test)]
+#[path = "../../tests/ports/mod.rs"]
+mod ports;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use violet_cli_support::signals::uninterrupted;
     use violet_link::{Endpoint, Ends};
-
-    const PORT: u16 = 29_417;
 
     fn socket(address: &str) -> UdpSocket {
         let socket = UdpSocket::bind(address).expect("free");
@@ -417,38 +419,39 @@ mod tests {
 
     #[test]
     fn everybody_is_seen_by_the_alias_and_answered_through_it() {
+        let port = ports::free(1);
         let links = Links::uniform(2, "delay=5ms").expect("links");
         let shared = Shared::new(links);
         let stopped = Arc::new(AtomicBool::new(false));
         let (of_proxy, stop) = (Arc::clone(&shared), Arc::clone(&stopped));
         let (up, is_up) = std::sync::mpsc::channel();
         let proxy = thread::spawn(move || {
-            let mut proxy = Proxy::open(of_proxy, PORT).expect("free");
+            let mut proxy = Proxy::open(of_proxy, port).expect("free");
             up.send(()).expect("the test waits");
             proxy.run(&stop);
         });
         is_up.recv().expect("the proxy is up");
-        let (first, second) = (socket(&format!("127.0.0.1:{PORT}")), socket(&format!("127.0.0.2:{PORT}")));
+        let (first, second) = (socket(&format!("127.0.0.1:{port}")), socket(&format!("127.0.0.2:{port}")));
         let client = socket("127.0.0.1:0");
         let mut buffer = [0; 64];
         let start = Instant::now();
-        first.send_to(b"from n1", format!("127.128.0.2:{PORT}")).expect("sent");
+        first.send_to(b"from n1", format!("127.128.0.2:{port}")).expect("sent");
         let (length, from) = uninterrupted(|| second.recv_from(&mut buffer)).expect("arrives");
-        assert_eq!((&buffer[..length], from.to_string()), (&b"from n1"[..], format!("127.128.0.1:{PORT}")));
+        assert_eq!((&buffer[..length], from.to_string()), (&b"from n1"[..], format!("127.128.0.1:{port}")));
         assert!(Duration::from_millis(4) < start.elapsed());
-        client.send_to(b"asks n1", format!("127.128.0.1:{PORT}")).expect("sent");
+        client.send_to(b"asks n1", format!("127.128.0.1:{port}")).expect("sent");
         let (_, alias) = uninterrupted(|| first.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(alias.ip().to_string(), "127.129.0.1");
         second.send_to(b"n2 answers", alias).expect("sent");
         let (length, from) = uninterrupted(|| client.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(
             (&buffer[..length], from.to_string()),
-            (&b"n2 answers"[..], format!("127.128.0.2:{PORT}"))
+            (&b"n2 answers"[..], format!("127.128.0.2:{port}"))
         );
         let isolate = Control::Isolate(Ends::one(Endpoint(2)));
         lock(&shared).links.apply(&isolate).expect("few changes");
-        first.send_to(b"lost", format!("127.128.0.2:{PORT}")).expect("sent");
-        client.send_to(b"after it", format!("127.128.0.1:{PORT}")).expect("sent");
+        first.send_to(b"lost", format!("127.128.0.2:{port}")).expect("sent");
+        client.send_to(b"after it", format!("127.128.0.1:{port}")).expect("sent");
         uninterrupted(|| first.recv_from(&mut buffer)).expect("arrives");
         assert_eq!(lock(&shared).account.drops.get("cut"), Some(&1));
         stopped.store(true, Ordering::Relaxed);

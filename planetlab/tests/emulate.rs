@@ -94,7 +94,11 @@ fn a_run_that_is_asked_to_end_tidies_up_and_a_commands_status_is_the_runs_needs_
     let failed = testbed(&["emulate", "--", "sh", "-c", "exit 7"], directory.path());
     assert_eq!(failed.status.code(), Some(7), "{}", error(&failed));
     let (mut child, _, record) = start(directory.path());
-    let asked = Command::new("kill").arg(child.id().to_string()).status().expect("kill is everywhere");
+    let asked = Command::new("bash")
+        .args(["-c", r#"kill "$@""#, "kill"])
+        .arg(child.id().to_string())
+        .status()
+        .expect("bash is installed");
     assert!(asked.success());
     assert_eq!(child.wait().expect("ends").code(), Some(128 + 15), "the command had not ended");
     assert!(!names(&record).iter().any(|name| name.exists()));

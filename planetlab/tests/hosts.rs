@@ -348,7 +348,7 @@ fn await_members(world: &World, members: u64) {
 
 fn crashing(world: &World) {
     let pid = world.statuses()[1]["pid"].as_i64().unwrap();
-    did(Command::new("kill").args(["-9", &pid.to_string()]));
+    did(Command::new("bash").args(["-c", r#"kill "$@""#, "kill"]).args(["-9", &pid.to_string()]));
     let begun = Instant::now();
     while world.statuses()[1]["last_error"] != "ended: signal 9" {
         assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", world.statuses());

@@ -43,11 +43,25 @@ fn check(
     let children: String =
         tasks.map(|task| std::fs::read_to_string(task.path().join("children")).unwrap_or_default()).collect();
     for child in children.split_whitespace() {
-        assert!(Command::new("kill").args([signal, child]).status().unwrap().success());
+        assert!(
+            Command::new("bash")
+                .args(["-c", r#"kill "$@""#, "kill"])
+                .args([signal, child])
+                .status()
+                .unwrap()
+                .success()
+        );
     }
     std::thread::sleep(Duration::from_millis(50));
     let group = format!("-{}", testbed.id());
-    assert!(Command::new("kill").args([signal, "--", &group]).status().unwrap().success());
+    assert!(
+        Command::new("bash")
+            .args(["-c", r#"kill "$@""#, "kill"])
+            .args([signal, "--", &group])
+            .status()
+            .unwrap()
+            .success()
+    );
     let begun = Instant::now();
     let status = loop {
         if let Some(status) = testbed.try_wait().unwrap() {

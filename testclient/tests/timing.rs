@@ -1,6 +1,8 @@
 //! Measurements that are only right while the generator sends on schedule. They are a program of their own, so that no
 //! other test runs beside them.
 
+#[path = "../../tests/exclusive/mod.rs"]
+mod exclusive;
 #[path = "blackbox/program.rs"]
 mod program;
 #[allow(dead_code, reason = "the black-box tests use the rest")]
@@ -33,6 +35,7 @@ fn on_schedule(servers: usize, defect: Defect, name: &str, arguments: &str) -> L
 
 #[test]
 fn rate_and_delay_are_those_of_the_server() {
+    let _alone = exclusive::lock();
     let loaded = on_schedule(
         2,
         Defect::Delays,
@@ -54,6 +57,7 @@ fn rate_and_delay_are_those_of_the_server() {
 /// and wait half a second on average.
 #[test]
 fn a_stall_is_seen_by_an_open_loop_and_not_by_a_closed_one() {
+    let _alone = exclusive::lock();
     // Without retries, and few enough for the buffer of the server's socket: nothing but the stall is to be measured.
     let common = "--seconds 20 --warm-up 0 --mix get:100 --no-fill --keys 50 --waits-ms 3000";
     let (open, closed) = thread::scope(|scope| {
@@ -75,6 +79,7 @@ fn a_stall_is_seen_by_an_open_loop_and_not_by_a_closed_one() {
 
 #[test]
 fn saturation_and_the_overwhelmed_point_are_found() {
+    let _alone = exclusive::lock();
     let loaded = on_schedule(
         1,
         Defect::IsSlow,
@@ -95,6 +100,7 @@ fn saturation_and_the_overwhelmed_point_are_found() {
 /// load that was too much.
 #[test]
 fn capacity_is_found_of_a_server_whose_queue_has_no_end() {
+    let _alone = exclusive::lock();
     let loaded = on_schedule(
         1,
         Defect::Queues,

@@ -107,8 +107,12 @@ fn data_outlives_nodes_that_are_killed_all_at_once() {
     let mut cluster = Standing::start(&mut violet(NODES + 1, &["--data"]));
     let mut writer = client();
     (0..200_u32).for_each(|number| writer.put(&number.to_le_bytes(), b"value", 0).expect("stored"));
-    // What is acknowledged is on the disks after 10 ms, and on a busy machine a little later.
-    std::thread::sleep(Duration::from_millis(150));
+    for node in port..=port + NODES {
+        fixture::wait_until("the log to be fsynced", || {
+            let stats = writer.stats((Ipv4Addr::LOCALHOST, node).into());
+            stats.is_ok_and(|stats| stats.contains("\"unsafe_bytes\":0"))
+        });
+    }
     for process in processes(directory.path()) {
         kill_process(process, Signal::KILL).expect("it runs");
     }
@@ -161,11 +165,14 @@ fn a_cluster_runs_although_nobody_can_take_what_it_says() {
 #[test]
 fn a_port_that_the_system_lends_to_clients_is_named() {
     let directory = tempfile::tempdir().expect("a directory");
-    let port = UdpSocket::bind("127.0.0.1:0").and_then(|lent| lent.local_addr()).expect("a socket").port();
-    let mut violet = Command::new(env!("CARGO_BIN_EXE_violet"));
-    violet.args(["cluster", "--nodes", "1", "--port", &port.to_string(), "--dir"]).arg(directory.path());
-    let output = violet.args(["--", "true"]).output().expect("the binary runs");
-    let errors = String::from_utf8(output.stderr).expect("text");
+    // Such a port cannot be reserved: another process may have it for TCP, or be given it before the node starts.
+    let (mut port, mut errors) = (0, String::new());
+    fixture::wait_until("a port that stays free", || {
+        port = UdpSocket::bind("127.0.0.1:0").and_then(|lent| lent.local_addr()).expect("a socket").port();
+        let output = fixture::cluster(1, port, directory.path()).args(["--", "true"]).output();
+        errors = String::from_utf8(output.expect("the binary runs").stderr).expect("text");
+        !errors.contains("in use")
+    });
     assert!(errors.starts_with(&format!("violet: port {port} is in the ephemeral port range")), "{errors}");
 }
 

@@ -1,5 +1,6 @@
 //! Black-box tests of the `violet` binary. Some also run `violet-client`, which `cargo test --workspace` builds.
 
+mod acceptance;
 mod access;
 mod alerts;
 mod command_line;
@@ -19,7 +20,6 @@ mod local_cluster;
 mod memcached;
 mod packaging;
 mod page;
-mod profile;
 mod purposes;
 mod reports;
 mod suspended;

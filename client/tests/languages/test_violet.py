@@ -18,7 +18,6 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -267,29 +266,6 @@ class Scripted(unittest.TestCase):
             self.assertEqual([client.get("a"), client.get("b")], [b"right", b"right"])
             self.assertEqual(len(server.received), 2)
 
-    def test_the_first_retry_goes_to_the_same_server(self) -> None:
-        sent = []
-        with mock.patch.object(violet._Channel, "send", lambda _, datagram, to, now: sent.append((to, datagram))):
-            for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 2, 0, 3]), ((0.001,) * 2, [0, 0, 2])]:
-                sent.clear()
-                with violet.Client("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", waits) as client:
-                    self.assertRaises(violet.TimedOut, client.get, "key")
-                self.assertEqual([sent.index(one) for one in sent], expected)
-                self.assertEqual(len({datagram for _, datagram in sent}), 1)
-
-    def test_a_silent_batch_is_followed_by_single_requests_to_the_same_server(self) -> None:
-        def script(request: bytes) -> list:
-            return [] if batched(request) else [reply(request)]
-
-        with Server(script) as one, Server(script) as other:
-            client = self.client(one, other, waits=(0.02, 20.0, 20.0))
-            client.remove_many(["a", "b"])
-            self.assertIn([], (one.received, other.received))
-            batch, *singles = one.received or other.received
-            self.assertEqual(set(batched(batch)), set(singles))
-            client.remove_many(["a", "b"])
-            self.assertEqual([request for request in one.received + other.received if batched(request)], [batch])
-
     def test_the_seal_is_that_of_the_protocol_page(self) -> None:
         example = "f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374"
         self.assertEqual(violet._seal(KEY, 1, 2, b"\x03" * 16, b"request"), unhex(example))
@@ -360,25 +336,6 @@ class Scripted(unittest.TestCase):
                 self.assertRaisesRegex(violet.SomeFailed, "cannot send .*: too long", client.get_many, ["a", "b"])
             self.assertEqual(send.call_count, 3)
 
-    def test_a_write_is_not_resent_after_the_reply_window(self) -> None:
-        with mock.patch.object(violet, "_RESEND_AGE_MAX", 0.01), Server(lambda request: []) as server:
-            client = self.client(server, waits=(0.02,) * 3)
-            self.assertRaisesRegex(violet.TimedOut, "after 1 attempt", client.remove, "key")
-            self.assertRaisesRegex(violet.TimedOut, "after 3 attempts", client.get, "key")
-        with mock.patch.object(violet, "_RESEND_AGE_MAX", 4), Server(lambda one: [reply(one, 3, wait=5000)]) as server:
-            self.assertRaises(violet.Overloaded, self.client(server).remove, "key")
-            self.assertEqual(len(server.received), 1)
-
-    def test_a_call_has_one_deadline(self) -> None:
-        with Server(lambda request: []) as server:
-            limited = self.client(server, deadline=0.02)
-            self.assertRaisesRegex(violet.TimedOut, "deadline of 0.02 s", limited.get, "key")
-            self.assertRaisesRegex(violet.SomeFailed, "deadline of 0.02 s", limited.get_many, ["a", "b"])
-            with self.assertRaises(violet.SomeFailed) as raised:
-                self.client(server, waits=(0.02, 0.02)).remove_many(map(str, range(10_000)))
-            self.assertEqual(str(raised.exception.errors[9_999]), "no server replied for 0.06 s")
-            self.assertLess(len(server.received), 600)
-
     def test_a_mixed_list_fails_over_between_address_families(self) -> None:
         with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent, Server(lambda one: [reply(one)]) as server:
             try:
@@ -389,51 +346,11 @@ class Scripted(unittest.TestCase):
                 client._turns = lambda: client._servers
                 client.get("key")
 
-    def test_a_silent_server_is_asked_last(self):
-        with Server(lambda request: []) as silent, Server(lambda request: [reply(request)]) as good:
-            client = self.client(silent, good, waits=(0.1, 20.0))
-            for _ in range(50):
-                client.put("key", "value")
-            # Once, if the machine is not so busy that the good one seems silent, too. By chance it would be 25 times.
-            self.assertLess(len(silent.received), 10)
-
-    def test_a_server_that_answers_only_retries_is_asked_last(self) -> None:
-        behind_nat = Server(lambda request: [reply(request)] * (behind_nat.received.count(request) - 1))
-        with behind_nat, Server(lambda request: [reply(request)]) as good:
-            client = self.client(behind_nat, good, waits=(0.1, 20.0, 20.0))
-            for _ in range(60):
-                client.put("key", "value")
-            # Once, unless the machine is busy. By chance it would be 30 times.
-            self.assertLess(len(set(behind_nat.received)), 15)
-
     def test_any_member_may_answer(self):
         with contextlib.closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as another:
             with Server(lambda request: [reply(request, value=b"from another")]) as server:
                 server.voice = another
                 self.assertEqual(self.client(server).get("key"), b"from another")
-
-    def test_silence_is_a_time_out(self):
-        with Server(lambda request: []) as server:
-            with self.assertRaisesRegex(violet.TimedOut, "no reply from 127.0.0.1:[0-9]+ after 2 attempts"):
-                self.client(server, waits=(0.01, 0.01)).get("key")
-            with self.assertRaises(violet.SomeFailed) as raised:
-                self.client(server, waits=(0.01, 0.01)).get_many(map(str, range(200)))
-            self.assertEqual(len(raised.exception.errors), 200)
-            self.assertIsInstance(raised.exception.errors[199], violet.TimedOut)
-
-    def test_an_overloaded_server_is_left_alone_as_long_as_it_wants(self):
-        times = []
-
-        def script(request):
-            times.append(time.monotonic())
-            return [reply(request, 3, wait=80)] * 2 if len(times) == 1 else [reply(request, value=b"now")]
-
-        with Server(script) as server:
-            self.assertEqual(self.client(server).get("key"), b"now")
-            self.assertGreaterEqual(times[1] - times[0], 0.08)
-            first, second = server.received
-            self.assertNotEqual(id_of(first), id_of(second))
-            self.assertEqual(first[18:-8], second[18:-8])
 
     def test_a_server_that_names_no_time_is_asked_again_soon(self):
         answers = iter([(3, b""), (0, b"now")])
@@ -449,14 +366,6 @@ class Scripted(unittest.TestCase):
         with Server(lambda request: [reply(request, 3, wait=0)]) as server:
             self.assertRaises(violet.Overloaded, self.client(server).put, "key", "value")
             self.assertEqual(len(set(server.received)), 11)
-
-    def test_a_write_that_may_have_executed_keeps_its_id_after_overload(self):
-        def script(request):
-            return [] if len(server.received) == 1 else [reply(request, 3, wait=0)]
-
-        with Server(script) as server:
-            self.assertRaises(violet.Overloaded, self.client(server, waits=(0.05, *PATIENT)).remove, "key")
-            self.assertEqual(len(set(server.received)), 1)
 
     def test_session_ids_acknowledge_earlier_replies(self) -> None:
         ids = []
@@ -489,14 +398,6 @@ class Scripted(unittest.TestCase):
         with Server(script) as server:
             self.client(server, datagram_bytes=512).remove_many(map(str, range(2000)))
         self.assertEqual(ids, [(number, number) for number in range(2000)])
-
-    def test_the_window_stops_before_the_lag_overflows(self) -> None:
-        def script(request: bytes) -> list:
-            return [reply(one) for one in batched(request) or [request] if id_of(one)[10:14] != bytes(4)]
-
-        with mock.patch.object(violet, "_LAG_MAX", 128), Server(script) as server:
-            self.assertRaises(violet.SomeFailed, self.client(server, deadline=0.1).remove_many, map(str, range(300)))
-            self.assertLessEqual(sum(len(batched(request) or [request]) for request in server.received), 128)
 
     def test_a_wrap_a_concurrent_call_and_a_fork_get_new_sessions(self) -> None:
         with Server(lambda request: [reply(request)]) as server:

@@ -412,9 +412,10 @@ mod tests {
         let (admin, _) = start();
         let profiles = &admin.shared.routes.get().expect("there is a node").profiles;
         let first = std::thread::scope(|scope| {
-            let first = scope.spawn(|| get(&admin, "/profile?seconds=60&format=folded"));
-            while !profiles.is_running() {
-                std::thread::yield_now();
+            // Other formats need the symbolizer, whose priority is so low that other tests would starve it.
+            let first = scope.spawn(|| get(&admin, "/profile?seconds=60&format=raw"));
+            while !profiles.is_running() && !first.is_finished() {
+                std::thread::sleep(Duration::from_millis(1));
             }
             assert_eq!(get(&admin, "/profile?seconds=1").0, "HTTP/1.1 409 Conflict");
             profiles.cut_short();

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::{said, testclient};
+use crate::{ports, said, testclient};
 
 fn ends_with(arguments: &str, code: i32, expected: &str) {
     let output = testclient(arguments);
@@ -28,7 +28,8 @@ fn wrong_usage_is_told_apart_from_broken_claims() {
 #[test]
 fn nodes_that_do_not_start_decide_nothing() {
     let dir = std::env::temp_dir().join(format!("violet-endure-{}", std::process::id()));
-    let line = format!("endure suspend --violet /bin/false --nodes 3 --port 28410 --dir {}", dir.display());
+    let port = ports::free(3);
+    let line = format!("endure suspend --violet /bin/false --nodes 3 --port {port} --dir {}", dir.display());
     ends_with(&line, 1, "exited unexpectedly");
     ends_with(&line, 1, "UNDECIDED");
     std::fs::remove_dir_all(dir).unwrap();
@@ -39,7 +40,8 @@ fn many_keys_names_a_missing_prerequisite() {
     let dir = std::env::temp_dir().join(format!("violet-many-keys-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::write(dir.join("violet"), "").unwrap();
-    let line = format!("endure many-keys --violet {0}/violet --port 28430 --dir {0}", dir.display());
+    let port = ports::free(20);
+    let line = format!("endure many-keys --violet {0}/violet --port {port} --dir {0}", dir.display());
     ends_with(&format!("{line} --keys 9"), 1, "needs at least 10 keys");
     ends_with(&format!("{line} --keys 1000000000000"), 1, "lower --keys");
     ends_with(&format!("{line} --keys 10"), 1, "violet-client; 'make build' builds it");
@@ -49,7 +51,8 @@ fn many_keys_names_a_missing_prerequisite() {
 #[test]
 fn without_a_c_compiler_clocks_are_left_alone_and_it_says_so() {
     let dir = std::env::temp_dir().join(format!("violet-machines-{}", std::process::id()));
-    let line = "endure machine-stops --violet /bin/false --nodes 3 --port 28420 --allow-skip --dir";
+    let port = ports::free(3);
+    let line = format!("endure machine-stops --violet /bin/false --nodes 3 --port {port} --allow-skip --dir");
     let mut command = Command::new(env!("CARGO_BIN_EXE_violet-testclient"));
     let output = command.args(line.split(' ')).arg(&dir).env("PATH", "/no/programs").output().unwrap();
     let said = said(&output);

@@ -208,7 +208,11 @@ fn interrupted_load_writes_its_result(signals: &[&str]) {
         assert_ne!(lines.read_line(&mut line).unwrap(), 0);
     }
     for signal in signals {
-        let kill = Command::new("kill").args([signal, &*child.id().to_string()]).status().unwrap();
+        let kill = Command::new("bash")
+            .args(["-c", r#"kill "$@""#, "kill"])
+            .args([signal, &*child.id().to_string()])
+            .status()
+            .unwrap();
         assert!(kill.success());
     }
     let mut rest = String::new();

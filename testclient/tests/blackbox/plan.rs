@@ -268,7 +268,11 @@ pub fn await_line(child: &mut Child, text: &str) -> String {
 }
 
 fn signal(child: &Child, name: &str) {
-    let sent = Command::new("kill").args([name, &child.id().to_string()]).status().unwrap();
+    let sent = Command::new("bash")
+        .args(["-c", r#"kill "$@""#, "kill"])
+        .args([name, &child.id().to_string()])
+        .status()
+        .unwrap();
     assert!(sent.success());
 }
 
@@ -364,7 +368,7 @@ fn agents_share_a_plan_and_a_lost_one_is_named() {
     );
     let mut run = start(&line);
     await_line(&mut run, "step 3 of 7");
-    std::thread::sleep(Duration::from_millis(600));
+    cluster.await_load();
     two.0.kill().unwrap();
     signal(&run, "-INT");
     let output = await_output(run);
@@ -500,7 +504,7 @@ fn a_second_run_that_empties_the_servers_is_named() {
     let cluster = Reference::start(2, Defect::None);
     let mut disturbed = start(&format!("run {long} --servers {} --seed 7", cluster.list()));
     await_line(&mut disturbed, "step 1 of 1");
-    std::thread::sleep(Duration::from_secs(1));
+    cluster.await_load();
     testclient(&format!("run {short} --servers {} --seed 7", cluster.list()));
     let output = await_output(disturbed);
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));

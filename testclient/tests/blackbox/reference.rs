@@ -4,6 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
@@ -139,6 +140,7 @@ struct Shared {
     stores: [Mutex<Store>; 2],
     live: Mutex<HashSet<usize>>,
     ended: Mutex<bool>,
+    gets: AtomicUsize,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -158,6 +160,7 @@ impl Reference {
             stores: Default::default(),
             live: Mutex::new((0..nodes).collect()),
             ended: Mutex::new(false),
+            gets: AtomicUsize::new(0),
         });
         let servers = (0..nodes)
             .map(|index| {
@@ -185,6 +188,16 @@ impl Reference {
     /// How many keys it holds.
     pub fn keys(&self) -> usize {
         locked(&self.shared.stores[0]).values.len()
+    }
+
+    /// Waits for a hundred more GETs, which only a running load sends.
+    pub fn await_load(&self) {
+        let gets = || self.shared.gets.load(Ordering::Relaxed);
+        let (before, started) = (gets(), Instant::now());
+        while gets() < before + 100 {
+            assert!(started.elapsed() < Duration::from_secs(60), "no load arrives");
+            thread::sleep(Duration::from_millis(5));
+        }
     }
 
     /// The server list as `--servers` takes it.
@@ -254,6 +267,9 @@ impl Node {
                 mend_checksum(datagram);
             }
             let request = decode_request(datagram, Accept::Auto).ok();
+            if request.is_some_and(|request| matches!(request.operation, Operation::Get { .. })) {
+                self.shared.gets.fetch_add(1, Ordering::Relaxed);
+            }
             let (format, command) =
                 request.map(|request| (request.format, request.operation.command())).unzip();
             match self.shared.defect {

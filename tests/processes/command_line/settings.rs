@@ -153,7 +153,11 @@ fn a_node_exits_when_its_terminal_hangs_up_needs_script() {
     drop(terminal);
     // The log ends when the node exits.
     if lines.any(|line| line.contains("settings reloaded")) {
-        Command::new("kill").args(["-9", pid]).status().expect("kill is installed");
+        Command::new("bash")
+            .args(["-c", r#"kill "$@""#, "kill"])
+            .args(["-9", pid])
+            .status()
+            .expect("bash is installed");
         panic!("the hangup was taken for a reload");
     }
 }

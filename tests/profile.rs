@@ -1,6 +1,9 @@
 //! A profile shows what a node does, wherever its binary is, and leaves the node as it was.
 
-use crate::fixture::{Process, ports, refusal_of, violet};
+mod exclusive;
+mod fixture;
+
+use fixture::{Process, ports, refusal_of, violet};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream, UdpSocket};
@@ -87,6 +90,7 @@ impl Node {
 
 #[test]
 fn a_node_names_its_frames_without_loading_symbols() {
+    let _alone = exclusive::lock();
     let node = Node::start();
     let pid = node.process.child.id();
     let before = process::peak_rss_bytes(pid).expect("it runs");
@@ -101,6 +105,7 @@ fn a_node_names_its_frames_without_loading_symbols() {
 
 #[test]
 fn the_command_renders_a_raw_profile_with_the_same_build_only() {
+    let _alone = exclusive::lock();
     let node = Node::start();
     node.under_load(|| node.run(node.command("--node NODE --seconds 2 --hz 999 --system --format raw")));
     let (svg, _) = node.run(node.command("--input flamegraph.raw"));
@@ -118,6 +123,7 @@ fn the_command_renders_a_raw_profile_with_the_same_build_only() {
 
 #[test]
 fn a_caller_of_another_build_lets_the_node_resolve_the_symbols() {
+    let _alone = exclusive::lock();
     let node = Node::start();
     let id = build_id(Path::new(BINARY)).expect("a build ID");
     let id: Vec<u8> =
@@ -140,6 +146,7 @@ fn a_caller_of_another_build_lets_the_node_resolve_the_symbols() {
 
 #[test]
 fn too_few_samples_give_a_warning_everywhere() {
+    let _alone = exclusive::lock();
     const WARNING: &str = "Too few samples: ";
     let node = Node::start();
     for format in ["svg", "folded", "raw"] {
@@ -149,4 +156,19 @@ fn too_few_samples_give_a_warning_everywhere() {
     }
     let (svg, stderr) = node.run(node.command("--node NODE --seconds 1 --hz 1"));
     assert!(svg.contains(WARNING) && stderr.starts_with(&format!("violet: warning: {WARNING}")), "{stderr}");
+}
+
+/// The nodes' admin ports lie 500 above their UDP ports.
+const FLAME_PORTS: u16 = 520;
+
+#[test]
+fn the_hot_path_opens_no_socket_and_neither_formats_nor_allocates() {
+    let _alone = exclusive::lock();
+    fixture::pass_testclient("flame check --seconds 4", FLAME_PORTS);
+}
+
+#[test]
+fn a_fault_planted_on_the_hot_path_is_found() {
+    let _alone = exclusive::lock();
+    fixture::pass_testclient("flame check --seconds 4 --planted", FLAME_PORTS);
 }
