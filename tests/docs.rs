@@ -105,8 +105,8 @@ pages! {
     examples_in_security_needs_curl: "docs/security.md",
     #[ignore = "needs curl"]
     examples_in_monitoring_needs_curl: "docs/monitoring.md",
-    #[ignore = "needs curl"]
-    examples_in_tls_needs_curl: "docs/tls.md",
+    #[ignore = "needs curl and openssl"]
+    examples_in_tls_needs_curl_needs_openssl: "docs/tls.md",
     examples_in_clients: "docs/clients.md",
     examples_in_command_line: "docs/clients/command-line.md",
     examples_in_applications: "docs/applications.md",

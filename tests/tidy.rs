@@ -399,8 +399,9 @@ fn no_program_asks_clap_whether_an_argument_is_defined() {
 /// `make test` selects ignored tests by the end of their names.
 #[test]
 fn ignored_tests_are_named_after_what_they_need() {
-    let tools =
-        include_str!("../Makefile").lines().filter_map(|line| line.split_once("|| echo ")?.1.split_once(';'));
+    let tools = include_str!("runner/tools.py")
+        .lines()
+        .filter_map(|line| line.strip_prefix("    \"")?.split_once("\": "));
     let endings: Vec<String> =
         tools.map(|(tool, _)| format!("_needs_{tool}")).chain(["_long_run".into()]).collect();
     for folder in ["src", "tests", "client", "testclient", "planetlab"] {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 #[test]
 fn every_scenario_plays_as_written() {
-    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/sim/scenarios");
     let mut files: Vec<PathBuf> = std::fs::read_dir(directory)
         .expect("the directory is there")
         .map(|entry| entry.expect("it can be read").path())
@@ -13,7 +13,7 @@ fn every_scenario_plays_as_written() {
     let wanted = std::env::var("VIOLET_SCENARIO").unwrap_or_default();
     files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&wanted)));
     files.sort();
-    assert!(!files.is_empty());
+    assert!(!files.is_empty(), "no scenario begins with {wanted:?}");
     let files = std::sync::Mutex::new(files);
     let next = || files.lock().expect("nothing panics under the lock").pop();
     let play_all = || {

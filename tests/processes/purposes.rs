@@ -125,7 +125,7 @@ fn the_programs_have_the_version_of_the_workspace() {
         .args(["rev-parse", "--short=8", "HEAD"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output();
-    let has_commit = git.is_ok_and(|output| output.status.success());
+    let has_commit = !cfg!(debug_assertions) && git.is_ok_and(|output| output.status.success());
     for name in ["violet", "violet-client"] {
         let program = Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name(name);
         let text = stdout_of(Command::new(program).arg("--version"));

@@ -7,13 +7,16 @@ pub use git_version::git_version;
 /// The release, as the workspace's manifest has it.
 pub const VERSION: &str = "0.2.0";
 
-/// The text of `--version`: the release, and the commit if the source is a Git checkout.
+/// The text of `--version`: the release, and the commit in a release build of a Git checkout.
 ///
-/// Use it only in a binary crate, because a new commit recompiles the crate in which it expands.
+/// Use it only in a binary crate, because a new commit recompiles the crate that names the commit.
 #[cfg(feature = "cli")]
 #[macro_export]
 macro_rules! version_with_commit {
     () => {{
+        #[cfg(debug_assertions)]
+        let commit = "";
+        #[cfg(not(debug_assertions))]
         let commit =
             $crate::release::git_version!(args = ["--always", "--abbrev=8", "--exclude=*"], fallback = "");
         $crate::release::with_commit(commit)

@@ -138,7 +138,7 @@ fn names_are_unique_and_documented() {
 const REFERENCE_INTRO: &str = "\
 # Settings
 
-<!-- Generated from src/base/config.rs. To update: UPDATE_EXPECT=1 cargo test -p violet-base --lib reference_is_current -->
+<!-- Generated from src/base/config.rs. To update: UPDATE_EXPECT=1 cargo test --lib reference_is_current -->
 
 `violet serve` takes each setting from the first of these sources that has it:
 

@@ -614,7 +614,7 @@ mod tests {
     const REFERENCE_INTRO: &str = "\
 # Metrics
 
-<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test -p violet-server --lib reference_is_current -->
+<!-- Generated from a node's /metrics. To update: UPDATE_EXPECT=1 cargo test --lib reference_is_current -->
 
 The admin server exposes these metrics at `/metrics` in the Prometheus text format. Disk gauges require a data
 directory, and `violet_strict_*` gauges require `consistency=strict`. See [Monitoring](../monitoring.md) for scraping, alerts and the dashboard.
