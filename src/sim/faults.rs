@@ -226,7 +226,8 @@ fn change(world: &mut World, rng: &mut Rng, tally: &mut Tally) -> Vec<(Duration,
     let shortly = |rng: &mut Rng| rng.time(Duration::from_millis(1), Duration::from_millis(2_500));
     let roll = rng.below(100);
     let staying: Vec<usize> = (0..world.hosts.len()).filter(|node| is_staying(&world.hosts[*node])).collect();
-    let may_go = LIVING_MIN <= staying.len();
+    // A master and its backup nodes must remain.
+    let may_go = LIVING_MIN.max(world.hosts[0].config().backups + 2) <= staying.len();
     let (joiner, via, other) = (pick(rng, &down), pick(rng, &staying), pick(rng, &up));
     let mut after = Vec::new();
     match (joiner, via, other) {

@@ -101,7 +101,8 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
         compares_per_tick: tiny(4, usual.compares_per_tick),
         hints_per_tick: tiny(1, usual.hints_per_tick),
         claims_waiting: tiny(4, usual.claims_waiting),
-        discards_per_tick: tiny(1, usual.discards_per_tick),
+        // A prune examines every record once for each voucher, which must fit the deadlines of the checks.
+        discards_per_tick: tiny(16, usual.discards_per_tick),
         drops_per_tick: tiny(4, usual.drops_per_tick),
         ..usual
     }

@@ -125,7 +125,13 @@ impl Stage {
         let mut since = self.world.now;
         let (deadline, has_met) = (since + REST_WITHIN, |host: &Host| group.len() < host.alive().len());
         while self.world.now < deadline && !group.iter().any(|node| has_met(&self.world.hosts[*node])) {
-            since = self.world.now;
+            // Clients route requests to a spare as soon as a member lists it, which can be before it lists that member.
+            let hosts = &self.world.hosts;
+            let lists_a_spare =
+                |host: &Host| group.iter().any(|node| host.alive().contains(&hosts[*node].address));
+            if !hosts.iter().any(|host| !host.is_foreign && lists_a_spare(host)) {
+                since = self.world.now;
+            }
             self.world.run_for(Duration::from_millis(5));
         }
         self.world.run_for(NOTICED_WITHIN);

@@ -58,12 +58,15 @@ impl KeyChecker<'_> {
         // No node has it in memory if it was replaced, flushed or moved to disk before its reply.
         let known = &self.key.calls[write].holders;
         let holders = || if known.is_empty() { &written.after.replicas } else { known }.iter();
-        if holders().all(|node| self.exemptions.may_have_lost(*node, between)) {
+        let (replicas, has_lost) =
+            (&written.after.replicas, |node: &usize| self.exemptions.may_have_lost(*node, between));
+        // A fallback replica drops its copy after hinted handoff, so that copy shares the fate of the replicas.
+        let is_lost =
+            |node: &usize| has_lost(node) || (!replicas.contains(node) && replicas.iter().all(has_lost));
+        if holders().all(is_lost) {
             return Some(Exemption::CopiesLost);
         }
-        if holders().all(|node| {
-            self.exemptions.is_out(*node, round.window) || self.exemptions.may_have_lost(*node, between)
-        }) {
+        if holders().all(|node| self.exemptions.is_out(*node, round.window) || is_lost(node)) {
             return Some(Exemption::CopiesUnavailable);
         }
         self.exemption_of(self.key.calls[read].round).filter(|it| *it != Exemption::TwoCoordinators)
