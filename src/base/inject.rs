@@ -218,6 +218,14 @@ pub struct Bugs {
     pub survivors_had_all: bool,
     /// A member discards its data in favour of peers that stopped before it did.
     pub newer_directory_is_discarded: bool,
+    /// A coordinator updates a sibling set without a completion check.
+    pub sibling_writes_are_not_checked: bool,
+    /// A node that started without a member still waits for its history after `forget`.
+    pub forgotten_members_stay_unchecked: bool,
+    /// A snapshot takes the writes of a network partition for deleted once the GC horizon has passed them.
+    pub snapshots_ignore_absences: bool,
+    /// A recovery ignores the segments on a running node that is no active member.
+    pub only_active_backups_are_read: bool,
     /// The first member to restart serves its data without waiting.
     pub startup_barrier_is_skipped: bool,
     /// New members join while all their peers wait for members with newer data.

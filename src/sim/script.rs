@@ -12,6 +12,7 @@ mod identity;
 mod items;
 mod requests;
 mod scan;
+mod siblings;
 mod strict;
 mod tell;
 
@@ -112,12 +113,15 @@ impl Script {
     ///                                      'segment-bytes=256': with 'backups', short segments
     ///                                      'release=old': an earlier release founds it
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
+    ///                                      'discards-per-tick=1': outdated records are pruned slowly
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
     ///                                      open lists those that have no reply yet
     /// mc NODE LINE; LINE …                 memcached commands; '@k' is the key k, and 'x*SIZE' a data block;
     ///                                      mc-send does not wait, and mc-await waits for all of those
     /// incr k id=N via NODE                 one increment datagram; the same ID retries it; send-incr does not wait
+    /// siblings k[=v] via NODE              lists the siblings of a key, or adds one
+    /// snapshots TIME                       takes snapshots for so long, and names an earlier write that one lacks
     /// batch k=v k … via NODE               PUTs and GETs in one datagram; only 'batch' and 'mc' know these values
     /// sets COUNT [prefix=P] [length=N] [size=N] [partitions=N] via NODE    items, in the first N partitions
     /// scan [prefix=P] [pages=N] via NODES  how many of those it lists; after 'pages', the next 'scan' continues
@@ -197,6 +201,8 @@ impl Script {
             "mc" | "mc-send" => self.memcached(rest, command == "mc"),
             "mc-await" => self.await_memcached(usize::MAX),
             "incr" | "send-incr" => self.increment(rest, command == "incr"),
+            "siblings" => self.siblings(rest),
+            "snapshots" => self.take_snapshots(rest),
             "batch" => self.batch(rest),
             "sets" => self.set_names(rest),
             "scan" => self.scan(rest),
@@ -302,6 +308,11 @@ impl Script {
                     limits.drops_per_tick = value.parse().map_err(|_| "expected drops-per-tick=COUNT")?;
                     continue;
                 }
+                "discards-per-tick" => {
+                    limits.discards_per_tick =
+                        value.parse().map_err(|_| "expected discards-per-tick=COUNT")?;
+                    continue;
+                }
                 "loss" | "delay" | "jitter" => {
                     links.apply(&Settings::parse_change(word)?);
                     continue;
@@ -399,6 +410,15 @@ impl Script {
             world.run_for(Duration::from_millis(50));
         }
         Ok(convergence::restless(world))
+    }
+
+    fn take_snapshots(&mut self, time: &str) -> Output {
+        let (time, world) = (time_of(time)?, self.world()?);
+        world.take_snapshots(world.now + time);
+        world.run_for(time);
+        let found = std::mem::take(&mut world.snapshots);
+        let fault = found.violations.first().and_then(|violation| violation.story.lines().next());
+        Ok(vec![fault.unwrap_or(if found.checked == 0 { "none completed" } else { "complete" }).into()])
     }
 
     fn disturb(&mut self, command: &str, rest: &str) -> Output {

@@ -404,6 +404,30 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
 }
 
 #[test]
+fn bugs_that_random_seeds_found_change_their_scenarios() {
+    let none = Bugs::default();
+    let scenarios = [
+        (
+            Bugs { sibling_writes_are_not_checked: true, ..none },
+            include_str!("scenarios/siblings_after_vm_pause.txt"),
+        ),
+        (
+            Bugs { forgotten_members_stay_unchecked: true, ..none },
+            include_str!("scenarios/forget_unchecked.txt"),
+        ),
+        (
+            Bugs { snapshots_ignore_absences: true, ..none },
+            include_str!("scenarios/snapshot_after_partition.txt"),
+        ),
+        (
+            Bugs { only_active_backups_are_read: true, ..none },
+            include_str!("scenarios/backups_read_only_start.txt"),
+        ),
+    ];
+    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
+}
+
+#[test]
 fn whoever_does_not_fit_gets_in_with_a_bug() {
     let none = Bugs::default();
     let bug = Bugs { settings_are_not_compared: true, ..none };

@@ -129,6 +129,11 @@ impl Node {
         if self.comes_back_within() < turn.now.since(self.states.started_at()) {
             check.unchecked.clear();
         }
+        if !check.unchecked.is_empty() && !inject!(self.replica, forgotten_members_stay_unchecked) {
+            for name in self.persisted.lock().forgotten() {
+                check.unchecked.remove(&name.id);
+            }
+        }
         let (mut to_ask, mut has_news) = (Vec::new(), false);
         let DirectoryCheck { unchecked, histories, .. } = &mut *check;
         unchecked.retain(|id| {

@@ -87,19 +87,13 @@ impl Node {
     fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {
         let view = self.view.load();
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        let (partitions, swept_until) = (0..view.partitions(), self.horizon.highest());
+        let partitions = 0..view.partitions();
         let (complete, purged_until) = match self.strict() {
             // Copies without tombstones cannot be merged, so a client that does not check the chains must use only one.
             Some(strict) => {
                 (partitions.map(|it| strict.is_likely_tail(it)).collect(), PinStatus::NO_TOMBSTONES)
             }
-            None => (
-                partitions.map(|it| self.is_complete(it)).collect(),
-                // The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
-                swept_until
-                    .max(self.purged_until().min(self.apart_since().as_nanos()))
-                    .max(self.replica.wiped_at()),
-            ),
+            None => (partitions.map(|it| self.is_complete(it)).collect(), self.trusted_from()),
         };
         PinStatus {
             layout: view.layout(),
@@ -108,6 +102,14 @@ impl Node {
             pinned: pinned.map(PinnedLog::range),
             complete,
         }
+    }
+
+    /// The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
+    fn trusted_from(&self) -> u64 {
+        let collected_until = self.horizon.highest().max(self.purged_until());
+        let is_ignored = inject!(self.replica, snapshots_ignore_absences);
+        let apart_since = if is_ignored { Instant::FAR } else { self.apart_since() };
+        collected_until.min(apart_since.as_nanos()).max(self.replica.wiped_at())
     }
 
     fn fetch(

@@ -6,7 +6,7 @@ use crate::time::Duration;
 use violet_client::wire::item::{self, Command, Reply, Verb};
 use violet_client::{Format, MessageId, RetryPolicy, Status, wire};
 
-/// How often `incr` sends its datagram before it gives up.
+/// How often a command sends its own datagram before it gives up.
 const TRANSMISSIONS: usize = 4;
 
 impl Script {
@@ -60,24 +60,9 @@ impl Script {
             ..Command::default()
         };
         command.encode(Format::Protobuf, MessageId([id; 16]), &mut datagram);
-        let client = self.add_client(ClientProfile {
-            format: Format::Protobuf,
-            needs_front_end: false,
-            policy: RetryPolicy::default(),
-        })?;
-        let world = self.world()?;
-        for _ in 0..if waits { TRANSMISSIONS } else { 1 } {
-            if world.clients[client].last_heard.is_some() {
-                break;
-            }
-            world.send_by_hand(client, 7_000, node, datagram.clone());
-            let deadline = world.now + if waits { REPEAT_WAIT } else { Duration::from_millis(2) };
-            while world.clients[client].last_heard.is_none() && world.now < deadline {
-                world.run_for(Duration::from_millis(1));
-            }
-        }
-        let heard = world.clients[client].last_heard.as_ref();
+        let heard = self.exchange(node, &datagram, waits)?;
         let said = match heard
+            .as_ref()
             .and_then(|bytes| wire::decode_response(Format::Protobuf, item::COMMAND, bytes).ok())
         {
             None => "no answer".into(),
@@ -88,6 +73,32 @@ impl Script {
                 .map_or("result lost".into(), |it| short(it.value.bytes)),
         };
         Ok(if waits { vec![said] } else { Vec::new() })
+    }
+
+    /// Sends a datagram from a new client, and returns the reply if it `waits`.
+    pub(super) fn exchange(
+        &mut self,
+        node: usize,
+        datagram: &[u8],
+        waits: bool,
+    ) -> Result<Option<Vec<u8>>, String> {
+        let client = self.add_client(ClientProfile {
+            format: Format::Protobuf,
+            needs_front_end: false,
+            policy: RetryPolicy::default(),
+        })?;
+        let world = self.world()?;
+        for _ in 0..if waits { TRANSMISSIONS } else { 1 } {
+            if world.clients[client].last_heard.is_some() {
+                break;
+            }
+            world.send_by_hand(client, 7_000, node, datagram.to_vec());
+            let deadline = world.now + if waits { REPEAT_WAIT } else { Duration::from_millis(2) };
+            while world.clients[client].last_heard.is_none() && world.now < deadline {
+                world.run_for(Duration::from_millis(1));
+            }
+        }
+        Ok(world.clients[client].last_heard.take())
     }
 
     /// One line for each run of nodes that say the same.

@@ -10,7 +10,8 @@
 //!   the node deaf.
 //! - After a VM was paused with its clocks, peer frames seem to arrive too early.
 //!
-//! Pending writes continue after the fence, since old versions lose anyway.
+//! Pending writes continue after the fence, since old versions lose anyway. Sibling sets merge instead, so their
+//! coordinator asks the other holders before each update.
 
 use super::{ReplicaStates, SyncReason};
 use crate::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 //! Completion records are replicated with each write. A coordinator may lack some if it restarted, paused, was
 //! partitioned or took over within the reply window, or if a request was delayed so long that its retry may have run
 //! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
-//! state none is sent.
+//! state only the update of a sibling set sends one.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -11,6 +11,7 @@
 //! dropped if a queried member does not answer.
 
 use super::Coordinator;
+use super::put::Start;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
@@ -22,6 +23,7 @@ use crate::requests::available::mutation::Mutation;
 use crate::requests::op::Op;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::progress::Progress;
+use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use violet_client::Status;
 use violet_client::wire::Format;
@@ -45,7 +47,26 @@ impl CompletionCheck {
     }
 }
 
+/// The other usable members that may have the completion record of a mutation.
+pub(super) fn members_to_query(turn: &Turn<'_>, mutation: &Mutation<'_>) -> Vec<u16> {
+    let mut others = turn.view.completion_holders(mutation.partition);
+    others.extend(mutation.holders.iter().map(|holder| holder.member));
+    others.compact_sort();
+    others.dedup();
+    others.retain(|member| *member != turn.view.me() && turn.is_usable(*member));
+    others
+}
+
 impl Coordinator {
+    /// Whether the update of a sibling set must wait for a check. A resumed VM handles its queued requests before anything
+    /// reveals the pause. A second execution of another write then loses by its old version, but sibling sets merge.
+    #[cold]
+    pub(super) fn must_check_siblings(&self, turn: &Turn<'_>, mutation: &Mutation<'_>, start: Start) -> bool {
+        start == Start::Unchecked
+            && !inject!(self.shared.replica, sibling_writes_are_not_checked)
+            && !members_to_query(turn, mutation).is_empty()
+    }
+
     /// Whether a request is so old, including transit, that others may have suspected this node and executed its retry.
     ///
     /// A forwarded request has a lower limit. A slow link also delays this node's replies, so its silence can predate
@@ -221,6 +242,12 @@ impl Coordinator {
         let token = self.writes.token();
         self.reply_cache.record_or_count(turn, check.request, Progress::Running);
         let mutation = Mutation { partition: op.partition, key: op.key, change, holders: holders.as_slice() };
-        self.run_write(turn, token, arrival, &mutation, resumed);
+        self.run_write(
+            turn,
+            token,
+            arrival,
+            &mutation,
+            if resumed { Start::Resumed } else { Start::Checked },
+        );
     }
 }

@@ -38,6 +38,8 @@ pub(super) enum Plan {
     RepeatRecord,
     /// Every replica has the existing record already.
     Nothing,
+    /// Store nothing before a [completion check](super::completion).
+    CheckFirst,
     /// There is no space.
     Refuse,
     /// The existing record may be rolled back, so the client must retry.

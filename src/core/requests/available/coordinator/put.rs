@@ -5,6 +5,7 @@
 //!
 //! Invariant: the frames are chosen after evaluation, by what was stored.
 
+use super::completion::members_to_query;
 use super::plan::Plan;
 use super::write_op::{Ack, Found, Kind, Phase, Route, WriteOp};
 use super::{Admitted, Coordinator, siblings};
@@ -22,13 +23,24 @@ use crate::requests::available::reply_cache::Cost;
 use crate::requests::op::{Change, Client, Op};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Committed;
+use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::store::{Update, Versioning};
 use crate::requests::shared::targets::TargetState;
-use crate::sorted::CompactSort;
 use crate::storage::ColdValue;
 use crate::time::Instant;
 use violet_client::{Format, Response, Status};
+
+/// What the coordinator knows about earlier executions of a mutation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    /// It has no record of one.
+    Unchecked,
+    /// Nor do the other holders.
+    Checked,
+    /// Another coordinator began it.
+    Resumed,
+}
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
@@ -58,17 +70,18 @@ impl Coordinator {
             return self.refuse_space(turn, partition, &arrival.op.client, arrival.request);
         }
         if may_be_known || room.is_some() {
-            let mut others = turn.view.completion_holders(partition);
-            others.extend(holders.iter().map(|holder| holder.member));
-            others.compact_sort();
-            others.dedup();
-            let usable = |member: &u16| turn.is_usable(*member);
-            others.retain(|member| *member != turn.view.me() && usable(member));
+            let others = members_to_query(turn, mutation);
             if !others.is_empty() {
                 return self.check_completion(turn, arrival, &others, room.filter(|_| has_room));
             }
         }
-        self.run_write(turn, token, arrival, mutation, resumed);
+        self.run_write(
+            turn,
+            token,
+            arrival,
+            mutation,
+            if resumed { Start::Resumed } else { Start::Unchecked },
+        );
     }
 
     /// The reason to shed a write, if there is one.
@@ -99,21 +112,22 @@ impl Coordinator {
         }
     }
 
-    /// Executes an admitted mutation, or finishes one that another coordinator began (`resumed`).
+    /// Executes an admitted mutation, or finishes one that another coordinator began.
     pub(super) fn run_write(
         &self,
         turn: &mut Turn<'_>,
         token: Token,
         arrival: &Arrival<'_>,
         mutation: &Mutation<'_>,
-        resumed: bool,
+        start: Start,
     ) {
-        turn.outbox.count(Metric::WritesCoordinated);
         let mut op = self.new_op(turn, arrival, mutation);
-        if resumed {
+        if start == Start::Resumed {
+            turn.outbox.count(Metric::WritesCoordinated);
             return self.resume_write(turn, token, op, arrival, mutation.holders);
         }
         if self.cannot_evaluate(turn, mutation) {
+            turn.outbox.count(Metric::WritesCoordinated);
             return self.drop_unexecuted(turn, op.request);
         }
         let Mutation { ref change, holders, .. } = *mutation;
@@ -122,6 +136,12 @@ impl Coordinator {
         let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
         let executed =
             self.shared.execute(turn.now, &update, &mut write, &mut scratch, |decision, mut held| {
+                if matches!(decision, Decision::UpdateSiblings)
+                    && self.must_check_siblings(turn, mutation, start)
+                {
+                    plan = Plan::CheckFirst;
+                    return None;
+                }
                 if let Some(tombstone) = held.take_if(|meta| may_be_stale && meta.removed) {
                     self.shared.clock.observe(tombstone.version.time);
                     op.replaced_tombstone = Some(tombstone.version);
@@ -129,6 +149,7 @@ impl Coordinator {
                 plan = self.plan(turn, holders, arrival.fast_path.as_ref(), decision, held, &mut op);
                 if let Plan::Store(versioning) = plan { Some(versioning) } else { None }
             });
+        turn.outbox.count_many(Metric::WritesCoordinated, u64::from(!matches!(plan, Plan::CheckFirst)));
         match executed {
             Executed::Stored => op.version = write.version,
             Executed::StoredSibling { dot, existed } => {
@@ -146,6 +167,9 @@ impl Coordinator {
         }
         match plan {
             Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
+            Plan::CheckFirst => {
+                return self.check_completion(turn, arrival, &members_to_query(turn, mutation), None);
+            }
             Plan::Drop => return self.drop_unexecuted(turn, op.request),
             Plan::RepeatRecord => {
                 return self

@@ -29,7 +29,7 @@ use crate::backup::scatter::Candidate;
 use crate::backup::split::Cache;
 use crate::backup::store::Store;
 use crate::backup::{Backup, Buffers, LogId};
-use crate::cluster::{ClusterView, Turn};
+use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::config::{Config, Durability};
 use crate::ids::MemberId;
 use crate::log::Log;
@@ -92,8 +92,16 @@ enum Purpose {
 /// The bulk requests in flight: at most one per member, because each has one connection.
 #[derive(Debug, Default)]
 struct Asks {
-    open: VecMap<Id, (u64, Purpose)>,
+    open: VecMap<Id, Ask>,
     tickets: u64,
+}
+
+#[derive(Debug)]
+struct Ask {
+    ticket: u64,
+    purpose: Purpose,
+    /// It went to an active member, so it fails when that member is deactivated.
+    was_active: bool,
 }
 
 /// A decoded response and the bytes after it; `None` if the request has failed.
@@ -102,6 +110,11 @@ type Answer<'a> = Option<(Response, &'a [u8])>;
 impl Asks {
     fn is_free(&self, member: Id) -> bool {
         self.open.len() < ASKS_MAX && !self.open.contains_key(&member)
+    }
+
+    /// Records that the request just sent to this node does not depend on its being active.
+    fn note_inactive(&mut self, member: Id) {
+        self.open.entry(member).and_modify(|ask| ask.was_active = false);
     }
 
     /// Sends a request if the member is known and idle, and returns its ticket. Tickets increase.
@@ -115,7 +128,7 @@ impl Asks {
         let address =
             turn.view.member(turn.view.index_of(MemberId(member)).filter(|_| self.is_free(member))?).address;
         self.tickets += 1;
-        self.open.insert(member, (self.tickets | TICKET_BIT, purpose));
+        self.open.insert(member, Ask { ticket: self.tickets | TICKET_BIT, purpose, was_active: true });
         turn.outbox.ask_bulk(
             address,
             MemberId(member),
@@ -190,6 +203,15 @@ impl Strict {
         others.filter(|(id, _)| !super::withdrawal::has_withdrawn(view, **id)).map(candidate).collect()
     }
 
+    /// Whether a node's segments are within reach. One that starts on a read-only disk has them, but never becomes active.
+    fn can_read_from(&self, turn: &Turn<'_>, chains: &Chains, id: Id) -> bool {
+        let is_running = |index| turn.view.member(index).state == MemberState::Alive && turn.is_usable(index);
+        chains.is_active(id)
+            || (turn.view.index_of(MemberId(id)).is_some_and(is_running)
+                && !self.register.lock().detector.has_other_register(id, chains.register)
+                && !inject!(self, only_active_backups_are_read))
+    }
+
     /// Runs the controller's work, and returns whether more is due within milliseconds.
     pub(super) fn tick_backups(
         &self,
@@ -207,8 +229,16 @@ impl Strict {
             control.upkeep = self.begin_log(turn, cloud);
         }
         // A request to a member that has failed may take long to time out.
-        let failed: Vec<_> =
-            control.asks.open.iter().filter(|(id, _)| !chains.is_active(**id)).map(|(_, it)| it.0).collect();
+        let has_failed = |id: Id, ask: &Ask| {
+            !chains.is_active(id) && (ask.was_active || !self.can_read_from(turn, chains, id))
+        };
+        let failed: Vec<_> = control
+            .asks
+            .open
+            .iter()
+            .filter(|(id, ask)| has_failed(**id, ask))
+            .map(|(_, ask)| ask.ticket)
+            .collect();
         failed.into_iter().for_each(|ticket| self.take_answer(turn, cloud, control, ticket, None));
         let is_due = control.reviewed.0 != chains.epoch || REVIEW_EVERY <= turn.now.since(control.reviewed.1);
         if is_due {
@@ -259,7 +289,9 @@ impl Strict {
         ticket: u64,
         answer: Answer<'_>,
     ) {
-        let Some((from, (_, purpose))) = control.asks.open.extract_if(|_, it| it.0 == ticket).next() else {
+        let Some((from, Ask { purpose, .. })) =
+            control.asks.open.extract_if(|_, ask| ask.ticket == ticket).next()
+        else {
             return;
         };
         match purpose {

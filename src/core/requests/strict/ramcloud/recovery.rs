@@ -192,6 +192,9 @@ impl Strict {
     ) -> bool {
         let (members, mut has_news): (VecSet<LogId>, _) = (logs.live.keys().copied().collect(), false);
         let is_replaying = recovery.is_replaying();
+        let known = turn.view.members().iter().map(|member| member.id.0);
+        let inactive: VecSet<Id> =
+            known.filter(|id| !chains.is_active(*id) && self.can_read_from(turn, chains, *id)).collect();
         for (log, Dead { survey, noticed_at }) in &mut recovery.dead {
             let Some(dead) = logs.dead.get(log) else { continue };
             let is_first = survey.findings.is_none();
@@ -207,8 +210,13 @@ impl Strict {
             } else {
                 dead.anchor.segment
             };
-            has_news |=
-                survey.advance(turn, asks, (*log, anchor), &members, members.len() == chains.members.len());
+            has_news |= survey.advance(
+                turn,
+                asks,
+                (*log, anchor),
+                (&members, &inactive),
+                members.len() == chains.members.len(),
+            );
             if let Some(findings) = &mut survey.findings {
                 findings.plan.gap.take_if(|_| inject!(self, gaps_are_ignored));
             }

@@ -109,7 +109,13 @@ impl Replay {
     }
 
     /// Returns whether every segment in reach can still be had.
-    fn fetch(&mut self, turn: &mut Turn<'_>, asks: &mut Asks, chains: &Chains, bytes_max: usize) -> bool {
+    fn fetch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        asks: &mut Asks,
+        (strict, chains): (&Strict, &Chains),
+        bytes_max: usize,
+    ) -> bool {
         let mut bytes = 0;
         for fetch in self.fetches.iter_mut().take(self.ahead) {
             bytes += fetch.pages.iter().map(Vec::len).sum::<usize>();
@@ -120,7 +126,10 @@ impl Replay {
                 continue;
             };
             let Part { segment, length, holders } = &mut fetch.part;
-            holders.retain(|id| chains.is_active(*id));
+            let has_active = holders.iter().any(|id| chains.is_active(*id));
+            holders.retain(|id| {
+                if has_active { chains.is_active(*id) } else { strict.can_read_from(turn, chains, *id) }
+            });
             let Some(&holder) =
                 holders.get(fetch.failures % holders.len().max(1)).filter(|_| fetch.failures < FAILURES_MAX)
             else {
@@ -144,6 +153,9 @@ impl Replay {
                         &[],
                     ),
                 );
+                if !has_active {
+                    asks.note_inactive(holder);
+                }
                 fetch.failures += usize::from(fetch.ticket.is_none());
             }
         }
@@ -193,7 +205,7 @@ impl Strict {
         }
         if replay.fetches.is_empty() || replay.partitions.is_empty() {
             Progress::Complete
-        } else if replay.fetch(turn, asks, chains, self.segment_bytes(cloud)) {
+        } else if replay.fetch(turn, asks, (self, chains), self.segment_bytes(cloud)) {
             Progress::Running
         } else {
             Progress::Failed

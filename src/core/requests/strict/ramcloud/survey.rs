@@ -1,5 +1,6 @@
 //! Fences a dead log on all active members, collects their inventories, and proves the log from them. Every node does so for
-//! itself, so any of them can replay the log, divide it, or name what is missing.
+//! itself, so any of them can replay the log, divide it, or name what is missing. If they lack a segment, the running nodes that
+//! are not active are asked too.
 //!
 //! Invariant: a plan is safe whichever members have answered. Waiting for all of them only exposes damage.
 
@@ -42,6 +43,8 @@ pub(super) struct Survey {
     pub(super) findings: Option<Findings>,
     /// The running round: when it began, and what each member has answered.
     round: Option<(Instant, VecMap<Id, Answers>)>,
+    /// The active members alone have left a gap.
+    asks_inactive: bool,
 }
 
 impl Survey {
@@ -67,31 +70,36 @@ impl Survey {
         turn: &mut Turn<'_>,
         asks: &mut Asks,
         (log, anchor): (LogId, SegmentNumber),
-        members: &VecSet<LogId>,
+        (members, inactive): (&VecSet<LogId>, &VecSet<Id>),
         are_all_active: bool,
     ) -> bool {
         let Some((begun_at, answers)) = &mut self.round else { return false };
-        answers.retain(|id, _| members.iter().any(|it| it.master == *id));
-        for member in members.iter().map(|it| it.master) {
+        let active = || members.iter().map(|it| it.master);
+        let asked: VecSet<Id> =
+            active().chain(inactive.iter().copied().filter(|_| self.asks_inactive)).collect();
+        answers.retain(|id, _| asked.contains(id));
+        for member in asked {
             let Answers { inventory, is_complete, not_before } = answers.entry(member).or_default();
             if !*is_complete && *not_before <= turn.now {
-                asks.ask(
-                    turn,
-                    member,
-                    Purpose::Survey(log),
-                    (&Request::Fence(log, inventory.next.unwrap_or(0)), &[]),
-                );
+                let request = Request::Fence(log, inventory.next.unwrap_or(0));
+                if asks.ask(turn, member, Purpose::Survey(log), (&request, &[])).is_some()
+                    && inactive.contains(&member)
+                {
+                    asks.note_inactive(member);
+                }
             }
         }
-        let round_trip = turn.farthest(members.iter().map(|it| crate::ids::MemberId(it.master)));
+        let round_trip = turn.farthest(answers.keys().map(|id| crate::ids::MemberId(*id)));
         if !answers.values().all(|it| it.is_complete) && turn.now.since(*begun_at) < PATIENCE + 8 * round_trip
         {
             return false;
         }
         let complete =
             || answers.iter().filter(|(_, it)| it.is_complete).map(|(id, it)| (*id, &it.inventory));
-        let is_everyone = are_all_active && complete().count() == members.len();
-        let everyone: Vec<Id> = answers.keys().copied().filter(|_| is_everyone).collect();
+        let free_bytes: VecMap<Id, u64> =
+            complete().filter(|(id, _)| !inactive.contains(id)).map(|(id, it)| (id, it.free_bytes)).collect();
+        let everyone: Vec<Id> =
+            active().filter(|_| are_all_active && free_bytes.len() == members.len()).collect();
         let plan = prove_among(
             &everyone,
             anchor,
@@ -100,7 +108,10 @@ impl Survey {
         let newest = complete().map(|(_, it)| it).filter(|it| !it.sizes.is_empty());
         let newest = newest.max_by_key(|it| it.copies.last().map(|copy| copy.segment));
         let sizes = newest.iter().flat_map(|it| it.sizes.iter().copied()).collect();
-        let free_bytes: VecMap<Id, u64> = complete().map(|(id, it)| (id, it.free_bytes)).collect();
+        if plan.gap.is_some() && !inactive.is_empty() && !self.asks_inactive {
+            (self.asks_inactive, *begun_at) = (true, turn.now);
+            return false;
+        }
         // A gap counts only if every active member has answered, because an operator may give up data for it.
         if plan.gap.is_some() && free_bytes.len() < members.len() {
             (self.findings, self.round) = (None, Some((turn.now, VecMap::new())));
