@@ -226,6 +226,12 @@ pub struct Bugs {
     pub snapshots_ignore_absences: bool,
     /// A recovery ignores the segments on a running node that is no active member.
     pub only_active_backups_are_read: bool,
+    /// The log does not say which writes skipped a replica, so a restart prunes them.
+    pub skipped_writes_are_not_marked: bool,
+    /// Such a write is acknowledged before its mark is fsynced.
+    pub marks_skip_fsync: bool,
+    /// A restored directory keeps the writes that were unreplicated when it was copied.
+    pub old_copies_keep_their_marks: bool,
     /// The first member to restart serves its data without waiting.
     pub startup_barrier_is_skipped: bool,
     /// New members join while all their peers wait for members with newer data.

@@ -85,6 +85,7 @@ impl History {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => None,
         };
@@ -180,6 +181,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Entry::Done { .. } => "no-op requests",
             Entry::Cluster { .. } => "cluster state changes",
             Entry::Strict { .. } => "layout register changes",
+            Entry::Unreplicated { .. } => "marks of unreplicated writes",
             Entry::Floor { .. } => "eviction floors",
             Entry::StrictNote { .. } => "partition positions",
             Entry::Number { .. } => "counter results",

@@ -38,6 +38,7 @@ mod statistics;
 mod sweep;
 mod tcp;
 mod timeouts;
+mod unreplicated;
 pub(crate) mod watchdog;
 
 pub use crate::peer::progress::Impairment;

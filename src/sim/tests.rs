@@ -428,6 +428,23 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
 }
 
 #[test]
+fn bugs_of_pruning_after_a_restart_are_found() {
+    let (none, sole) = (Bugs::default(), include_str!("scenarios/restart_keeps_sole_writes.txt"));
+    let unmarked = Bugs { skipped_writes_are_not_marked: true, ..none };
+    let scenarios = [
+        (unmarked, sole),
+        (unmarked, include_str!("scenarios/restart_twice_keeps_sole_writes.txt")),
+        (unmarked, include_str!("scenarios/restart_keeps_minority_writes.txt")),
+        (Bugs { marks_skip_fsync: true, ..none }, sole),
+        (
+            Bugs { old_copies_keep_their_marks: true, ..none },
+            include_str!("scenarios/restore_with_sole_writes.txt"),
+        ),
+    ];
+    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
+}
+
+#[test]
 fn whoever_does_not_fit_gets_in_with_a_bug() {
     let none = Bugs::default();
     let bug = Bugs { settings_are_not_compared: true, ..none };

@@ -78,6 +78,13 @@ impl Absence {
         })
     }
 
+    /// When this node began to accept writes on the smaller side of a network partition that this member's answer ends.
+    pub(super) fn written_apart_from(&self) -> Option<Instant> {
+        let is_ending = matches!(self.stage, Stage::Answered(_));
+        let was_outnumbered = self.is_minority || self.alone_from.is_some();
+        (is_ending && was_outnumbered && self.cause == Cause::Silence).then_some(self.began)
+    }
+
     pub(super) fn is_checked(&self) -> bool {
         matches!(self.stage, Stage::Checked(_))
     }

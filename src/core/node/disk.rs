@@ -150,7 +150,11 @@ impl Replay for Recovery<'_> {
             }
             Entry::Strict { state } => self.strict.on_state(state),
             Entry::StrictNote { note } => self.strict.on_note(note),
-            Entry::Gone { .. } | Entry::Forgotten { .. } | Entry::Cluster { .. } | Entry::Floor { .. } => {}
+            Entry::Gone { .. }
+            | Entry::Forgotten { .. }
+            | Entry::Cluster { .. }
+            | Entry::Floor { .. }
+            | Entry::Unreplicated { .. } => {}
         }
         self.persisted.learn(entry);
         self.floors.learn(entry, &self.persisted);
@@ -230,6 +234,7 @@ impl DiskPlane {
             let latest = loaded.latest().max(loaded.wiped_at());
             persisted.until = Instant::from_nanos(latest);
             node.requests.shared.clock.observe(latest);
+            node.restore_marks(now, &mut persisted);
         }
         let times = Times { flush_after, keep_for: window };
         let mut writer = match loaded {

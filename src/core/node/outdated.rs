@@ -6,10 +6,8 @@
 //! If the node had to start without some members, it repeats the
 //! check with each of them when it appears.
 //!
-//! Invariant: a record is discarded only if another member vouches for its partition and was in contact with the
-//! directory's writer after the record was written. So a lone node and a wholly restored cluster keep everything.
-//!
-//! A repeated check keeps the writes that the node accepted while it ran alone for more than 5 s.
+//! Invariant: a record is discarded only if another member vouches for its partition and
+//! [must have had it](super::unreplicated). So a lone node and a wholly restored cluster keep everything.
 
 use super::Node;
 use super::sweep::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
@@ -21,6 +19,7 @@ use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::completeness::group_by_origin;
 use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::SyncReason;
+use crate::replica::unreplicated::Period;
 use crate::sorted::{VecMap, VecSet};
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
@@ -29,12 +28,15 @@ use crate::time::{Duration, Instant};
 /// After a late discard, other outdated nodes get this long to start theirs before this node copies from them.
 pub(super) const LATE_DISCARD_PAUSE: Duration = Duration::from_secs(2);
 
+/// The last contact with a member that was running until just now, or that handed everything off.
+const NO_ABSENCE: u64 = u64::MAX;
+
 /// The progress of the check.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryCheck {
     histories: VecMap<MemberId, GcHistory>,
-    /// Once decided: the remaining partitions, each with the version time up to which its records are discarded.
-    to_discard: Option<Vec<(u16, u64)>>,
+    /// Once decided: the remaining partitions, and which of their records are discarded.
+    to_discard: Option<Vec<(u16, Cutoff)>>,
     /// Runs first, and takes the partitions that it has compared off that list.
     prune: Option<Prune>,
     cursor: Cursor,
@@ -44,6 +46,13 @@ pub(super) struct DirectoryCheck {
     /// Members that were absent at startup and whose history is not evaluated yet.
     unchecked: VecSet<MemberId>,
     paused_until: Instant,
+}
+
+/// The records up to a version time, except those of a period.
+#[derive(Clone, Copy, Debug)]
+struct Cutoff {
+    until: u64,
+    unproven: Period,
 }
 
 impl Node {
@@ -232,14 +241,15 @@ impl Node {
             *prune = None;
         }
         let mut budget = self.replica.limits().discards_per_tick;
-        while let Some(&(partition, until)) = to_discard.last() {
+        while let Some(&(partition, Cutoff { until, unproven })) = to_discard.last() {
             if budget == 0 || !self.replica.admits_discards() {
                 return None;
             }
             let mut old = Vec::new();
             let scan = Scan { leaves: ALL_LEAVES, cursor: *cursor, with_values: false };
             let next = self.replica.scan_page(partition, scan, &mut |key, meta, _| {
-                old.extend((meta.version.time <= until).then_some((*key, meta.version)));
+                let is_old = meta.version.time <= until && !unproven.contains(meta.version.time);
+                old.extend(is_old.then_some((*key, meta.version)));
                 budget -= 1;
                 0 < budget
             });
@@ -261,11 +271,20 @@ impl Node {
         &self,
         turn: &Turn<'_>,
         DirectoryCheck { histories, chosen, prune, .. }: &mut DirectoryCheck,
-    ) -> Vec<(u16, u64)> {
+    ) -> Vec<(u16, Cutoff)> {
         let (persisted, live, mut vouchers) = (self.persisted(), merge_live(histories), Vec::new());
         let synced_until = persisted.synced_until().unwrap_or(persisted.until);
         let lost_until = self.lost_until().filter(|_| !inject!(self.replica, salvaged_logs_are_not_pruned));
-        let mut cutoffs: VecMap<u16, u64> = VecMap::new();
+        let unproven_for = |history: &GcHistory| {
+            let seen_at = (history.seen_at != NO_ABSENCE).then(|| Instant::from_nanos(history.seen_at));
+            let is_ignored = inject!(self.replica, newer_directory_is_discarded);
+            if is_ignored { Period::default() } else { self.unproven_records(&persisted, seen_at) }
+        };
+        if histories.values().any(|history| history.is_live) {
+            // The members are about to forget the absence, but this node may restart again before they have those records.
+            self.replica.mark_sole(turn.now, unproven_for(&live));
+        }
+        let mut cutoffs: VecMap<u16, Cutoff> = VecMap::new();
         for (id, own) in histories.iter() {
             let history = if own.is_live { &live } else { own };
             let is_outdated = synced_until.as_nanos() < history.horizon
@@ -277,18 +296,18 @@ impl Node {
                 Some(lost_until) => Instant::from_nanos(lost_until.min(collectable)),
                 None => continue,
             };
-            // What the directory's writer accepted after the last contact exists nowhere else.
-            let seen_at = Instant::from_nanos(history.seen_at);
-            let ran_alone = seen_at + DEPARTURE_MARGIN < persisted.until
-                && !inject!(self.replica, newer_directory_is_discarded);
-            let until = if ran_alone { seen_at - DEPARTURE_MARGIN } else { persisted.until };
+            let (unproven, mut until) = (unproven_for(history), persisted.until);
+            if unproven.contains(until.as_nanos()) {
+                until = Instant::from_nanos(unproven.from.saturating_sub(1));
+            }
             // A member that stopped with this node may lack its last writes. It has collected no tombstone that supersedes those.
             let until = if own.is_live { until } else { until.min(Instant::from_nanos(own.purged_until)) };
             let until = until.min(suspect_until);
             let partitions = || own.vouched.iter().filter(|partition| !chosen.contains(*partition));
             for partition in partitions() {
-                let cutoff = cutoffs.entry(partition).or_default();
-                *cutoff = until.as_nanos().max(*cutoff);
+                let own = Cutoff { until: until.as_nanos(), unproven };
+                let cutoff = cutoffs.entry(partition).or_insert(own);
+                *cutoff = std::cmp::max_by_key(*cutoff, own, |it| it.until);
             }
             let peer = turn.view.index_of(*id).map(|index| &turn.view.member(index).peer);
             vouchers.extend(peer.filter(|peer| self.link.speaks(peer, PRUNING_SINCE)).map(|peer| Voucher {
@@ -297,6 +316,7 @@ impl Node {
                 partitions: partitions().collect(),
                 times: 0..=until.as_nanos(),
                 spared: <_>::default(),
+                unproven,
                 origin_max: synced_until.as_nanos(),
             }));
         }
@@ -325,8 +345,7 @@ fn merge_live(histories: &VecMap<MemberId, GcHistory>) -> GcHistory {
         merged.seen_at = merged.seen_at.max(history.seen_at);
     }
     if merged.seen_at == 0 {
-        // No absence is on record: the member was running until just now, or it handed everything off.
-        merged.seen_at = u64::MAX;
+        merged.seen_at = NO_ABSENCE;
     }
     merged
 }

@@ -3,7 +3,8 @@
 //! The state is repeated about once per segment, so that a claim of the member ID finds it without a replay.
 //!
 //! The entry has grown by appending, so that older releases can ignore what they do not know: first an extension with
-//! the replica count, then the node's identity and member list, then the floor of each cluster.
+//! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush and the
+//! unreplicated writes.
 
 use super::identity::StoredIdentity;
 use super::sweep::is_back;
@@ -18,6 +19,7 @@ use crate::peer::{MemberLists, PartitionSet};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
 use crate::replica::state::Directory;
+use crate::replica::unreplicated::{Period, Unreplicated};
 use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -52,8 +54,10 @@ pub struct PersistedState {
     pub identity: Option<StoredIdentity>,
     /// The floors when the entry was written, encoded after the identity; empty in older logs. Only replay sets them.
     pub(super) floors: Floors,
-    /// The same for the delayed flush, which follows the floors if there has been one.
+    /// The same for the delayed flush, which follows the floors.
     pub(super) flush_schedule: FlushSchedule,
+    /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
+    pub(super) unreplicated: Option<Unreplicated>,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -120,6 +124,7 @@ impl PersistedState {
             let (extension, rest) = postcard::take_from_bytes(extension).unwrap_or_default();
             let (identity, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (floors, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            let (flush_schedule, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -140,8 +145,12 @@ impl PersistedState {
                 extension,
                 identity,
                 floors,
-                flush_schedule: postcard::from_bytes(rest).unwrap_or_default(),
+                flush_schedule,
+                unreplicated: postcard::from_bytes(rest).ok(),
             };
+        } else if let Entry::Unreplicated { skipping, sole } = *entry {
+            let [skipping, sole] = [skipping, sole].map(|[from, until]| Period { from, until });
+            self.unreplicated = Some(Unreplicated { skipping, sole });
         }
     }
 
@@ -197,23 +206,22 @@ impl Node {
 
     fn persist_with(&self, persisted: &PersistedState, floors: &Floors) {
         let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
-        let mut extension =
-            postcard::to_extend(&(&persisted.extension, &persisted.identity, floors), Vec::new());
         let schedule = self.replica.eviction.schedule();
-        if schedule != FlushSchedule::default() {
-            extension = extension.and_then(|bytes| postcard::to_extend(&schedule, bytes));
-        }
-        self.replica.note(&Entry::Cluster {
-            name: persisted.cluster,
-            me: persisted.me.0,
-            replaced: persisted.replaced,
-            lists: &persisted.lists,
-            addresses: &persisted.addresses,
-            departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
-            swept: persisted.swept,
-            incomplete: persisted.incomplete.as_bytes(),
-            extension: &extension.expect("a vector takes any length"),
-            has_own_ids: persisted.identity.as_ref().is_some_and(|stored| stored.mode == IdMode::InUse),
+        self.replica.with_unreplicated(|unreplicated| {
+            let parts = (&persisted.extension, &persisted.identity, floors, schedule, unreplicated);
+            let extension = postcard::to_extend(&parts, Vec::new());
+            self.replica.note(&Entry::Cluster {
+                name: persisted.cluster,
+                me: persisted.me.0,
+                replaced: persisted.replaced,
+                lists: &persisted.lists,
+                addresses: &persisted.addresses,
+                departed: &departed.flat_map(u64::to_le_bytes).collect::<Vec<_>>(),
+                swept: persisted.swept,
+                incomplete: persisted.incomplete.as_bytes(),
+                extension: &extension.expect("a vector takes any length"),
+                has_own_ids: persisted.identity.as_ref().is_some_and(|stored| stored.mode == IdMode::InUse),
+            });
         });
     }
 

@@ -13,6 +13,7 @@ use super::Node;
 use super::absences::{Absence, Absences, Cause, Coverage, OUTAGE_MIN, Stage};
 use super::outdated::LATE_DISCARD_PAUSE;
 use super::sweep::COLLECTING_WITHIN;
+use super::unreplicated::REVIEW_EVERY;
 use crate::cluster::{Member, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
@@ -22,6 +23,7 @@ use crate::replica::anti_entropy::Verdict;
 use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::prune::{Prune, Voucher};
 use crate::replica::state::FullySynced;
+use crate::replica::unreplicated::Period;
 use crate::time::{Duration, Instant};
 
 /// An absence is forgotten once the whole cluster has been in sync for this long.
@@ -43,6 +45,8 @@ pub(super) struct Returns {
     /// When a partition of this node was last syncing, and when any member's was.
     syncing_at: Instant,
     unsettled_at: Instant,
+    /// The local time of the last review of the log's marks.
+    marks_reviewed_at: Instant,
 }
 
 impl Node {
@@ -130,6 +134,10 @@ impl Node {
         if returns.unsettled_at < time {
             let is_there = |id| turn.view.index_of(id).is_none_or(|index| turn.is_usable(index));
             self.replica.hints.forget_skips(|id| is_there(id) && !returns.absences.0.contains_key(&id));
+        }
+        if REVIEW_EVERY <= turn.now.since(returns.marks_reviewed_at) {
+            returns.marks_reviewed_at = turn.now;
+            self.review_marks(turn, time.since(returns.unsettled_at));
         }
     }
 
@@ -299,6 +307,10 @@ impl Node {
             };
             let (spared, skipped_since): (Vec<_>, Vec<_>) = absences.iter().filter_map(skips).unzip();
             let skipped_since = skipped_since.into_iter().min();
+            // The hints of an earlier process are gone.
+            let (sole, restored_until) =
+                (self.replica.sole_writes().0, self.states.restored_until().as_nanos());
+            let unproven = Period { until: sole.until.min(restored_until), ..sole };
             let voucher = |(id, absence): (&MemberId, &Absence)| {
                 let Stage::Answered(history) = &absence.stage else { return None };
                 (absence.is_minority || has_missed_tombstones(absence)).then_some(())?;
@@ -313,6 +325,7 @@ impl Node {
                     partitions: history.vouched.iter().collect(),
                     times: history.wiped_at.saturating_add(1)..=until,
                     spared: spared.iter().flatten().copied().collect(),
+                    unproven,
                     origin_max: absence.since.as_nanos(),
                 })
             };
@@ -322,7 +335,12 @@ impl Node {
                 returns.paused_until = turn.now + LATE_DISCARD_PAUSE;
             }
         }
-        returns.absences.close_answered(self.clock().latest(turn.now));
+        let time = self.clock().latest(turn.now);
+        // The other side is about to forget the absence, but this node may restart before that side has its records.
+        if let Some(from) = absences.values().filter_map(Absence::written_apart_from).min() {
+            self.replica.mark_sole(turn.now, Period { from: from.as_nanos(), until: time.as_nanos() });
+        }
+        returns.absences.close_answered(time);
     }
 }
 

@@ -107,9 +107,12 @@ impl Node {
     /// The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
     fn trusted_from(&self) -> u64 {
         let collected_until = self.horizon.highest().max(self.purged_until());
+        let (sole, _) = self.replica.sole_writes();
+        let shared_until = if sole.is_empty() { u64::MAX } else { sole.from.saturating_sub(1) };
         let is_ignored = inject!(self.replica, snapshots_ignore_absences);
-        let apart_since = if is_ignored { Instant::FAR } else { self.apart_since() };
-        collected_until.min(apart_since.as_nanos()).max(self.replica.wiped_at())
+        let shared_until =
+            if is_ignored { u64::MAX } else { shared_until.min(self.apart_since().as_nanos()) };
+        collected_until.min(shared_until).max(self.replica.wiped_at())
     }
 
     fn fetch(

@@ -23,6 +23,7 @@ pub mod restore;
 pub mod state;
 pub mod tokens;
 pub mod transfer;
+pub mod unreplicated;
 mod visible;
 pub mod witness;
 mod write;
@@ -41,6 +42,7 @@ use eviction::Eviction;
 use expiry::Expiry;
 use hint::Hints;
 use numbers::Numbers;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Key;
@@ -55,6 +57,8 @@ pub struct Replica {
     local_log: Option<Arc<Log>>,
     /// Writes kept for unavailable replicas.
     pub hints: Hints,
+    /// Locked before the log.
+    marks: Mutex<unreplicated::Marks>,
     /// Witnessed writes that their coordinator has not replicated here yet.
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
@@ -97,6 +101,7 @@ impl Replica {
             local_log: log.clone(),
             log,
             hints,
+            marks: Mutex::default(),
             witnesses,
             completeness: Completeness::default(),
             expiry: Expiry::new(true),

@@ -6,6 +6,7 @@
 //! Invariant: a record that the voucher has stays, so two members can prune against each other.
 
 use super::state::ReplicaStates;
+use super::unreplicated::Period;
 use super::{Replica, listing};
 use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
@@ -42,6 +43,8 @@ pub struct Voucher {
     pub times: RangeInclusive<u64>,
     /// Except for these, which it may never have received.
     pub spared: BTreeSet<u64>,
+    /// The same for a whole period.
+    pub unproven: Period,
     /// Its copies must have an [origin](super::completeness) no later than this.
     pub origin_max: u64,
 }
@@ -173,6 +176,7 @@ impl Prune {
                 let is_gone = !meta.removed
                     && voucher.times.contains(&meta.version.time)
                     && !voucher.spared.contains(&meta.version.time)
+                    && !voucher.unproven.contains(meta.version.time)
                     && confirmed.binary_search(&hash_of(key)).is_err();
                 gone.extend(is_gone.then_some((*key, meta.version)));
                 budget -= 1;

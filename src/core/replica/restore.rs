@@ -190,6 +190,7 @@ impl Replay for Restorer<'_> {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => return false,
         };

@@ -142,6 +142,7 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::Unreplicated { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

@@ -121,6 +121,7 @@ impl Buffer {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => (0, false),
         };

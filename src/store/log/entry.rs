@@ -31,6 +31,7 @@ const ITEM: u8 = 8;
 const FLOOR: u8 = 9;
 const NUMBER: u8 = 10;
 const STRICT_NOTE: u8 = 11;
+const UNREPLICATED: u8 = 12;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
@@ -129,6 +130,13 @@ pub enum Entry<'a> {
         /// The result.
         number: u64,
     },
+    /// Which acknowledged writes other replicas may lack, in nanoseconds since the epoch. The last such entry counts.
+    Unreplicated {
+        /// The first version time and the last time of the latest series of writes that skipped a replica.
+        skipping: [u64; 2],
+        /// The first and last version times of the writes that skipped all other replicas; zeros if there are none.
+        sole: [u64; 2],
+    },
 }
 
 /// Why an entry with a valid checksum cannot be decoded.
@@ -205,6 +213,10 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&status.to_le_bytes());
                 (DONE, OPTIONAL)
             }
+            Self::Unreplicated { skipping, sole } => {
+                out.extend(skipping.into_iter().chain(sole).flat_map(u64::to_le_bytes));
+                (UNREPLICATED, OPTIONAL)
+            }
             Self::Floor { time } => {
                 out.extend_from_slice(&time.to_le_bytes());
                 (FLOOR, 0)
@@ -268,6 +280,7 @@ impl<'a> Entry<'a> {
         let entry = match kind {
             RECORD | ITEM => Self::decode_record(kind, flags, &mut fields),
             FLOOR => take_u64(&mut fields).map(|time| Self::Floor { time }),
+            UNREPLICATED => Self::decode_unreplicated(&mut fields),
             NUMBER => Self::decode_number(&mut fields),
             GONE => take_key(&mut fields).map(|key| Self::Gone { key }),
             FORGOTTEN => Self::decode_forgotten(&mut fields),
@@ -315,6 +328,11 @@ impl<'a> Entry<'a> {
         let request = RequestKey(u128::from_le_bytes(take(fields)?));
         let (time, status) = (take_u64(fields)?, u32::from_le_bytes(take(fields)?));
         Some(Self::Done { request, time, status })
+    }
+
+    fn decode_unreplicated(fields: &mut &'a [u8]) -> Option<Self> {
+        let mut period = || Some([take_u64(fields)?, take_u64(fields)?]);
+        Some(Self::Unreplicated { skipping: period()?, sole: period()? })
     }
 
     fn decode_cluster(has_own_ids: bool, flags: u8, fields: &mut &'a [u8]) -> Option<Self> {
@@ -399,6 +417,7 @@ mod tests {
             record(key(b"k"), value(&items[1]), Form::Item),
             record(key(&[1; 32]), value(&items[2]), Form::Item),
             Entry::Floor { time: 3 },
+            Entry::Unreplicated { skipping: [1, 4], sole: [2, 3] },
             Entry::StrictNote { note: &[5; 28] },
             Entry::Number { partition: 1, request: RequestKey(2), time: 3, number: 4 },
             record(key(b"k"), value(b""), Form::Plain),

@@ -166,6 +166,7 @@ impl Entry<'_> {
             | Self::Cluster { .. }
             | Self::Strict { .. }
             | Self::Floor { .. }
+            | Self::Unreplicated { .. }
             | Self::StrictNote { .. }
             | Self::Number { .. } => None,
         }

@@ -40,6 +40,7 @@ impl Superseded {
                     | Entry::Cluster { .. }
                     | Entry::Strict { .. }
                     | Entry::Floor { .. }
+                    | Entry::Unreplicated { .. }
                     | Entry::StrictNote { .. }
                     | Entry::Number { .. } => {}
                 }

@@ -36,6 +36,7 @@ impl SyncState {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => return,
         };

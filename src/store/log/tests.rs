@@ -54,6 +54,7 @@ fn apply(contents: &mut Contents, entry: &Entry<'_>, epoch: u64) {
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::Unreplicated { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     }

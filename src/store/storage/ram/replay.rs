@@ -92,6 +92,7 @@ fn apply(
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::Unreplicated { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     }

@@ -66,6 +66,7 @@ fn replay_sequentially(disk: &mut Disk) -> BTreeMap<Vec<u8>, Expected> {
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::Unreplicated { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

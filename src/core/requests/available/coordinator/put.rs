@@ -343,6 +343,9 @@ impl Coordinator {
     /// Caches the outcome and acknowledges the write.
     pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
         let status = committed.status();
+        if op.kind == Kind::Put && self.shared.replica.keeps_data() {
+            self.mark_skipped_replicas(turn, op);
+        }
         self.reply_cache.record_or_count(turn, op.request, Progress::Done(status));
         // The front end times a witnessed write, which it may have acknowledged already.
         if op.client.fast_path == 0 {
@@ -360,6 +363,28 @@ impl Coordinator {
         }
         turn.outbox.count(Metric::Answered);
         self.shared.acknowledge(turn, &op.client, committed, op.payload.as_deref());
+    }
+
+    /// Leaves a [mark](crate::replica::unreplicated) in the log if a replica neither has the write nor is still being sent it.
+    fn mark_skipped_replicas(&self, turn: &Turn<'_>, op: &WriteOp) {
+        let mut reached = op
+            .targets
+            .iter()
+            .filter(|target| matches!(target.state, TargetState::Acknowledged | TargetState::Waiting));
+        let is_skipped =
+            |replica| !reached.clone().any(|target| target.member == turn.view.member(replica).id);
+        if turn.view.other_replicas(op.partition).any(is_skipped)
+            && !inject!(self.shared.replica, skipped_writes_are_not_marked)
+        {
+            let time = self.shared.clock.latest(turn.now);
+            // A refresh in a cache has a much older version, and adds no data.
+            let version = op.version.time.max((time - self.shared.settings.reply_window).as_nanos());
+            let offset =
+                self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), reached.next().is_none());
+            if !inject!(self.shared.replica, marks_skip_fsync) {
+                turn.outbox.require(offset);
+            }
+        }
     }
 
     pub(crate) fn trace_reply(&self, turn: &Turn<'_>, op: &WriteOp, ended: Instant, how: &str) {

@@ -198,6 +198,10 @@ fn partition_of(view: &ClusterView, entry: &Entry<'_>) -> Option<u16> {
         Entry::Forgotten { partition, .. } => Some(*partition),
         Entry::Done { request, .. } => partition_of_request(*request),
         Entry::Number { partition, .. } => Some(*partition),
-        Entry::Cluster { .. } | Entry::Strict { .. } | Entry::StrictNote { .. } | Entry::Floor { .. } => None,
+        Entry::Cluster { .. }
+        | Entry::Strict { .. }
+        | Entry::StrictNote { .. }
+        | Entry::Floor { .. }
+        | Entry::Unreplicated { .. } => None,
     }
 }

@@ -276,6 +276,7 @@ impl Strict {
             | Entry::Cluster { .. }
             | Entry::Strict { .. }
             | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => {}
         }

@@ -32,6 +32,7 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
         | Entry::Cluster { .. }
         | Entry::Strict { .. }
         | Entry::Floor { .. }
+        | Entry::Unreplicated { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

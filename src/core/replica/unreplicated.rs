@@ -1,0 +1,173 @@
+//! Logs which acknowledged writes other replicas may lack, so that a [prune](super::prune) after a restart keeps them.
+//!
+//! A key that only this node has was either deleted elsewhere or never left this node. Hints tell the two apart, but they
+//! end with the process. All times are cluster times in nanoseconds.
+//!
+//! Invariant: a write that skipped a replica is acknowledged only after a mark that covers it, which in sync mode is fsynced.
+//! So a log without a mark proves that all replicas had the writes that this node acknowledged.
+
+use super::Replica;
+use crate::log::Entry;
+use crate::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+
+/// A mark covers the writes of this much further time, so that an outage adds few entries to the log.
+const PRECISION: u64 = Duration::from_millis(50).as_nanos() as u64;
+/// A series of skipping writes ends with a gap of this length. Members notice a longer outage without marks.
+const SERIES_GAP: u64 = Duration::from_secs(10).as_nanos() as u64;
+
+/// The version times from `from` to `until`, both included. The default is empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Period {
+    /// The first.
+    pub from: u64,
+    /// The last.
+    pub until: u64,
+}
+
+impl Period {
+    /// Whether it has no times.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.until == 0 || self.until < self.from
+    }
+
+    /// Whether it has this time.
+    #[must_use]
+    pub fn contains(self, time: u64) -> bool {
+        !self.is_empty() && (self.from..=self.until).contains(&time)
+    }
+
+    /// The shortest period that contains both.
+    #[must_use]
+    pub fn hull(self, other: Self) -> Self {
+        match (self.is_empty(), other.is_empty()) {
+            (_, true) => self,
+            (true, false) => other,
+            (false, false) => Self { from: self.from.min(other.from), until: self.until.max(other.until) },
+        }
+    }
+}
+
+/// What the log says about writes that skipped replicas. Its `postcard` encoding is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unreplicated {
+    /// The latest series of writes that skipped any replica, from its first version to the time of its last skip. Their
+    /// other copies may all have been on this side of a network partition.
+    pub skipping: Period,
+    /// The writes of which this node may have the only copy.
+    pub sole: Period,
+}
+
+/// The marks of this process.
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    logged: Unreplicated,
+    /// In sync mode, the log offset after the last mark.
+    offset: u64,
+    /// The local time at which a write was last added to `logged.sole`.
+    added_at: Instant,
+}
+
+impl Replica {
+    /// Calls `read` with the current state. No mark is logged meanwhile, so `read` may log that state itself.
+    pub fn with_unreplicated<T>(&self, read: impl FnOnce(Unreplicated) -> T) -> T {
+        read(self.marks.lock().logged)
+    }
+
+    /// The writes of which this node may have the only copy, and the local time of the last addition.
+    #[must_use]
+    pub fn sole_writes(&self) -> (Period, Instant) {
+        let marks = self.marks.lock();
+        (marks.logged.sole, marks.added_at)
+    }
+
+    /// Continues from a log.
+    pub fn restore_unreplicated(&self, now: Instant, logged: Unreplicated) {
+        *self.marks.lock() = Marks { logged, offset: 0, added_at: now };
+    }
+
+    /// Marks the write with this `version` time, which skips a replica at `time`, and reaches no other node if it `is_sole`. Returns the
+    /// log offset for which its acknowledgement must wait in sync mode.
+    #[cold]
+    pub fn mark_skip(&self, now: Instant, version: u64, time: u64, is_sole: bool) -> u64 {
+        let mut marks = self.marks.lock();
+        let mut next = marks.logged;
+        let (skip, gap) =
+            (Period { from: version, until: time.max(version) }, time.saturating_sub(next.skipping.until));
+        if SERIES_GAP < gap {
+            next.skipping = skip;
+        } else if PRECISION < gap || version < next.skipping.from {
+            next.skipping = next.skipping.hull(skip);
+        }
+        if is_sole {
+            marks.added_at = marks.added_at.max(now);
+            if !next.sole.contains(version) {
+                let until = version.max(time).saturating_add(PRECISION);
+                next.sole = next.sole.hull(Period { from: version, until });
+            }
+        }
+        self.log_marks(&mut marks, next);
+        marks.offset
+    }
+
+    /// Marks a period in which this node was out of contact.
+    pub fn mark_sole(&self, now: Instant, period: Period) {
+        if self.keeps_data() && !period.is_empty() {
+            let mut marks = self.marks.lock();
+            marks.added_at = marks.added_at.max(now);
+            let next = Unreplicated { sole: marks.logged.sole.hull(period), ..marks.logged };
+            self.log_marks(&mut marks, next);
+        }
+    }
+
+    /// Records that the other replicas have all that this node had at this local time.
+    pub fn mark_replicated(&self, at: Instant) {
+        let mut marks = self.marks.lock();
+        if marks.added_at <= at {
+            let next = Unreplicated { sole: Period::default(), ..marks.logged };
+            self.log_marks(&mut marks, next);
+        }
+    }
+
+    fn log_marks(&self, marks: &mut Marks, next: Unreplicated) {
+        if std::mem::replace(&mut marks.logged, next) != next {
+            let [skipping, sole] = [next.skipping, next.sole].map(|period| [period.from, period.until]);
+            self.note(&Entry::Unreplicated { skipping, sole });
+            marks.offset = self.commit_queue().map_or(0, |queue| queue.end());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::write::tests::replica_with;
+
+    const START: u64 = 2 * SERIES_GAP;
+
+    #[test]
+    fn an_outage_needs_few_marks_and_each_write_is_covered_at_once() {
+        let (replica, mut states) = (replica_with(5, false), Vec::new());
+        for time in (START..START + 10 * PRECISION).step_by(PRECISION as usize / 100) {
+            replica.mark_skip(Instant::ZERO, time, time, true);
+            assert!(replica.sole_writes().0.contains(time));
+            states.push(replica.with_unreplicated(|state| state));
+        }
+        states.dedup();
+        assert_eq!((states.len(), states[9].skipping.from), (10, START));
+    }
+
+    #[test]
+    fn a_gap_begins_a_new_series_but_only_repair_clears_sole_writes() {
+        let (replica, later) = (replica_with(5, false), START + SERIES_GAP + 1);
+        replica.mark_skip(Instant::from_nanos(2), START, START, true);
+        replica.mark_skip(Instant::from_nanos(3), later, later, false);
+        assert_eq!(replica.with_unreplicated(|state| state.skipping), Period { from: later, until: later });
+        let is_kept = [1, 2].map(|at| {
+            replica.mark_replicated(Instant::from_nanos(at));
+            replica.sole_writes().0.contains(START)
+        });
+        assert_eq!(is_kept, [true, false]);
+    }
+}
