@@ -4,9 +4,9 @@
 use super::Bugs;
 use super::profile::FaultProfile::{Churn, Disks, FarCrashes, Guests, Rough, Split};
 use super::report::story_of;
+use super::script::play;
 use super::strict_tests::{check_shows, options};
 use super::swarm::{self, Options};
-use super::tests::play;
 
 #[test]
 fn fault_profiles_are_linearizable() {

@@ -2,13 +2,14 @@
 
 use super::Bugs;
 use super::disk::Harm;
+use super::script::play;
 use super::strict_tests::check_shows;
-use super::tests::play;
 
 /// Damages one node of three again and again: while it runs, after a stop, after a kill, and with all nodes down.
 fn check_heals(settings: &str) {
-    let mut script =
-        format!("nodes 3 data=yes durability=sync reply-window-ms=1000 partitions-log2=6 {settings}\n");
+    let mut script = format!(
+        "nodes 3 geometry=small data=yes durability=sync reply-window-ms=1000 partitions-log2=6 {settings}\n"
+    );
     let phases = [
         ("run 1ms", "run 8s"),
         ("stop n1", "start n1"),

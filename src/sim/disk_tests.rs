@@ -27,7 +27,7 @@ struct Cluster {
 impl Cluster {
     fn start(nodes: usize, bugs: Bugs) -> Self {
         let config = Config { partitions_log2: 6, data: Some("data".into()), ..Config::default() };
-        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_upgraded: false };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, upgraded_from: &[] };
         let mut world = World::new(1, (0..nodes).map(|_| plan()).collect(), nodes, quiet())
             .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));

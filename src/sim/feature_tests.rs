@@ -7,6 +7,7 @@ use super::swarm::{self, Options};
 use super::{Bugs, command};
 use crate::config::Config;
 use crate::log::Geometry;
+use crate::release::Release;
 use std::collections::BTreeSet;
 
 fn options(seed: u64, flags: &str) -> Options {
@@ -52,6 +53,28 @@ fn every_two_features_meet_unless_they_exclude_each_other() {
     for (a, b) in names.iter().flat_map(|a| names.iter().filter(move |b| a < *b).map(move |b| (a, b))) {
         let have_met = runs.iter().any(|run| run.contains(a) && run.contains(b));
         assert_ne!(have_met, exclusive.iter().any(|it| it.contains(a) && it.contains(b)), "{a} and {b}");
+    }
+}
+
+#[test]
+fn every_release_is_upgraded_in_every_mode_that_it_has() {
+    let promised = include_str!("../../Makefile").lines().find_map(|line| line.strip_prefix("RELEASE ?= "));
+    assert!(promised.unwrap().split(' ').eq(Release::ALL.iter().map(|release| release.name)));
+    let runs: Vec<_> = drawn("", FaultProfile::Upgrades).map(|features| features.names()).collect();
+    for release in Release::ALL {
+        for mode in ["available", "memcached", "strict", "backups"] {
+            let index = runs.iter().position(|names| names.contains(&release.name) && names.contains(&mode));
+            assert_eq!(
+                index.is_some(),
+                release.has_all_modes() || mode == "available",
+                "{release:?}, {mode}"
+            );
+            if let Some(index) = index {
+                let options = options(1 + index as u64, "--profile upgrades");
+                let run = crate::swarm::run(&options);
+                assert!(run.findings.violations.is_empty(), "{}", crate::report::story_of(&run, &options));
+            }
+        }
     }
 }
 

@@ -2,12 +2,14 @@
 //!
 //! Invariant: a node accepts every combination. A draw that the mode or the profile rules out gets the default, and shifts no other.
 //!
-//! With `--plain` or `--timeline` the seed draws no features. In the default mode the `upgrades` profile has no items,
+//! With `--plain` or `--timeline` the seed draws no features. An upgrade from a release without items has no items,
 //! eviction or flushes, because they end rollback.
 
 use super::profile::{FaultProfile, Variant};
+use super::release::Release;
 use super::swarm::Options;
 use crate::config::{Config, Consistency, Durability, PeerEncryption, Switch, Values, WhenFull};
+use crate::peer::ENCRYPTION_SINCE;
 use violet_link::Rng;
 
 /// What the seed chooses beside faults and tuning.
@@ -70,6 +72,8 @@ pub struct Features {
     pub entry: Entry,
     /// The setting `peer-encryption`.
     pub encryption: PeerEncryption,
+    /// The earlier releases that members may run.
+    pub releases: &'static [Release],
 }
 
 impl Features {
@@ -80,8 +84,22 @@ impl Features {
             Draw::Plain => Self::plain(options, profile),
             Draw::WithinMode | Draw::All => Self::drawn(options, profile),
         };
+        if profile == FaultProfile::Upgrades {
+            features.releases = features.draw_releases(options);
+        }
         features.fit(profile);
         features
+    }
+
+    /// Either the releases that have only the default mode, or one of the later ones.
+    fn draw_releases(&self, options: &Options) -> &'static [Release] {
+        let (early, later) = Release::split();
+        let may_be_early = self.consistency == Consistency::Available && !options.has_items;
+        if may_be_early && options.draw == Draw::Plain {
+            return early;
+        }
+        let index = Rng::of_part(options.seed, "releases", 0).index(later.len() + usize::from(may_be_early));
+        later.get(index..=index).unwrap_or(early)
     }
 
     fn plain(options: &Options, profile: FaultProfile) -> Self {
@@ -103,6 +121,7 @@ impl Features {
             verbs: Vec::new(),
             entry,
             encryption: PeerEncryption::Accept,
+            releases: &[],
         }
     }
 
@@ -132,6 +151,7 @@ impl Features {
                 .collect(),
             entry: if options.has_items { Memcached } else { entry },
             encryption: [PeerEncryption::Accept, PeerEncryption::Auto, PeerEncryption::Require][rng.index(3)],
+            releases: &[],
         }
     }
 
@@ -152,14 +172,14 @@ impl Features {
         if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) && !self.has(Verb::Touch) {
             self.verbs.push(Verb::Touch);
         }
-        if profile == FaultProfile::Upgrades && self.encryption == PeerEncryption::Require {
-            // Older releases cannot be members then.
+        let all_encrypt = self.releases.iter().all(|it| ENCRYPTION_SINCE <= it.frame_versions().newest);
+        if self.encryption == PeerEncryption::Require && !all_encrypt {
             self.encryption = PeerEncryption::Auto;
         }
         if is_strict {
             self.verbs.retain(|verb| !matches!(verb, Verb::Siblings | Verb::Flush));
-        } else if profile == FaultProfile::Upgrades {
-            // Record format 2 would end the rollbacks of that profile.
+        } else if !self.releases.iter().all(|release| release.has_all_modes()) {
+            // Record format 2 would end the rollback to them.
             self.verbs.retain(|verb| *verb == Verb::Siblings);
             self.evicts = false;
             if self.entry == Entry::Memcached {
@@ -231,6 +251,7 @@ impl Features {
             Entry::BatchInSession => &["batch", "session"],
             Entry::Memcached => &["memcached"],
         });
+        names.extend(self.releases.iter().map(|release| release.name));
         names
     }
 }

@@ -38,6 +38,7 @@ use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
 use crate::peer::FrameVersions;
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
+use crate::release::Release;
 use crate::time::{Duration, Instant};
 use backups::BackupThreads;
 use keeper::Keeper;
@@ -132,8 +133,8 @@ pub struct Plan {
     pub skew_nanos: i64,
     /// Bugs planted in it (test builds only).
     pub bugs: Bugs,
-    /// Each of its processes may be of this release or of the next.
-    pub is_upgraded: bool,
+    /// Each of its processes may be of one of these releases instead of the current one.
+    pub upgraded_from: &'static [Release],
 }
 
 /// One machine.
@@ -143,9 +144,7 @@ pub struct Host {
     pub address: SocketAddr,
     /// The member ID of its latest process.
     pub id: MemberId,
-    /// Its next process is of release `5895255`.
-    pub runs_old_release: bool,
-    /// Otherwise its next process speaks these.
+    /// What its next process speaks, unless [`Plan::upgraded_from`] decides that.
     pub frame_versions: FrameVersions,
     /// What its process is doing.
     pub state: State,
@@ -221,7 +220,6 @@ impl Host {
         Self {
             address,
             id: MemberId::of(address),
-            runs_old_release: false,
             frame_versions: FrameVersions::OWN,
             state: State::Down,
             boots: 0,
@@ -327,6 +325,11 @@ impl Host {
     /// Its disk has room for this many slots.
     pub fn limit_disk(&mut self, slots: u32) {
         self.disk.limit(slots);
+    }
+
+    /// The geometry of its log.
+    pub(crate) fn geometry(&self) -> Geometry {
+        self.disk.geometry()
     }
 
     /// Gives it empty disks of this geometry, before its first start.

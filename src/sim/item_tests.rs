@@ -3,9 +3,9 @@
 use super::Bugs;
 use super::profile::FaultProfile::{Calm, Churn, Clocks, Cold, Everything, Rough, Split};
 use super::report::story_of;
+use super::script::play;
 use super::strict_tests::{check_shows, options};
 use super::swarm::{self, Options};
-use super::tests::play;
 use crate::config::Consistency::{Available, Strict};
 
 #[test]

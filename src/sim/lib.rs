@@ -30,6 +30,7 @@ pub mod message_count;
 pub mod network;
 pub mod profile;
 pub mod record;
+pub mod release;
 pub mod report;
 pub mod reproduction;
 pub mod resources;

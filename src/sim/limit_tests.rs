@@ -57,7 +57,7 @@ impl Cluster {
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();
-        Plan { config, skew_nanos: 0, bugs, is_upgraded: false }
+        Plan { config, skew_nanos: 0, bugs, upgraded_from: &[] }
     }
 
     /// Starts the first `nodes` machines.

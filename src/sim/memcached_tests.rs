@@ -35,7 +35,7 @@ fn cluster_with_bugs(settings: &str, links: Settings, bugs: Bugs) -> World {
         settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };
     let config = Config { format: RecordFormat::Two, ..Config::load(None, |_| None, flag).unwrap() };
-    let plan = Plan { config, skew_nanos: 0, bugs, is_upgraded: false };
+    let plan = Plan { config, skew_nanos: 0, bugs, upgraded_from: &[] };
     let mut world = World::new(1, vec![plan; 3], 3, links).with_geometry(Geometry::SMALL);
     (0..3).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(10));

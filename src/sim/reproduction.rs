@@ -8,6 +8,7 @@ use super::checker::name_of;
 use super::history::{Action, Op};
 use super::world::{BEGIN, World};
 use crate::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
+use crate::log::Geometry;
 use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 
@@ -35,6 +36,7 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
     }
     let settings = [
         (config.durability == Durability::Sync, " durability=sync"),
+        (world.hosts[0].geometry() == Geometry::SMALL, " geometry=small"),
         (config.values == Values::Disk, " values=disk"),
         (config.when_full == WhenFull::Evict, " when-full=evict"),
         (config.format == RecordFormat::Two, " format=2"),

@@ -1,7 +1,7 @@
 //! What merges, returning members and full nodes must keep and must not bring back, and the absence of each rule.
 
 use super::Bugs;
-use super::tests::{play, play_with};
+use super::script::{play, play_with};
 
 /// A test that a scenario no longer plays as written with one injected bug.
 macro_rules! breaks {

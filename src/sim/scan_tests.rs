@@ -1,7 +1,7 @@
 //! Scans under random faults, and the injected bugs that the `scan_*.txt` scenarios catch.
 
 use crate::Bugs;
-use crate::tests::{play, play_with};
+use crate::script::{play, play_with};
 use violet_link::Rng;
 
 const MISSING: &str = "NAMES ARE MISSING";

@@ -28,6 +28,8 @@ use crate::ids::Site;
 use crate::limits::Limits;
 use crate::log::Geometry;
 use crate::metrics::Metric;
+use crate::peer::FrameVersions;
+use crate::release::frame_versions_of;
 use crate::time::Duration;
 use std::collections::BTreeMap;
 use violet_client::Key;
@@ -54,15 +56,15 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// # Errors
 /// The line that cannot be obeyed, and why.
 pub fn play(text: &str) -> Result<String, String> {
-    play_on(text, Geometry::STANDARD, Bugs::default())
+    play_with(text, Bugs::default())
 }
 
-/// [`play`], with logs of this geometry, and with bugs planted in every node (test builds only).
+/// [`play`], with bugs planted in every node (test builds only).
 ///
 /// # Errors
 /// The line that cannot be obeyed, and why.
-pub fn play_on(text: &str, geometry: Geometry, bugs: Bugs) -> Result<String, String> {
-    let mut script = Script { geometry, bugs, ..Script::default() };
+pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
+    let mut script = Script { bugs, ..Script::default() };
     let mut played = String::new();
     for (number, line) in text.lines().enumerate() {
         if line.starts_with(' ') {
@@ -87,7 +89,6 @@ pub fn play_on(text: &str, geometry: Geometry, bugs: Bugs) -> Result<String, Str
 #[derive(Debug, Default)]
 struct Script {
     world: Option<World>,
-    geometry: Geometry,
     bugs: Bugs,
     named: BTreeMap<String, usize>,
     /// Nodes, by the names that `let` has given them.
@@ -111,7 +112,8 @@ impl Script {
     ///                                      'sites=3': dealt out to so many sites in turn;
     ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first;
     ///                                      'segment-bytes=256': with 'backups', short segments
-    ///                                      'release=old': an earlier release founds it
+    ///                                      'release=old' or 'release=COMMIT': an earlier release founds it
+    ///                                      'geometry=small': log segments of 512 KiB, which roll over sooner
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     ///                                      'discards-per-tick=1': outdated records are pruned slowly
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
@@ -162,7 +164,7 @@ impl Script {
     /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
     /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
     /// configure NODE setting=value         a setting of its next process
-    /// release NODE old|new                 the release of its next process
+    /// release NODE old|new|COMMIT          the release of its next process
     /// move NODES / swap NODE NODE          kills the processes; the machines get new addresses / each other's
     /// clone NODE NODE                      the second gets a copy of the first's disk, and no seeds
     /// forget NODE via NODE                 removes a dead member for good
@@ -281,7 +283,7 @@ impl Script {
         }
         let mut skews = vec![0i64; nodes + spares];
         let mut settings = BTreeMap::from([("partitions-log2", "6")]);
-        let (mut links, mut is_old) = (quiet(), false);
+        let (mut links, mut versions, mut geometry) = (quiet(), FrameVersions::OWN, Geometry::STANDARD);
         let (mut sites, mut limits) = (None, Limits::DEFAULT);
         let mut own: Vec<(usize, &str, &str)> = Vec::new();
         for word in words {
@@ -292,8 +294,16 @@ impl Script {
             }
             match name {
                 "spares" => continue,
-                "release" if value == "old" => {
-                    is_old = true;
+                "geometry" => {
+                    geometry = match value {
+                        "small" => Geometry::SMALL,
+                        "standard" => Geometry::STANDARD,
+                        _ => return Err("expected geometry=small or geometry=standard".into()),
+                    };
+                    continue;
+                }
+                "release" => {
+                    versions = frame_versions_of(value)?;
                     continue;
                 }
                 "sites" => {
@@ -349,13 +359,13 @@ impl Script {
             let name = sites.map_or(String::new(), |sites| format!("site{}", node % sites));
             let site = Site::parse(&name).expect("it is short");
             let config = Config { site, ..config.map_err(|error| error.to_string())? };
-            Ok(Plan { config, skew_nanos, bugs: self.bugs, is_upgraded: false })
+            Ok(Plan { config, skew_nanos, bugs: self.bugs, upgraded_from: &[] })
         };
         let plans = skews.into_iter().enumerate().map(plan).collect::<Result<_, String>>()?;
-        let mut world = World::new(1, plans, nodes, links).with_geometry(self.geometry);
+        let mut world = World::new(1, plans, nodes, links).with_geometry(geometry);
         world.hosts.iter_mut().for_each(|host| host.limits = limits);
         for node in 0..nodes {
-            world.hosts[node].runs_old_release = is_old;
+            world.hosts[node].frame_versions = versions;
             world.start(node);
         }
         world.run_for(SETTLE);

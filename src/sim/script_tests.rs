@@ -1,6 +1,6 @@
 //! Plays every transcript in `scenarios/`, and checks how scripts are parsed.
 
-use crate::tests::play;
+use crate::script::play;
 use std::path::PathBuf;
 
 #[test]

@@ -4,9 +4,9 @@ use super::Bugs;
 use super::features::Draw;
 use super::profile::FaultProfile::Sick;
 use super::report::story_of;
+use super::script::play_with;
 use super::strict_tests::{check_shows, options};
 use super::swarm::{self, Options};
-use super::tests::play_with;
 use crate::config::Consistency::{Available, Strict};
 
 #[test]

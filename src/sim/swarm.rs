@@ -230,10 +230,10 @@ impl Stage {
         if 0 < features.backups {
             limits.segment_bytes_max = [512, 4 << 10, 64 << 10][rng.index(3)];
         }
-        // Activation would end the rollbacks of that profile.
-        let has_item_load = options.has_items && (is_strict || profile != FaultProfile::Upgrades);
-        // The other seeds have items because their cluster is new.
-        if (has_item_load || features.has_items()) && options.seed % 7 < 3 {
+        let has_item_load = options.has_items;
+        // The other seeds have items because their cluster is new, which one with earlier releases need not be.
+        if (has_item_load || features.has_items()) && (options.seed % 7 < 3 || !features.releases.is_empty())
+        {
             config.format = RecordFormat::Two;
         }
         let mut is_memory_short = features.evicts || profile.fills_memory();
@@ -263,7 +263,7 @@ impl Stage {
             config: config.clone(),
             skew_nanos: skew(&mut rng),
             bugs: options.bugs,
-            is_upgraded: profile == FaultProfile::Upgrades && !is_strict,
+            upgraded_from: features.releases,
         });
         let mut plans: Vec<Plan> = plans.collect();
         if variant.random_timeouts {

@@ -6,7 +6,7 @@ use super::features::Draw;
 use super::many::run_many;
 use super::profile::FaultProfile;
 use super::report::{Summary, story_of};
-use super::script;
+use super::script::play_with;
 use super::size::Size;
 use super::swarm::{self, Options};
 use crate::config::Consistency;
@@ -552,14 +552,4 @@ fn values_on_disk_are_never_missing_or_wrong() {
     check(FaultProfile::Cold, 6);
     check_is_found(Bugs { cold_values_are_missing: true, ..Bugs::default() }, FaultProfile::Cold, 5);
     check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 30);
-}
-
-/// Plays a script on small segments, so that short scenarios reach rollover and compaction.
-pub(crate) fn play(text: &str) -> Result<String, String> {
-    play_with(text, Bugs::default())
-}
-
-/// [`play`] with injected bugs.
-pub(crate) fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
-    script::play_on(text, Geometry::SMALL, bugs)
 }

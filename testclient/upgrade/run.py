@@ -61,13 +61,14 @@ class Run:
         """Upgrades the cluster, and rolls it back."""
         cluster = self.cluster
         self._start(self.old, *cluster.nodes)
+        was_new = {bool(cluster.stats(node).get("founded_with_items")) for node in cluster.nodes}
         cluster.client("activate")
         if self.mode == ITEMS:
             self._flush_mixed_cluster()
         writers = self._new_writers()
         self._roll(self.new, writers)
-        if any(cluster.stats(node)["founded_with_items"] for node in cluster.nodes):
-            raise Failed("an upgraded node takes its cluster for a new one")
+        if {cluster.stats(node)["founded_with_items"] for node in cluster.nodes} != was_new:
+            raise Failed("the upgrade has changed whether the cluster counts as founded with items")
         if self.mode == ITEMS:
             self.flushes.flush(cluster.nodes[0])
             writers = self._new_writers()

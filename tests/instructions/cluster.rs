@@ -137,7 +137,7 @@ impl Stage {
         };
         let config = Config::load(None, |_| None, flag).expect("the settings are allowed");
         let plan =
-            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
         let mut world = World::new(1, (0..members).map(|_| plan()).collect(), members, quiet());
         (0..members).for_each(|node| world.start(node));
         world.run_for(SETTLE);

@@ -22,6 +22,7 @@ mod packaging;
 mod page;
 mod purposes;
 mod reports;
+mod simulator;
 mod suspended;
 mod tls;
 mod watching;

@@ -109,8 +109,6 @@ pub struct FrameVersions {
 impl FrameVersions {
     /// Those of this release.
     pub const OWN: Self = Self { oldest: 1, newest: 7 };
-    /// Those of earlier releases, for simulated upgrades.
-    pub const BEFORE: [Self; 2] = [Self { oldest: 1, newest: 1 }, Self { oldest: 1, newest: 2 }];
 
     #[inline]
     fn has(self, version: u8) -> bool {

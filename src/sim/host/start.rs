@@ -134,7 +134,8 @@ impl Host {
 
     /// The name of the key file stands for its content.
     fn accord(&mut self, seed: u64) -> Accord {
-        let is_next = self.plan.is_upgraded && self.rng.chance(500_000);
+        let earlier = self.plan.upgraded_from;
+        let is_next = !earlier.is_empty() && self.rng.chance(500_000);
         let config = &self.plan.config;
         let name = config.cluster_key_file.as_ref().map_or("", |path| path.to_str().unwrap_or_default());
         let key = blake3::derive_key("violet simulations", name.as_bytes());
@@ -145,9 +146,8 @@ impl Host {
                 FrameVersions { oldest: 3, ..FrameVersions::OWN }
             }
             true => FrameVersions::OWN,
-            false if self.plan.is_upgraded => FrameVersions::BEFORE[self.rng.index(2)],
-            false if self.runs_old_release => FrameVersions::BEFORE[1],
-            false => self.frame_versions,
+            false if earlier.is_empty() => self.frame_versions,
+            false => earlier[self.rng.index(earlier.len())].frame_versions(),
         };
         let mode =
             if versions.newest < ENCRYPTION_SINCE { PeerEncryption::Accept } else { config.peer_encryption };

@@ -4,7 +4,7 @@ use super::{CLIENT, Cluster, messages, put, request, status};
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::requests::strict::message::{Body, Request};
-use crate::tests::play;
+use crate::script::play;
 use crate::time::Duration;
 use violet_client::{Operation, Status, Value};
 

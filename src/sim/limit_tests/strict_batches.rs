@@ -79,7 +79,7 @@ fn a_batch_with_backups_takes_one_round() {
 #[test]
 fn an_older_release_gets_neither_bundles_nor_checks() {
     let mut cluster = Cluster::with_plans(vec![Cluster::plan(STRICT, Bugs::default()); 4], 3);
-    cluster.0.hosts[3].runs_old_release = true;
+    cluster.0.hosts[3].frame_versions = crate::release::Release::OLD.frame_versions();
     cluster.0.join(3, 0);
     cluster.0.run_for(Duration::from_secs(14));
     let (keys, old) = (cluster.preload(64, 1), cluster.0.hosts[3].address);

@@ -14,12 +14,9 @@ impl Script {
         let (names, argument) =
             [" via ", " within "].iter().find_map(|word| rest.split_once(word)).unwrap_or((rest, ""));
         if command == "release" {
-            let (node, release) = rest
-                .split_once(' ')
-                .filter(|(_, it)| matches!(*it, "old" | "new"))
-                .ok_or("expected 'release NODE old|new'")?;
+            let (node, release) = rest.split_once(' ').ok_or("expected 'release NODE old|new|COMMIT'")?;
             let node = self.node(node)?;
-            self.world()?.hosts[node].runs_old_release = release == "old";
+            self.world()?.hosts[node].frame_versions = crate::release::frame_versions_of(release)?;
             return Ok(Vec::new());
         }
         let (nodes, mut output) = (self.nodes(names)?, Vec::new());

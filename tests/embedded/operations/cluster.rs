@@ -57,7 +57,7 @@ impl Cluster {
             words.find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
         let config = Config::load(None, |_| None, flag).unwrap();
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_upgraded: false };
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
         let mut world = World::new(1, vec![plan; mode.nodes], mode.nodes, quiet());
         (0..mode.nodes).for_each(|node| world.start(node));
         world.run_for(STARTUP);
