@@ -51,7 +51,7 @@ RELEASE_BUILD = $(HUGE_PAGES) $(CARGO) build --release --locked
 TEST_PROFILE ?= dev
 TEST_ENV = CARGO_BUILD_JOBS=$(BUILD_JOBS) $(HUGE_PAGES)
 CHECKS = $(TEST_ENV) CARGO='$(CARGO)' PYTHONPATH=tests$${PYTHONPATH:+:$$PYTHONPATH} \
-  exec python3 -B -u -m runner --dir $(DIR) --profile $(TEST_PROFILE) --require '$(REQUIRE)' $(if $(LONG),--long)
+  exec python3 -B -u -m runner --dir $(DIR) --profile $(TEST_PROFILE) --require '$(REQUIRE)' $(if $(filter-out 0,$(LONG)),--long)
 SCRIPT_LINTS = ruff-format ruff mypy shellcheck
 INSTRUCTIONS_DEBUG = $(TEST_ENV) $(CARGO) bench --workspace --locked --profile ci --bench instructions
 # Encryption in the Python client needs this package.
@@ -76,7 +76,7 @@ run: prerequisites ## Build, start NODES nodes, run the conformance check and th
 	  wait $$! && $(TEST) grid --seconds $(SECONDS) --cells $(CELLS) --json $(DIR)/grid.json && exit $$checked'
 
 test: test-prerequisites ## Run the lints and all tests; ONLY='WORD ...' selects them by name
-	@$(CHECKS) --only '$(ONLY)'
+	@$(CHECKS) --only="$$ONLY"
 
 build: prerequisites ## Build release binaries in target/release
 	$(RELEASE_BUILD)

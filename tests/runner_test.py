@@ -57,7 +57,7 @@ class MakeTest(unittest.TestCase):
         for line in ["make test ONLY='good nothing'", "make docs-check DOCS_TEST=good", "make test ONLY=slow"]:
             has_passed, output, ran = self.run_line(line)
             self.assertEqual((has_passed, ran), (False, []))
-            self.assertIn("no test or stage matches", output)
+            self.assertIn("no check matches", output)
 
     def test_a_missing_tool_is_skipped_unless_it_is_required(self):
         has_passed, output, _ = self.run_line("make test ONLY='clippy good'")

@@ -122,7 +122,7 @@ impl Script {
     /// mc NODE LINE; LINE …                 memcached commands; '@k' is the key k, and 'x*SIZE' a data block;
     ///                                      mc-send does not wait, and mc-await waits for all of those
     /// incr k id=N via NODE                 one increment datagram; the same ID retries it; send-incr does not wait
-    /// siblings k[=v] via NODE              lists the siblings of a key, or adds one
+    /// siblings k[=v] via NODE              lists the siblings of a key, or adds one, which 'get' does not know
     /// snapshots TIME                       takes snapshots for so long, and names an earlier write that one lacks
     /// batch k=v k … via NODE               PUTs and GETs in one datagram; only 'batch' and 'mc' know these values
     /// sets COUNT [prefix=P] [length=N] [size=N] [partitions=N] via NODE    items, in the first N partitions
@@ -319,8 +319,8 @@ impl Script {
                     continue;
                 }
                 "discards-per-tick" => {
-                    limits.discards_per_tick =
-                        value.parse().map_err(|_| "expected discards-per-tick=COUNT")?;
+                    let count = value.parse().ok().filter(|count| 0 < *count);
+                    limits.discards_per_tick = count.ok_or("expected discards-per-tick=COUNT, at least 1")?;
                     continue;
                 }
                 "loss" | "delay" | "jitter" => {
@@ -424,6 +424,9 @@ impl Script {
 
     fn take_snapshots(&mut self, time: &str) -> Output {
         let (time, world) = (time_of(time)?, self.world()?);
+        if world.hosts.iter().all(|host| host.config().data.is_none()) {
+            return Err("snapshots need data=yes".into());
+        }
         world.take_snapshots(world.now + time);
         world.run_for(time);
         let found = std::mem::take(&mut world.snapshots);

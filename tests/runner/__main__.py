@@ -16,8 +16,9 @@ from .checks import Check, Lane
 
 #: A check that takes longer has hung, unless it is a long run.
 TIMEOUT_SECONDS = 1800
-#: A check that passes is listed if it takes longer.
+#: A check that passes is listed if it takes longer, or if the selection is no larger than this.
 SLOW_SECONDS = 10
+LISTED_MAX = 40
 #: Variables that change what tests do, so that a repetition needs them too.
 TEST_VARIABLES = ["VIOLET_SCENARIO", "VIOLET_SEEDS", "VIOLET_SNAPSHOTS"]
 
@@ -26,22 +27,28 @@ class SelectionError(Exception):
     pass
 
 
+def words_of(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make test")
     parser.add_argument("--dir", type=Path, required=True, help="where the tools are installed")
     parser.add_argument("--profile", default="dev", help="Cargo's profile")
-    parser.add_argument("--only", type=str.split, default=[], help="names of checks, parts of names or patterns")
+    parser.add_argument("--only", type=words_of, default=[], help="names of checks, parts of names or patterns")
     parser.add_argument("--lane", type=Lane, action="append", help="run only this lane")
     parser.add_argument("--long", action="store_true", help="include tests named *_long_run, and set no timeout")
-    parser.add_argument("--require", type=str.split, default=[], help="tools that must not be missing")
+    parser.add_argument("--require", type=words_of, default=[], help="tools that must not be missing")
     return parser.parse_args()
 
 
 def select(arguments: argparse.Namespace) -> tuple[list[Check], bool]:
     """The checks to run, and whether the Rust tests among them could be built."""
     for tool in arguments.require:
-        if tool not in tools.PROBES or not tools.is_present(tool, arguments.dir):
-            raise SelectionError(f"REQUIRE names {tool}, which is {'missing' if tool in tools.PROBES else 'unknown'}")
+        if tool not in tools.PROBES:
+            raise SelectionError(f"REQUIRE names {tool}; choose from {', '.join(tools.PROBES)}")
+        if not tools.is_present(tool, arguments.dir):
+            raise SelectionError(f"REQUIRE names {tool}, which is missing")
     listed, is_built = list(checks.stages(arguments.profile)), True
     names = {check.name for check in listed}
     if not arguments.only or any(word not in names and not word.startswith("scripts::") for word in arguments.only):
@@ -55,7 +62,7 @@ def select(arguments: argparse.Namespace) -> tuple[list[Check], bool]:
     for word in arguments.only or ["*"]:
         found = checks.matching(listed, word)
         if is_built and not found:
-            raise SelectionError(f"no test or stage matches '{word}'")
+            raise SelectionError(f"no check matches '{word}'; see ONLY and LONG in docs/internals/testing.md")
         chosen.update(found)
     return [check for check in listed if check in chosen], is_built
 
@@ -85,7 +92,7 @@ def main(arguments: argparse.Namespace) -> int:
             if not outcome.has_passed:
                 failed.append(outcome.check.name)
                 print(f"FAILED {line}\n{outcome.output}")
-            elif outcome.seconds > SLOW_SECONDS:
+            elif outcome.seconds > SLOW_SECONDS or len(to_run) <= LISTED_MAX:
                 print(f"passed {line}")
     passed, skipped = len(to_run) - len(failed), len(selected) - len(to_run)
     if not is_built:
