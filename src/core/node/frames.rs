@@ -292,11 +292,13 @@ impl Node {
             }
             Some(Notice::ReportReceived(serial)) => self.reports.lock().on_acknowledged(sender, serial),
             Some(Notice::CheckDirectory { round, cluster, member, synced_until }) => {
-                self.horizon.hold(turn.now);
-                let history = self.gc_history(cluster, MemberId(member), Instant::from_nanos(synced_until));
-                if history.is_live {
-                    self.hold_tombstones(turn.now, sender.id, synced_until, history.purged_until);
-                }
+                let history = self.answer_directory_check(
+                    turn,
+                    sender.id,
+                    (cluster, MemberId(member)),
+                    synced_until,
+                    round.is_none(),
+                );
                 self.send_notice(turn, from, &Notice::GcHistory(history));
                 if let Some(round) = round {
                     self.on_catch_up(turn, from, round);

@@ -166,6 +166,27 @@ impl Node {
         to_ask.into_iter().for_each(|index| self.request_history(turn, index, None));
     }
 
+    /// Answers the check of `asker`, and holds the tombstones that it needs. A check `is_late` if that node serves already.
+    pub(super) fn answer_directory_check(
+        &self,
+        turn: &Turn<'_>,
+        asker: MemberId,
+        (cluster, writer): (u64, MemberId),
+        synced_until: u64,
+        is_late: bool,
+    ) -> GcHistory {
+        self.horizon.hold(turn.now);
+        let mut history = self.gc_history(cluster, writer, Instant::from_nanos(synced_until));
+        if history.is_live {
+            self.hold_tombstones(turn.now, asker, synced_until, history.purged_until);
+            // Such a node counts as back from its first frame, which can precede its check.
+            if is_late && history.seen_at == 0 {
+                history.seen_at = self.persisted.lock().returned.get(&writer).map_or(0, |at| at.as_nanos());
+            }
+        }
+        history
+    }
+
     /// This node's answer about a directory that `member` of `cluster` wrote.
     pub(super) fn gc_history(&self, cluster: u64, member: MemberId, synced_until: Instant) -> GcHistory {
         let persisted = self.persisted();

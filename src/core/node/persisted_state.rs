@@ -58,6 +58,10 @@ pub struct PersistedState {
     pub(super) flush_schedule: FlushSchedule,
     /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
     pub(super) unreplicated: Option<Unreplicated>,
+    /// When the first process after [`Self::synced_until`] started; encoded last.
+    pub(super) resumed_at: u64,
+    /// What `departed` had for the members that are back. It is not stored.
+    pub(super) returned: VecMap<MemberId, Instant>,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -125,6 +129,7 @@ impl PersistedState {
             let (identity, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (floors, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (flush_schedule, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            let (unreplicated, rest) = postcard::take_from_bytes(rest).ok().unzip();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -146,7 +151,9 @@ impl PersistedState {
                 identity,
                 floors,
                 flush_schedule,
-                unreplicated: postcard::from_bytes(rest).ok(),
+                unreplicated,
+                resumed_at: postcard::from_bytes(rest.unwrap_or_default()).unwrap_or_default(),
+                returned: VecMap::new(),
             };
         } else if let Entry::Unreplicated { skipping, sole } = *entry {
             let [skipping, sole] = [skipping, sole].map(|[from, until]| Period { from, until });
@@ -208,7 +215,14 @@ impl Node {
         let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
         let schedule = self.replica.eviction.schedule();
         self.replica.with_unreplicated(|unreplicated| {
-            let parts = (&persisted.extension, &persisted.identity, floors, schedule, unreplicated);
+            let parts = (
+                &persisted.extension,
+                &persisted.identity,
+                floors,
+                schedule,
+                unreplicated,
+                persisted.resumed_at,
+            );
             let extension = postcard::to_extend(&parts, Vec::new());
             self.replica.note(&Entry::Cluster {
                 name: persisted.cluster,
@@ -282,9 +296,10 @@ impl Node {
                 persisted.departed.remove(&name.id);
             }
         }
+        persisted.returned.retain(|id, _| view.index_of(*id).is_some());
         for member in view.members() {
             if is_back(member) || member.has_left() {
-                persisted.departed.remove(&member.id);
+                persisted.returned.extend(persisted.departed.remove_entry(&member.id));
             } else if member.state != MemberState::Alive {
                 persisted
                     .departed
@@ -336,7 +351,10 @@ impl Node {
             ..Extension::default()
         });
         // Writes that arrive from now on advance the log's time, but do not make the rest of it current.
-        extension.synced_until.get_or_insert(persisted.until.as_nanos());
+        if extension.synced_until.is_none() {
+            extension.synced_until = Some(persisted.until.as_nanos());
+            persisted.resumed_at = self.clock().latest(now).as_nanos();
+        }
         self.note_purged_elsewhere(extension.purged_until);
         if extension.partitions == partitions {
             self.replica.completeness.restore(&extension.complete, extension.orphans.clone());

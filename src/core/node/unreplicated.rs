@@ -2,7 +2,7 @@
 //! marks after repair.
 //!
 //! Invariant: while this node may have the only copy of a write, its log's time is at most [`REVIEW_EVERY`] old. A member that
-//! heard the node well after a log's end therefore knows that log for an old copy, whose marks are outdated too.
+//! heard the node well after a log's end therefore proves that the log is an old copy, whose marks are outdated too.
 
 use super::Node;
 use super::absences::OUTAGE_MIN;
@@ -18,6 +18,8 @@ use crate::time::{Duration, Instant};
 pub(super) const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// Members have recorded a node's absence within this time.
 const ABSENCE_RECORDED_WITHIN: Duration = Duration::from_secs(15);
+/// The last frames of a process may arrive this long after the next one has started, which needs longer to sync.
+const IN_FLIGHT_FOR: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Continues from the marks of a log.
@@ -36,13 +38,6 @@ impl Node {
     /// `None` if it has recorded no absence.
     pub(super) fn unproven_records(&self, persisted: &PersistedState, seen_at: Option<Instant>) -> Period {
         let Unreplicated { skipping, sole } = persisted.unreplicated.unwrap_or_default();
-        let started_at = self.clock().time_at(self.states.started_at());
-        // Once this process serves, members may have closed an absence before they are asked.
-        let assumed = (!self.states.condition().has_joined()).then(|| started_at - ABSENCE_RECORDED_WITHIN);
-        let is_old_copy = seen_at.or(assumed).is_some_and(|at| persisted.until + DEPARTURE_MARGIN < at);
-        if is_old_copy && !inject!(self.replica, old_copies_keep_their_marks) {
-            return Period::default();
-        }
         let contact = seen_at.unwrap_or(persisted.until - DEPARTURE_MARGIN);
         let from = if contact + DEPARTURE_MARGIN < persisted.until {
             // It may have removed the others from its layout, after which its writes skipped no replica.
@@ -50,9 +45,30 @@ impl Node {
         } else if contact.as_nanos() < skipping.until {
             Instant::from_nanos(skipping.from).max(contact - OUTAGE_MIN)
         } else {
-            return sole;
+            Instant::FAR
         };
-        sole.hull(Period { from: from.as_nanos(), until: persisted.until.as_nanos() })
+        let unproven = sole.hull(Period { from: from.as_nanos(), until: persisted.until.as_nanos() });
+        match self.copied_at(persisted, seen_at) {
+            Some(at) => Period { from: unproven.from.max(at.as_nanos() + 1), ..unproven },
+            None => unproven,
+        }
+    }
+
+    /// If the directory is an old copy, where that copy ended. The node was then heard while nothing ran on this directory.
+    fn copied_at(&self, persisted: &PersistedState, seen_at: Option<Instant>) -> Option<Instant> {
+        if inject!(self.replica, old_copies_keep_their_marks) {
+            return None;
+        }
+        let started_at = self.clock().time_at(self.states.started_at());
+        // Once this process serves, members of earlier releases forget its absence before they are asked.
+        let assumed = (!self.states.condition().has_joined()).then(|| started_at - ABSENCE_RECORDED_WITHIN);
+        if persisted.until + DEPARTURE_MARGIN < seen_at.or(assumed)? {
+            return Some(persisted.until);
+        }
+        // An earlier process may have run on the copy without reaching a member.
+        let (end, seen_at) = (persisted.synced_until()?, seen_at?);
+        (end + DEPARTURE_MARGIN < seen_at && (seen_at - IN_FLIGHT_FOR).as_nanos() <= persisted.resumed_at)
+            .then_some(end)
     }
 
     /// Clears the marks once repair has replicated their writes. `settled_for` is how long the cluster has been in sync.

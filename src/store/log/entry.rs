@@ -134,7 +134,7 @@ pub enum Entry<'a> {
     Unreplicated {
         /// The first version time and the last time of the latest series of writes that skipped a replica.
         skipping: [u64; 2],
-        /// The first and last version times of the writes that skipped all other replicas; zeros if there are none.
+        /// The first and last version times of the writes that reached no other node; zeros if there are none.
         sole: [u64; 2],
     },
 }
