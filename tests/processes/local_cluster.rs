@@ -43,7 +43,7 @@ fn the_command_gets_the_list_its_status_is_returned_and_nothing_stays() {
 fn when_a_node_and_the_command_are_killed_the_rest_is_stopped() {
     let directory = tempfile::tempdir().expect("a directory");
     let pids = directory.path().join("pids.txt");
-    let kill = format!("kill -9 $(head -n 1 {}) && exec kill -9 $$", pids.display());
+    let kill = format!("kill -9 $(head -n 1 {}) && kill -9 $$", pids.display());
     let (status, text) = cluster(directory.path(), &["sh", "-c", &kill]);
     assert_eq!(status, Some(128 + 9), "{text}");
     assert!(processes(directory.path()).iter().all(|process| test_kill_process(*process).is_err()));

@@ -251,7 +251,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_come_in_the_order_of_the_hosts_and_a_failure_stops_no_other() {
+    #[ignore = "needs openssh"]
+    fn results_come_in_the_order_of_the_hosts_and_a_failure_stops_no_other_needs_openssh() {
         let hosts: Vec<Host> = (0..20).map(|n| Host::new(&format!("h{n}"), "127.0.0.1")).collect();
         let fleet = Fleet::new().unwrap();
         let (busy, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
@@ -272,7 +273,8 @@ mod tests {
     }
 
     #[test]
-    fn ssh_gets_a_key_whose_path_has_blanks() {
+    #[ignore = "needs openssh"]
+    fn ssh_gets_a_key_whose_path_has_blanks_needs_openssh() {
         for (identity, file) in [
             ("/my keys/tim's/id", "/my keys/tim's/id"),
             ("/my \"keys\"/id", "/my \"keys\"/id"),
