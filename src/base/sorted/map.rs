@@ -52,24 +52,12 @@ impl<K, V> VecMap<K, V> {
         self.values.iter_mut()
     }
 
-    pub fn into_keys(self) -> vec::IntoIter<K> {
-        self.keys.into_iter()
-    }
-
     pub fn into_values(self) -> vec::IntoIter<V> {
         self.values.into_iter()
     }
 
-    pub fn first_key_value(&self) -> Option<(&K, &V)> {
-        self.iter().next()
-    }
-
     pub fn last_key_value(&self) -> Option<(&K, &V)> {
         self.iter().next_back()
-    }
-
-    pub fn pop_first(&mut self) -> Option<(K, V)> {
-        (!self.is_empty()).then(|| self.remove_at(0))
     }
 
     pub fn clear(&mut self) {

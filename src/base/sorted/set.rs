@@ -89,10 +89,6 @@ impl<T: Ord> VecSet<T> {
         !self.iter().any(|element| other.contains(element))
     }
 
-    pub fn is_subset(&self, other: &Self) -> bool {
-        self.difference(other).next().is_none()
-    }
-
     /// The index of `element`, or else the index at which it belongs. Appending needs only one comparison.
     #[inline(never)]
     pub(super) fn search(&self, element: &T) -> Result<usize, usize> {

@@ -25,7 +25,6 @@ fn maps_and_sets_behave_print_and_serialize_like_b_trees() {
                 map.retain(|key, kept| key ^ *kept > value);
                 map_model.retain(|key, kept| key ^ *kept > value);
             }
-            1 => assert_eq!(map.pop_first(), map_model.pop_first()),
             2 => {
                 let expected = map_model.extract_if(.., |_, it| *it < value).take(3);
                 assert!(map.extract_if(|_, it| *it < value).take(3).eq(expected));
@@ -51,7 +50,6 @@ fn maps_and_sets_behave_print_and_serialize_like_b_trees() {
         assert_eq!(format!("{map:?} {set:?}"), format!("{map_model:?} {set_model:?}"));
         let (other, other_model) = (VecSet::from([start, end]), BTreeSet::from([start, end]));
         assert!(set.union(&other).eq(set_model.union(&other_model)));
-        assert_eq!(other.is_subset(&set), other_model.is_subset(&set_model));
         assert_eq!(other.is_disjoint(&set), other_model.is_disjoint(&set_model));
         let bytes = stored(&(&map_model, &set_model));
         assert_eq!(stored(&(&map, &set)), bytes);

@@ -86,7 +86,8 @@ impl Node {
         }
         self.note_presence(turn.now);
         // The comparisons of the sync may have preceded hinted handoff, and the next routine one is seconds away.
-        if !settled_for.is_zero() && settled_for <= REVIEW_EVERY {
+        // Reviews are slightly more than an interval apart, so a window of one could fall between two.
+        if !settled_for.is_zero() && settled_for < 2 * REVIEW_EVERY {
             differing.into_iter().for_each(|partition| self.anti_entropy.compare_soon(partition));
         }
     }
