@@ -167,6 +167,11 @@ impl Coordinator {
         }
         match plan {
             Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
+            // Each check becomes a pending write without another admission.
+            Plan::CheckFirst if self.room_for_writes() <= self.completion_checks.len() => {
+                self.reply_cache.forget(op.request);
+                return self.shed_write(turn, arrival, Metric::ShedPending);
+            }
             Plan::CheckFirst => {
                 return self.check_completion(turn, arrival, &members_to_query(turn, mutation), None);
             }
