@@ -518,4 +518,20 @@ pub struct Bugs {
     pub unsure_nodes_serve_expired_items: bool,
     /// Items: a write that does not fit reclaims no expired items or tombstones.
     pub expired_items_displace_data: bool,
+    /// Links: there is no flow control. Every timeout queues another copy, and nothing is paced, shed or expired.
+    pub links_resend_blindly: bool,
+    /// Links: the time in the sender's queue does not make a message stale.
+    pub queued_messages_never_expire: bool,
+    /// Links: a message expires in the queue although its sender would have resent it.
+    pub queued_messages_are_not_renewed: bool,
+    /// Links: a full window admits new writes.
+    pub full_windows_admit_writes: bool,
+    /// Links: control requests are repeated at every tick, without backoff or budget.
+    pub control_requests_have_no_budget: bool,
+    /// Links: the delay of a longer route counts against the member.
+    pub distance_counts_as_lateness: bool,
+    /// Links: a member behind a much slower link than the others is not accused.
+    pub bottlenecks_are_not_accused: bool,
+    /// A write that was forwarded is answered "overloaded".
+    pub forwarded_writes_are_refused: bool,
 }

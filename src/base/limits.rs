@@ -18,13 +18,13 @@ pub struct Limits {
     pub records_per_request: usize,
     /// Partitions in one pull.
     pub partitions_per_pull: usize,
-    /// Concurrent pulls.
+    /// Members from which partitions are pulled at the same time.
     pub pulls: usize,
     /// Partition digests in one datagram.
     pub roots_per_message: usize,
     /// Such datagrams per controller tick.
     pub compares_per_tick: usize,
-    /// Hints sent to one member per controller tick.
+    /// Hints sent to one member per controller tick, if its link has room for them.
     pub hints_per_tick: usize,
     /// Handoff acknowledgements that wait for an fsync. Further ones are dropped, and the peer asks again.
     pub claims_waiting: usize,

@@ -5,6 +5,7 @@
 //! one drop reason. See "Request accounting" in docs/internals/architecture.md.
 
 pub mod times;
+pub mod traffic;
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -103,7 +104,7 @@ metrics! {
         ShedDisk "shed_disk" "requests" "Requests shed because the log write queue was full."
         ShedColdReads "shed_cold_reads" "requests" "Requests shed because too many were waiting for a value on disk."
         DroppedColdReads "dropped_cold_reads" "requests" "Requests whose value could not be read from the disk in time."
-        ShedPeerFull "shed_peer_full" "requests" "Requests shed because too many operations were waiting for one member."
+        ShedPeerFull "shed_peer_full" "requests" "Requests shed because too many operations or bytes were waiting for one member."
     }
     PeerLost {
         PeerForged "peer_forged" "frames" "Frames with a wrong MAC."
@@ -147,7 +148,7 @@ metrics! {
         ReadsUngrouped "reads_ungrouped" "requests" "Grouped reads that started again alone, because a replica was late, disagreed, or had a large or cold value."
         GroupedForwards "grouped_forwards" "requests" "Writes that were forwarded together with others; also counted in forwarded."
         WritesPaced "writes_paced" "requests" "Writes shed because they exceeded the rate that the memory for completion records or counter results sustains; also counted in shed_pending."
-        WritesDelayed "writes_delayed" "times" "Times that the head of a strict chain held a write to pace its completion records."
+        WritesDelayed "writes_delayed" "times" "Times that a connection held a write for a full link, or the head of a strict chain to pace its completion records."
         CompletionsDropped "completions_dropped" "records" "Completion records of replicated writes that did not fit in the reply cache."
         WritesApplied "writes_applied" "writes" "Replicated writes applied here for other coordinators."
         WritesUndone "writes_undone" "writes" "Writes rolled back because a replica was out of space."
@@ -198,7 +199,12 @@ metrics! {
         ItemsExpired "items_expired" "items" "Expired items that the background sweep has deleted."
         RecordsEvicted "records_evicted" "records" "Records dropped by when-full=evict or flush_all."
         ItemsRefreshed "items_refreshed" "items" "Old records that a hit has written again, so that they are evicted later."
-        FramesStreamed "frames_streamed" "frames" "Frames with a large value that were sent over TCP."
+        FramesStreamed "frames_streamed" "frames" "Messages with a value that were queued for a member's TCP stream."
+        StreamDropped "stream_dropped" "messages" "Messages that this node dropped before sending them: they had expired, the queue was full or the connection had failed."
+        StreamFailures "stream_failures" "connections" "TCP streams to members that could not be opened or stopped making progress."
+        ResendsAvoided "resends_avoided" "messages" "Values that were not sent again, because a copy was still queued or in flight."
+        ResendsDelayed "resends_delayed" "messages" "Retries that waited for the node's retry budget or a link's window."
+        ControlResends "control_resends" "messages" "Control requests and hints that were sent to a member again."
         LargeRepliesDropped "large_replies_dropped" "replies" "Replies with a large value that were dropped because too many waited to be sent. Their reads are retried."
         StreamsAccepted "streams_accepted" "connections" "TCP streams of native clients that were accepted."
         StreamsRefused "streams_refused" "connections" "TCP streams of native clients that were refused by access control, or because too many were open."
@@ -261,11 +267,12 @@ metrics! {
 pub struct Sheet {
     counts: [AtomicU64; Metric::ALL.len()],
     times: Times,
+    traffic: traffic::Traffic,
 }
 
 impl Sheet {
     fn new() -> Self {
-        Self { counts: [const { AtomicU64::new(0) }; _], times: Times::new() }
+        Self { counts: [const { AtomicU64::new(0) }; _], times: Times::new(), traffic: Default::default() }
     }
 
     /// Adds to a count. Only the sheet's own thread may call this: it is a load and a store.

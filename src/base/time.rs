@@ -101,7 +101,7 @@ impl UsualDuration {
 }
 
 /// A minimum filter for the RTT. It falls at once, but rises only if three consecutive samples are higher, and by at most
-/// 1 ms per second. A delayed probe therefore has no effect, and a longer route is known within a minute or two.
+/// 1 ms per second. Queueing therefore has hardly any effect on it.
 #[derive(Debug, Default)]
 pub struct LeastDuration {
     nanos: AtomicU64,

@@ -28,6 +28,7 @@ use crate::cluster::admission::Applicants;
 use crate::cluster::ejection;
 use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
+use crate::cluster::link::retry::Topic;
 use crate::cluster::membership::{Known, Membership, Name};
 use crate::cluster::{Member, MemberState, Peer, Turn};
 use crate::config::{Config, Consistency};
@@ -58,9 +59,7 @@ use timekeeping::Timekeeping;
 use warnings::Warnings;
 
 /// The interval of the controller's heartbeat, polls and hint delivery.
-const TICK_EVERY: Duration = Duration::from_millis(50);
-/// How long a hint waits for its acknowledgement.
-const HINT_RETRY_AFTER: Duration = Duration::from_millis(250);
+const TICK_EVERY: Duration = crate::cluster::link::REVIEW_EVERY;
 /// How often members are asked for their status while the layout is not settled.
 const ASK_STATUS_EVERY: Duration = Duration::from_millis(500);
 /// All members on one side of a network partition evict the other side within this time of each other.
@@ -289,15 +288,15 @@ impl Control {
         let view = self.node.view();
         if ejection::PROBE_EVERY <= now.since(self.probed_at) {
             self.probed_at = now;
+            let turn = &mut Turn { now, view: &view, suspect_after: self.node.suspect_after(now), outbox };
+            if !inject!(self.node.replica(), bottlenecks_are_not_accused) {
+                ejection::note_bottlenecks(&view, now);
+            }
             for due in ejection::review(&view, now) {
-                outbox.count(Metric::ProbesSent);
-                let message = Message::Probe { stamp: due.stamp, late: due.late };
-                self.node.link().send(now, &view, due.to, &message, outbox);
+                turn.outbox.count(Metric::ProbesSent);
+                self.node.link().probe(turn, due.to, due.late);
             }
-            for to in ejection::unmeasured(&view, now) {
-                let message = Message::Probe { stamp: now.as_nanos(), late: false };
-                self.node.link().send(now, &view, to, &message, outbox);
-            }
+            ejection::unmeasured(&view, now).for_each(|to| self.node.link().probe(turn, to, false));
             let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
             let farthest = alive.map(|member| member.peer.round_trip()).max();
             self.membership.allow_for(farthest.unwrap_or_default());
@@ -446,7 +445,11 @@ impl Control {
             let member = view.member(index);
             let theirs = member.peer.member_status();
             let is_where_we_are = theirs.layout == member_status.layout && theirs.full && theirs.all_full;
-            if member.id != self.me.id && view.is_up(index) && (has_changed || !is_where_we_are) {
+            let turn = Turn { now, view: &view, suspect_after: self.node.suspect_after(now), outbox };
+            let is_due = || !is_where_we_are && self.node.link().may_ask(&turn, index, Topic::Status);
+            if member.id != self.me.id && view.is_up(index) && (has_changed || is_due()) {
+                // Any frame of the member answers this, so the poll needs the budget but no backoff.
+                self.node.link().on_answer(&turn, index, Topic::Status);
                 // After a start or pause, peers may have evicted a member whose timeout has not expired here.
                 let may_know_better = asks && theirs.layout != member_status.layout && resumed_recently;
                 let message = if may_know_better { Message::CatchUp { round: 0 } } else { Message::Ping };
@@ -479,7 +482,11 @@ impl Control {
         let others = (0..view.members().len() as u16).filter(|index| *index != view.me());
         let asks_all = self.node.states().polls_down_members();
         let living = others.filter(|index| asks_all || view.is_up(*index)).map(|index| view.member(index).id);
-        match self.node.states().poll_catch_up(now, living, &self.awaited.members) {
+        let turn = Turn { now, view: &view, suspect_after: self.node.suspect_after(now), outbox };
+        let is_due = |member| {
+            view.index_of(member).is_none_or(|to| self.node.link().may_ask(&turn, to, Topic::CatchUp))
+        };
+        match self.node.states().poll_catch_up(is_due, living, &self.awaited.members) {
             Progress::Idle => {}
             Progress::Complete(_) if is_early => {}
             Progress::Complete(round) => {
@@ -496,30 +503,11 @@ impl Control {
         }
     }
 
-    fn deliver_hints(&self, now: Instant, outbox: &mut Outbox) {
-        let view = self.node.view();
-        for owner in self.node.replica().hints.owners() {
-            if view.is_settled() && !view.is_placed(owner) {
-                // The target's partitions have new replicas, which get this node's copy by handoff.
-                let inherited = self.node.replica().hints.forget_owner(owner);
-                outbox.count_many(Metric::HintsInherited, inherited as u64);
-                continue;
-            }
-            let Some(index) = view.index_of(owner) else { continue };
-            if !view.is_usable(index, now, self.node.suspect_after(now)) || !self.node.is_checked_for(owner) {
-                continue;
-            }
-            let again_after = HINT_RETRY_AFTER + view.member(index).peer.round_trip();
-            let due = self.node.replica().hints.take_due(
-                owner,
-                now,
-                again_after,
-                self.node.replica().limits().hints_per_tick,
-            );
-            for (key, hint) in due {
-                let message = Message::Hint { write: hint.write(key) };
-                self.node.link().send(now, &view, index, &message, outbox);
-            }
-        }
+    /// Reviews the links, and gives their spare room to hints.
+    fn serve_links(&self, now: Instant, outbox: &mut Outbox) {
+        let turn =
+            &mut Turn { now, view: &self.node.view(), suspect_after: self.node.suspect_after(now), outbox };
+        self.node.link().review(turn);
+        self.node.deliver_hints(turn);
     }
 }

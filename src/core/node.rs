@@ -18,6 +18,7 @@ mod fencing;
 mod frames;
 pub mod healing;
 pub mod health;
+mod hints;
 mod horizon;
 pub mod identity;
 mod import;
@@ -35,6 +36,7 @@ mod snapshot;
 mod standby;
 pub mod state;
 mod statistics;
+mod streams;
 mod sweep;
 mod tcp;
 mod timeouts;
@@ -47,7 +49,7 @@ pub use cold_reads::COLD_READS_MAX;
 use crate::backup::Buffers;
 use crate::clock::HybridClock;
 use crate::cluster::layout::Layout;
-use crate::cluster::link::Link;
+use crate::cluster::link::{Inbox, Link};
 use crate::cluster::{ClusterView, Peer, Turn};
 use crate::config::{Config, Consistency, WhenFull};
 use crate::events::Recent;
@@ -221,6 +223,8 @@ pub struct Node {
     received_layouts: Mutex<Vec<ReceivedLayouts>>,
     /// A leaf lock.
     reassembly: Mutex<Reassembly>,
+    /// A leaf lock.
+    inbox: Mutex<Inbox>,
     /// Locked before `reports`, the engine and the log.
     watchdog: Mutex<watchdog::Watchdog>,
     lanes: watchdog::LaneCounters,
@@ -281,7 +285,13 @@ impl Node {
             Duration::from_millis(config.fence_after_ms),
             boot.now,
         ));
-        let link = Link::new(me, boot.generation(), FrameKey::peer(&boot.accord), config.cut_frames);
+        let link = Link::new(
+            me,
+            boot.generation(),
+            FrameKey::peer(&boot.accord),
+            config,
+            suspect_after(config.suspect_after_ms),
+        );
         let stale_after = Duration::from_millis(config.stale_after_ms);
         let hint_keep = Duration::from_secs(config.hint_keep_s);
         let clock = Arc::new(HybridClock::new(boot.seed, Duration::from_millis(config.max_clock_offset_ms)));
@@ -368,6 +378,7 @@ impl Node {
             replicas: AtomicU64::new(0),
             received_layouts: Mutex::default(),
             reassembly: Mutex::default(),
+            inbox: Mutex::default(),
             watchdog: Mutex::new(watchdog::Watchdog::new(config)),
             lanes: watchdog::LaneCounters::default(),
             upkeep: Mutex::default(),
@@ -522,6 +533,7 @@ impl Node {
         self.note_synced();
         self.update_fence_timeout(view);
         self.ping_silent_peers(&mut turn);
+        turn.outbox.count_many(Metric::PeerIncomplete, self.inbox.lock().expire(now));
         while let Some((to, claim)) = self.replica.take_durable_claim() {
             if let Some(to) = turn.view.index_of(to) {
                 self.answer_peer(&mut turn, to, &claim.message());
@@ -552,11 +564,16 @@ impl Node {
             let is_unknown = peer.generation() == 0 && self.link.encrypts_for(peer) && turn.view.is_up(index);
             if index != turn.view.me()
                 && (may_be_deaf || may_be_silent || is_unknown)
-                && peer.take_ping(turn.now, self.suspect_after / 4)
+                && peer.take_ping(turn.now, self.ping_interval(turn))
             {
                 self.answer_peer(turn, index, &Message::Ping);
             }
         }
+    }
+
+    /// A node that lags may have the answer to its last ping in its queue, and further pings would only add to the load.
+    fn ping_interval(&self, turn: &Turn<'_>) -> Duration {
+        (self.suspect_after / 4).max(turn.suspect_after.saturating_sub(self.suspect_after))
     }
 
     /// When [`Node::tick`] should be called next, at the latest.
@@ -637,6 +654,7 @@ impl Node {
         self.reassembly.get_mut().takes_spares_for_parts = bugs.parity_is_used_as_data;
         self.replica.hints.keeps_older.store(bugs.hint_keeps_older, Ordering::Relaxed);
         self.requests.shared.access.bugs.get_or_init(|| bugs);
+        self.link.inject(bugs);
         self.replica.bugs.get_or_init(|| bugs);
     }
 }

@@ -9,6 +9,7 @@ pub use timing::{Taking, Timed};
 
 use crate::events::{Event, Level};
 use crate::ids::{MemberId, OwnAddress, Token};
+use crate::metrics::traffic::FrameKind;
 use crate::metrics::{Metric, Sheet};
 use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::storage::ColdValue;
@@ -67,6 +68,8 @@ pub enum Destination {
     Address(SocketAddr),
     /// The memcached connection with this ID. The driver [extracts](Outbox::extract) these before it sends.
     Connection(u64),
+    /// The stream to this member. The driver extracts these too, and passes them to [`crate::node::Node::enqueue`].
+    Stream(MemberId),
 }
 
 /// One datagram to send; its bytes are [`Outbox::bytes`] of it.
@@ -86,13 +89,13 @@ pub struct Send {
 }
 
 impl Send {
-    /// Its socket address, unless it goes to a connection.
+    /// Its socket address, unless it leaves over TCP.
     #[must_use]
     #[inline]
     pub fn address(&self) -> Option<SocketAddr> {
         match self.to {
             Destination::Address(address) => Some(address),
-            Destination::Connection(_) => None,
+            Destination::Connection(_) | Destination::Stream(_) => None,
         }
     }
 
@@ -198,6 +201,11 @@ impl Outbox {
     pub fn reply_to_connection(&mut self, id: u64, write: impl FnOnce(&mut Vec<u8>)) {
         self.push(Lane::Client, OwnAddress::default(), Destination::Connection(id), write);
         self.limit_large_values();
+    }
+
+    /// Adds a message for a member's stream. An empty one only makes the driver poll that stream.
+    pub fn stream(&mut self, to: MemberId, write: impl FnOnce(&mut Vec<u8>)) {
+        self.push(Lane::Replication, OwnAddress::default(), Destination::Stream(to), write);
     }
 
     /// Drops the last message if it carries a large value and too many wait to be sent. Its request is retried.
@@ -350,6 +358,12 @@ impl Outbox {
     #[inline]
     pub fn count_many(&self, metric: Metric, amount: u64) {
         self.sheet.add(metric, amount);
+    }
+
+    /// Counts a frame for another member.
+    #[inline]
+    pub fn count_frame(&self, kind: FrameKind, bytes: usize) {
+        self.sheet.add_frame(kind, bytes);
     }
 
     /// Whether what is handled now comes from clients that ask for too much. They are the first to be put off.

@@ -11,6 +11,8 @@
 //! A member that does not read its response, or trickles, stops only itself, and only until its deadline. A connection
 //! at rest keeps no buffers. A stranger can occupy only the memory of one TLS handshake.
 //!
+//! A connection that carries frames is authenticated here, and then moves to the thread of the [`streams`].
+//!
 //! Deliberately not here: asking again (the control plane knows whether that makes sense), and what
 //! requests mean.
 
@@ -48,7 +50,7 @@ use std::thread::JoinHandle;
 pub(super) use streams::Streams;
 
 /// Requests on their way from the controller.
-const ASKS_PASSED_ON_MAX: usize = 64;
+const ASKS_PASSED_ON_MAX: usize = 128;
 /// Outcomes on their way to the controller; each may be as large as a frame.
 const OUTCOMES_PASSED_ON_MAX: usize = 16;
 /// Connections that the kernel keeps until they are accepted.
@@ -69,10 +71,6 @@ const CONNECTIONS_FROM: usize = 2;
 pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Whether this is another member of the cluster, or whoever else may ask.
     fn is_member(&self, id: MemberId) -> bool;
-    /// The member at this address.
-    fn member_at(&self, _address: SocketAddr) -> Option<MemberId> {
-        None
-    }
     /// Whether connections to this member use TLS.
     fn encrypts_for(&self, member: MemberId) -> bool;
     /// Whether a backup key may make this request.
@@ -89,7 +87,9 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn on_unreachable(&self, _members: Vec<MemberId>) {}
     /// Takes over a connection that has begun as a client stream.
     fn on_client_stream(&self, _stream: TcpStream) {}
-    /// Takes a streamed peer frame, whose own tag is yet to be verified; `false` if the sender may not send one.
+    /// Takes over a member's connection that carries frames.
+    fn on_frame_stream(&self, _from: MemberId, _pipe: pipe::Pipe) {}
+    /// Takes a frame from a member of an older release, whose own tag is yet to be verified; `false` if the sender may not send one.
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
     /// Appends the response to a request; `false` when the request has no meaning.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
@@ -176,7 +176,7 @@ impl BulkLine {
     }
 }
 
-/// The running thread.
+/// The running thread of the bulk transport, or that of the streams.
 #[derive(Debug)]
 pub(super) struct Bulk {
     stop: Arc<AtomicBool>,
@@ -197,7 +197,6 @@ impl Bulk {
 /// What the thread is made of.
 pub(super) struct Parts<P> {
     pub(super) listener: TcpListener,
-    pub(super) frames: Option<streams::Frames>,
     pub(super) plane: Arc<P>,
     pub(super) identity: Identity,
     pub(super) clock: Clock,
@@ -223,31 +222,20 @@ pub(super) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener>
 
 /// Starts the thread.
 pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine)> {
-    let Parts { mut listener, frames, plane, identity, clock, sheet, times, controller } = parts;
+    let Parts { mut listener, plane, identity, clock, sheet, times, controller } = parts;
     let poll = Poll::new()?;
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    frames.iter().for_each(|frames| frames.wake_with(&waker));
     poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
     let (asks, asks_end) = flume::bounded(ASKS_PASSED_ON_MAX);
     let (outcomes, outcomes_end) = flume::bounded(OUTCOMES_PASSED_ON_MAX);
     let stop = Arc::new(AtomicBool::new(false));
-    let tools = Tools {
-        registry: poll.registry().try_clone()?,
-        clock,
-        sheet,
-        times,
-        identity,
-        scratch: vec![0; SCRATCH_BYTES].into(),
-        ready: VecDeque::new(),
-        tokens_given: CONNECTIONS_FROM,
-    };
+    let tools = Tools::new(&poll, identity, clock, sheet, times)?;
     let thread = BulkThread {
         stop: Arc::clone(&stop),
         poll,
         listener,
         accept_at: Instant::ZERO,
         asks: asks_end,
-        frames,
         answering: Answering::new(Arc::clone(&plane)),
         plane,
         asking: Asking::new(outcomes, controller),
@@ -275,6 +263,26 @@ struct Tools {
 }
 
 impl Tools {
+    fn new(
+        poll: &Poll,
+        identity: Identity,
+        clock: Clock,
+        sheet: Arc<Sheet>,
+        times: Times,
+    ) -> io::Result<Self> {
+        let (registry, scratch) = (poll.registry().try_clone()?, vec![0; SCRATCH_BYTES].into());
+        Ok(Self {
+            registry,
+            clock,
+            sheet,
+            times,
+            identity,
+            scratch,
+            ready: VecDeque::new(),
+            tokens_given: CONNECTIONS_FROM,
+        })
+    }
+
     fn now(&self) -> Instant {
         self.clock.now()
     }
@@ -312,6 +320,8 @@ enum End {
     Closed,
     /// It is the stream of a client.
     ClientStream,
+    /// It is the stream of a member, which has authenticated.
+    FrameStream(MemberId),
     /// Not of a member, or changed on the way.
     Forged,
     /// Its TLS handshake named a key that this side does not have.
@@ -337,7 +347,7 @@ enum End {
 impl End {
     fn metric(self) -> Option<Metric> {
         match self {
-            Self::Closed | Self::ClientStream => None,
+            Self::Closed | Self::ClientStream | Self::FrameStream(_) => None,
             Self::Forged | Self::WrongKey => Some(Metric::BulkForged),
             Self::Plaintext => Some(Metric::BulkPlaintext),
             Self::Forbidden => Some(Metric::RefusedPrivilege),
@@ -375,7 +385,6 @@ struct BulkThread<P> {
     /// When to accept again; far when the poll will tell.
     accept_at: Instant,
     asks: flume::Receiver<BulkAsk>,
-    frames: Option<streams::Frames>,
     plane: Arc<P>,
     answering: Answering<P>,
     asking: Asking,
@@ -396,7 +405,6 @@ impl<P: BulkPlane> BulkThread<P> {
             }
             self.asking.deliver(&mut self.tools);
             self.take_asks();
-            self.take_frames();
             self.answering.release_durable(&mut self.tools);
             self.drive_ready();
             self.answering.expire(&mut self.tools);
@@ -460,14 +468,6 @@ impl<P: BulkPlane> BulkThread<P> {
         }
     }
 
-    fn take_frames(&mut self) {
-        for (to, request) in self.frames.iter().flat_map(streams::Frames::take) {
-            if let Some(member) = self.plane.member_at(to) {
-                self.asking.ask(BulkAsk { to, member, ticket: streams::TICKET, request }, &mut self.tools);
-            }
-        }
-    }
-
     fn probe(&mut self) {
         let now = self.tools.now();
         if now < self.probe_at {
@@ -477,7 +477,7 @@ impl<P: BulkPlane> BulkThread<P> {
         let members = self.plane.members_to_probe();
         let next = self.probing.step(now, &members.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         if let Some(&(member, to)) = members.iter().find(|(id, _)| Some(*id) == next) {
-            let ask = BulkAsk { to, member, ticket: streams::TICKET, request: Node::TCP_PROBE.to_vec() };
+            let ask = BulkAsk { to, member, ticket: probing::TICKET, request: Node::TCP_PROBE.to_vec() };
             self.asking.ask(ask, &mut self.tools);
         }
         self.plane.on_unreachable(self.probing.unreachable());

@@ -7,18 +7,15 @@ use super::batch::{Batch, BatchPool, PooledBatch};
 use super::bulk::Streams;
 use super::clock::Clock;
 use super::connections::{Connections, Entry, Scratch};
-use super::frame_inlet::StreamedFrame;
 use super::logging::{log_format, request_log, stderr};
 use super::readers::ReadQueue;
 use super::transport::Sender;
 use crate::events::Event;
-use crate::ids::OwnAddress;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::node::memory::BUFFERS_PER_JOB_MAX;
+use crate::outbox::Send;
 use crate::outbox::{Datagram, Destination, Outbox};
-use crate::outbox::{Lane, Send};
-use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::time::{Duration, Instant};
 use crossbeam_channel::Sender as JobSender;
 use crossbeam_utils::sync::Unparker;
@@ -86,8 +83,6 @@ pub(super) enum Job {
     Datagrams(SmallVec<[PooledBatch; 1]>),
     /// Memcached connections that have work.
     Connections(Vec<Arc<Entry>>),
-    /// A member's frame that has come over TCP.
-    Frame(Box<StreamedFrame>),
 }
 
 /// The way to the workers. They end when all of these are gone.
@@ -227,7 +222,7 @@ pub(super) struct Runner {
     pub(super) backups: Unparker,
     /// Set with `values=disk`.
     pub(super) readers: Option<ReadQueue>,
-    /// Takes the frames that are too long for a datagram.
+    /// Takes the messages for the members' streams.
     pub(super) streams: Option<Streams>,
     /// The TCP clients.
     pub(super) connections: Option<Arc<Connections>>,
@@ -240,11 +235,6 @@ impl Runner {
         match job {
             Job::Datagrams(buffers) => buffers.into_iter().for_each(|buffer| self.run_batch(plane, &buffer)),
             Job::Connections(entries) => self.run_connections(plane, entries.into_iter()),
-            Job::Frame(frame) => {
-                let StreamedFrame { from, received_at, ref bytes, permit } = *frame;
-                drop(permit);
-                self.run_one(plane, &Datagram { from, to: OwnAddress::default(), received_at, bytes });
-            }
         }
     }
 
@@ -272,13 +262,13 @@ impl Runner {
         }
     }
 
-    /// Takes what leaves over TCP out of the outbox: replies to memcached connections, and long frames.
+    /// Takes what leaves over TCP out of the outbox: replies to memcached connections, and messages for streams.
     #[inline(never)]
     fn divert(&mut self, first: usize) {
         let (now, mut answered) = (self.clock.now(), Vec::<Arc<Entry>>::new());
         let Self { outbox, connections, streams, .. } = self;
         for run in outbox.sends()[first..].chunk_by(|one, next| one.to == next.to) {
-            let messages = run.iter().filter(|send| is_for_tcp(send)).map(|send| outbox.bytes(send));
+            let messages = run.iter().map(|send| outbox.bytes(send));
             match run[0].to {
                 Destination::Connection(id) => {
                     let entry = connections.as_ref().and_then(|it| it.on_replies(id, now, messages, outbox));
@@ -286,11 +276,12 @@ impl Runner {
                         entry.filter(|entry| !answered.iter().any(|known| Arc::ptr_eq(known, entry))),
                     );
                 }
-                Destination::Address(to) => {
-                    let queued =
-                        messages.filter(|frame| streams.as_ref().is_some_and(|it| it.send(to, frame)));
-                    outbox.count_many(Metric::FramesStreamed, queued.count() as u64);
+                Destination::Stream(to) => {
+                    if let Some(streams) = streams {
+                        streams.send(now, to, messages, outbox);
+                    }
                 }
+                Destination::Address(_) => {}
             }
         }
         outbox.extract(first, is_for_tcp, |_, _| {});
@@ -397,9 +388,5 @@ impl Runner {
 
 #[inline]
 fn is_for_tcp(send: &Send) -> bool {
-    if send.lane == Lane::Client {
-        matches!(send.to, Destination::Connection(_))
-    } else {
-        DATAGRAM_FRAME_BYTES_MAX < send.bytes()
-    }
+    send.address().is_none()
 }

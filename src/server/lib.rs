@@ -31,7 +31,6 @@ mod descriptors;
 mod disk;
 mod drain;
 mod floods;
-mod frame_inlet;
 mod free_space;
 mod heartbeat;
 pub mod huge_pages;
@@ -67,7 +66,7 @@ pub use violet_base::allocator;
 
 use crate as server;
 use violet_base::{config, events, ids, metrics, peer, time};
-use violet_core::{control, memcached, node, outbox, requests};
+use violet_core::{cluster, control, memcached, node, outbox, requests};
 use violet_store::{backup, log};
 
 use crate::config::{AfterLeave, Config, Durability, Lanes, OrAuto, PeerEncryption, Switch};
@@ -178,6 +177,7 @@ pub struct Server {
     connections: Arc<Connections>,
     controller: JoinHandle<()>,
     bulk: Bulk,
+    streaming: Bulk,
     readers: Option<Readers>,
     disk: Option<Disk>,
     backups: Option<BackupThreads>,
@@ -255,12 +255,12 @@ impl Server {
         let (backup_parker, readers) = (Parker::new(), reads.as_ref().map(|(queue, _)| queue.clone()));
         let connections = Arc::new(Connections::new(Arc::clone(&node), config, clock));
         credentials.audit.count_in(metrics.sheet());
-        let (streams, frames) = bulk::Streams::new();
+        let (streams, stream_inputs) = bulk::Streams::new(Arc::clone(&node))?;
         let storage = Storage {
             disk: disk_waker,
             backups: backup_parker.unparker().clone(),
             readers,
-            streams: Some(streams),
+            streams: Some(streams.clone()),
             connections: Some(Arc::clone(&connections)),
         };
         let open_slots = disk.as_ref().map(|disk| Arc::clone(&disk.open_slots));
@@ -296,9 +296,11 @@ impl Server {
             Readers::start((&node, &data_threads.shared, slots), reads, runners)
         };
         let readers = reads.zip(open_slots.as_ref()).map(start_readers).transpose()?;
+        let stream_runner = runner(config, clock, &metrics, (controller_senders.clone(), &storage));
+        let streaming =
+            stream_inputs.start(identity(config, &boot), stream_runner, Arc::clone(&data_threads.shared))?;
         let (bulk, bulk_line) = bulk::start(bulk::Parts {
             listener: bulk_listener,
-            frames: Some(frames),
             plane: Arc::new(bulk::NodePlane {
                 node: Arc::clone(&node),
                 directory: config.data.clone(),
@@ -308,7 +310,7 @@ impl Server {
                 connections: Arc::clone(&connections),
                 round: Default::default(),
                 logged_at: Default::default(),
-                inlet: frame_inlet::FrameInlet::new(inlet.clone(), node.metrics().sheet()),
+                streams,
                 clock,
                 data_plane: Arc::clone(&data_threads.shared),
             }),
@@ -350,6 +352,7 @@ impl Server {
             connections,
             controller,
             bulk,
+            streaming,
             readers,
             disk,
             backups,
@@ -424,6 +427,7 @@ impl Server {
         self.ask(Command::Stop);
         join(self.controller);
         self.bulk.stop();
+        self.streaming.stop();
         self.data_threads.stop();
         self.readers.into_iter().for_each(Readers::stop);
         // The log's last entry says that the segments are complete.

@@ -4,7 +4,6 @@
 
 mod connections;
 mod floods;
-mod streams;
 mod transport;
 
 use super::batch::Batch;

@@ -505,9 +505,9 @@ impl Host {
         }
     }
 
-    /// The thread that works on requests has no core until then; the controller has.
-    pub fn stall(&mut self, until: Instant) {
-        if let Some(thread) = self.thread_mut(Plane::Data) {
+    /// One thread has no core until then.
+    pub fn stall(&mut self, plane: Plane, until: Instant) {
+        if let Some(thread) = self.thread_mut(plane) {
             thread.busy_until = thread.busy_until.max(until);
         }
     }

@@ -176,6 +176,11 @@ impl Network {
         })
     }
 
+    /// Puts bytes of a TCP connection in the queue of a link, which never drops them. Returns when they have left it.
+    pub fn occupy(&mut self, now: Instant, from: Place, to: Place, bytes: usize) -> Instant {
+        self.begin + self.links.wait_again(now.since(self.begin), self.end(from), self.end(to), bytes)
+    }
+
     /// What happened to datagrams so far.
     #[must_use]
     pub fn counts(&self) -> Counts {

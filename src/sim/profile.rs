@@ -68,6 +68,10 @@ pub enum FaultProfile {
     Restarts,
     /// One node stays stalled, read-only, full or damaged, also across a cold start, and requests must succeed meanwhile.
     Sick,
+    /// Distant nodes with slow links are offered several times the large values that those carry.
+    Congested,
+    /// Many nodes share two cores, and are all paused at once.
+    Crowded,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -129,7 +133,7 @@ impl Variant {
 
 impl FaultProfile {
     /// All profiles that a seed may choose.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 30] = [
         Self::Calm,
         Self::Skewed,
         Self::Rough,
@@ -158,6 +162,8 @@ impl FaultProfile {
         Self::Expiry,
         Self::Restarts,
         Self::Sick,
+        Self::Congested,
+        Self::Crowded,
     ];
 
     /// Draws a profile. Those that fit only one or two faults into a run count twice.
@@ -199,6 +205,8 @@ impl FaultProfile {
             Self::Expiry => "expiry",
             Self::Restarts => "restarts",
             Self::Sick => "sick",
+            Self::Congested => "congested",
+            Self::Crowded => "crowded",
             Self::Timeline => "timeline",
         }
     }
@@ -216,6 +224,7 @@ impl FaultProfile {
             | Self::Guests
             | Self::Crashes
             | Self::Upgrades => 1,
+            Self::Congested | Self::Crowded => 5,
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything | Self::Used => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
@@ -281,6 +290,10 @@ impl FaultProfile {
         links.delay = Duration::from_micros(50) + millis(rng, 2);
         links.jitter = Jitter::Uniform(millis(rng, 5));
         links.reorder_by = millis(rng, if self == Self::Rough { 60 } else { 8 });
+        if self == Self::Congested {
+            links.delay = rng.time(Duration::from_millis(5), Duration::from_millis(110));
+            links.rate = Some(2_000_000 + rng.below(8_000_000));
+        }
         if self.is_far() {
             links.loss = Loss::Each(rng.below(PERCENT + 1) as u32);
             links.delay = rng.time(Duration::from_millis(20), Duration::from_millis(165));

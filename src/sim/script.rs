@@ -8,6 +8,7 @@
 mod backups;
 mod batch;
 mod damage;
+mod flow;
 mod identity;
 mod items;
 mod requests;
@@ -110,7 +111,7 @@ impl Script {
     /// nodes 3 [spares=2] [n1=+5s] [setting=value …]   a cluster, settled; clocks may be wrong;
     ///                                      'n1:setting=value': for this node alone;
     ///                                      'sites=3': dealt out to so many sites in turn;
-    ///                                      'delay=150ms', 'jitter=' and 'loss=' hold from the first;
+    ///                                      'delay=150ms', 'jitter=', 'loss=' and 'rate=' hold from the first;
     ///                                      'segment-bytes=256': with 'backups', short segments
     ///                                      'release=old' or 'release=COMMIT': an earlier release founds it
     ///                                      'geometry=small': log segments of 512 KiB, which roll over sooner
@@ -186,6 +187,10 @@ impl Script {
     /// events|warnings NODE                 the rest of its log since the last time / without level info
     /// unheard NODE                         datagrams that came since the last time while it had no process
     /// count METRIC                         summed over all nodes
+    /// sent KIND                            the kilobytes of such frames that all nodes have sent
+    /// flood SIZE at BYTES/s for TIME via NODES    sets at this rate; says how many were stored
+    /// cpu CORES TIME                       all nodes share so many cores, and a datagram costs TIME
+    /// idle                                 runs until traffic is at its idle rate, for at most 15 s
     /// run TIME
     /// rest                                 runs until no node has anything left to do
     /// layouts                              how many members each node places, and placed before that as long as it counts
@@ -227,6 +232,10 @@ impl Script {
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
+            "flood" => self.flood(rest),
+            "idle" => self.await_idle(),
+            "cpu" => self.share_cpu(rest),
+            "sent" => self.sent(rest),
             "strict" => self.strict_status(rest),
             "chain" => self.chain(rest),
             "recover" => self.recover(rest),
@@ -323,7 +332,7 @@ impl Script {
                     limits.discards_per_tick = count.ok_or("expected discards-per-tick=COUNT, at least 1")?;
                     continue;
                 }
-                "loss" | "delay" | "jitter" => {
+                "loss" | "delay" | "jitter" | "rate" => {
                     links.apply(&Settings::parse_change(word)?);
                     continue;
                 }
@@ -485,7 +494,7 @@ impl Script {
             }
             "stall" => {
                 let until = world.now + time_of(argument)?;
-                world.hosts[node].stall(until);
+                world.hosts[node].stall(super::host::Plane::Data, until);
             }
             _ => world.starve(node, time_of(argument)?),
         }

@@ -9,6 +9,7 @@ mod damage_tests;
 mod disk_tests;
 mod encryption_tests;
 mod feature_tests;
+mod flow_tests;
 mod item_tests;
 mod limit_tests;
 mod memcached_tests;

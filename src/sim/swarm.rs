@@ -1,7 +1,7 @@
 //! Swarm testing, as in TigerBeetle's VOPR: a seed selects the settings, the load and the faults of a run.
 //!
-//! A run starts a cluster, injects faults under load, heals them, waits for convergence, reads every key through every
-//! node and checks the history.
+//! A run starts a cluster, injects faults under load, heals them, waits for convergence and for idle traffic, reads
+//! every key through every node, writes it once more and checks the history.
 //!
 //! Invariant: the same seed and options give the same run.
 //!
@@ -21,6 +21,7 @@ mod items;
 mod load;
 mod moves;
 mod operations;
+pub mod overload;
 mod settings;
 mod sick;
 mod strict;
@@ -144,10 +145,12 @@ pub fn run(options: &Options) -> Run {
     let trouble = options.timeline.as_ref().map_or(options.trouble, |timeline| timeline.time());
     stage.suffer(trouble.max(stage.trouble_min()));
     let rested_after = stage.rest();
+    stage.check_idle();
     stage.look();
     stage.probe();
     stage.check_items();
     stage.probe_verbs();
+    stage.check_writable();
     stage.judge(rested_after)
 }
 
@@ -160,12 +163,16 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     let profile = options.profile.unwrap_or(FaultProfile::draw(&mut rng));
     let nodes = options.size.map(|size| size.of_run(options.seed));
     // Each node that has to be filled costs time, and a node that returns alone serves only its own share of the keys.
-    let sizes = if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts | FaultProfile::Sick) {
+    let sizes = if matches!(
+        profile,
+        FaultProfile::Expiry | FaultProfile::Restarts | FaultProfile::Sick | FaultProfile::Congested
+    ) {
         2
     } else {
         6
     };
-    let nodes = nodes.unwrap_or((Features::of(options, profile).backups + 2).max(3) + rng.index(sizes));
+    let least = if profile == FaultProfile::Crowded { 10 } else { 3 };
+    let nodes = nodes.unwrap_or((Features::of(options, profile).backups + 2).max(least) + rng.index(sizes));
     (profile, nodes, rng)
 }
 
@@ -351,6 +358,8 @@ impl Stage {
             FaultProfile::Used => self.join_used_nodes(until),
             FaultProfile::Expiry => self.delete_under_churn(until),
             FaultProfile::Restarts => self.restart_after_expiry(until),
+            FaultProfile::Congested => self.flood_links(until),
+            FaultProfile::Crowded => self.crowd_and_pause(until),
             FaultProfile::Sick => self.keep_one_sick(),
             FaultProfile::Full => self.operate_nearly_full(until),
             FaultProfile::Restores => self.restore_backups(until),
@@ -409,6 +418,7 @@ impl Stage {
             | FaultProfile::Used
             | FaultProfile::Expiry
             | FaultProfile::Restarts
+            | FaultProfile::Congested
             | FaultProfile::Clocks => Duration::ZERO,
             FaultProfile::Rough
             | FaultProfile::Split
@@ -420,6 +430,7 @@ impl Stage {
             | FaultProfile::Far
             | FaultProfile::FarCrashes
             | FaultProfile::Busy
+            | FaultProfile::Crowded
             | FaultProfile::Power
             | FaultProfile::Cold
             | FaultProfile::Sick
@@ -457,9 +468,10 @@ impl Stage {
         }
     }
 
-    /// What one round trip may take in a scenario's network.
+    /// What one round trip may take in a network that keeps its distances after the trouble.
     fn far(&self) -> Duration {
-        self.timeline.as_ref().map_or(Duration::ZERO, |timeline| timeline.round_trip_max())
+        let own = if self.profile == FaultProfile::Congested { self.round_trip } else { Duration::ZERO };
+        self.timeline.as_ref().map_or(own, |timeline| timeline.round_trip_max())
     }
 
     fn model(&self) -> Model {

@@ -14,7 +14,7 @@ use crate::log::Geometry;
 use crate::time::Duration;
 use std::num::NonZeroUsize;
 
-fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
+pub(super) fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
     Options {
         seed,
         size: None,
@@ -80,7 +80,7 @@ fn the_number_of_threads_changes_nothing() {
 }
 
 /// Runs seeds and complains about the first claim that is not kept. By default it runs a quarter of them, and at least three.
-fn check(profile: FaultProfile, seeds: u64) -> Summary {
+pub(super) fn check(profile: FaultProfile, seeds: u64) -> Summary {
     let seeds = if runs_all_seeds() { seeds } else { seeds.div_ceil(4).max(3) };
     let options = options(1_000, Some(profile));
     let mut stories = String::new();
@@ -258,7 +258,7 @@ fn bugs_of_requests_are_found() {
 
 /// A planted bug must change how a scenario plays. `every_scenario_plays_as_written` checks that the file is the
 /// transcript without bugs.
-fn check_changes(bugs: Bugs, scenario: &str) {
+pub(super) fn check_changes(bugs: Bugs, scenario: &str) {
     let played = play_with(scenario, bugs).expect("every scenario can be played");
     assert_ne!(played, scenario, "{bugs:?}");
 }

@@ -6,6 +6,7 @@
 mod background;
 mod bulk;
 mod cold_reads;
+mod cpu;
 mod datagrams;
 mod events;
 mod identity;
@@ -15,7 +16,9 @@ mod memcached;
 mod operator;
 mod partitions;
 mod snapshots;
+mod streams;
 mod strict;
+mod tcp;
 
 pub use background::Stream;
 
@@ -82,6 +85,11 @@ pub struct World {
     pub verbs: Option<VerbLoad>,
     /// The first frame that a node sent to itself.
     pub self_addressed: Option<String>,
+    /// What the bulk transport has carried between nodes.
+    pub bulk_bytes: u64,
+    cpu: Option<cpu::Cpu>,
+    streams: streams::Connections,
+    send_buffers: tcp::SendBuffers,
     events: BinaryHeap<Reverse<Entry>>,
     sequence: u64,
     hash: u64,
@@ -124,6 +132,10 @@ impl World {
             items: None,
             verbs: None,
             self_addressed: None,
+            bulk_bytes: 0,
+            cpu: None,
+            streams: BTreeMap::new(),
+            send_buffers: BTreeMap::new(),
             events: BinaryHeap::new(),
             sequence: 0,
             hash: seed,
@@ -409,6 +421,8 @@ impl World {
                 Event::Question { ask, request } => self.answer_bulk(ask, &request),
                 Event::Received { ask, response } => self.receive_bulk_answer(ask, response),
                 Event::Answer { ask, response } => self.take_bulk_answer(ask, response),
+                Event::Burst(direction) => self.send_burst(direction),
+                Event::Connection(ends, number, happening) => self.step_connection(ends, number, happening),
                 Event::Snapshot(taker) => self.step_snapshot(taker),
                 Event::Session { index, reply } => {
                     self.step_session(index, reply);
@@ -479,7 +493,13 @@ impl World {
     fn step(&mut self, node: usize, plane: Plane) {
         let wiped_at = self.hosts[node].wiped_at();
         let logged = (self.hosts[node].news.len(), self.hosts[node].events.len());
-        let Some(stepped) = self.hosts[node].step(plane, self.now) else { return };
+        let Some(mut stepped) = self.hosts[node].step(plane, self.now) else { return };
+        let has_worked = matches!(plane, Plane::Data | Plane::Control) && self.now < stepped.leaves_at;
+        if has_worked && let Some(done_at) = self.use_cpu(node, stepped.handled) {
+            self.hosts[node].stall(plane, done_at);
+            (stepped.leaves_at, stepped.next_at) =
+                (stepped.leaves_at.max(done_at), stepped.next_at.max(done_at));
+        }
         if self.is_traced {
             let host = &self.hosts[node];
             for line in host.news[logged.0..].iter().chain(&host.events[logged.1..]) {
@@ -556,15 +576,18 @@ impl World {
         process.outbox.end_requests(leaves_at);
         for bulk in process.outbox.bulk_asks() {
             // A connection to an address that no machine has any more fails like one to the wrong member.
-            let asked = Host::at(hosts, bulk.to).unwrap_or(node);
+            let asked = Host::at(&self.hosts, bulk.to).unwrap_or(node);
             let is_for_entries = matches!(Request::decode(&bulk.request), Some((Request::Entries { .. }, _)));
             let ask =
                 Ask { asker: node, boot, asked, member: bulk.member, ticket: bulk.ticket, is_for_entries };
-            let link = network.settings(Place::Node(node), Place::Node(asked));
+            let link = self.network.settings(Place::Node(node), Place::Node(asked));
             let at = leaves_at + bulk_time(&mut self.bulk_rng, &link, bulk.request.len());
-            *sequence += 1;
-            let event = Event::Question { ask, request: bulk.request };
-            events.push(Reverse(Entry { at, sequence: *sequence, event }));
+            self.transmit_bulk(
+                (node, asked),
+                bulk.request.len(),
+                at,
+                Event::Question { ask, request: bulk.request },
+            );
         }
     }
 

@@ -52,6 +52,10 @@ struct Report {
     is_disk_full: bool,
     wiped_replica: Option<SocketAddr>,
     tcp_unreachable: Vec<SocketAddr>,
+    /// The link that has been saturated for the longest, and for how many milliseconds.
+    saturated_link: Option<(SocketAddr, u64)>,
+    /// The member that its oldest write waits for, and for how many milliseconds.
+    unconfirmed_write: Option<(SocketAddr, u64)>,
 }
 
 /// Why a member cannot do all its work.
@@ -201,7 +205,11 @@ impl Report {
             (if mode.is_some_and(|mode| mode.is_cache) { live.min(capacity) } else { live }, capacity)
         };
         let unreachable = stats["tcp_unreachable"].as_array().into_iter().flatten();
+        let member_with =
+            |it: &Value, name: &str| Some((it["member"].as_str()?.parse().ok()?, it[name].as_u64()?));
         Self {
+            saturated_link: member_with(&stats["links"][0], "saturated_ms"),
+            unconfirmed_write: member_with(&stats["unconfirmed_write"], "age_ms"),
             mode,
             lacks_statistics: !memory.is_object(),
             unready: sentence(&stats["unready"]),

@@ -36,6 +36,7 @@ mod partition_set;
 mod policy;
 pub mod progress;
 pub mod scan;
+pub mod stream;
 
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
@@ -96,6 +97,9 @@ pub const STRICT_SESSIONS_SINCE: u8 = 6;
 pub const COPY_REPORTS_SINCE: u8 = 6;
 /// Since this version members accept [encrypted] frames, and TLS on bulk connections.
 pub const ENCRYPTION_SINCE: u8 = 7;
+/// Since this version members stream large messages in [parts](stream::Part), report how many frames they have received, and
+/// in strict mode poll a successor before they resend a large write.
+pub const FLOW_CONTROL_SINCE: u8 = 8;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +112,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 7 };
+    pub const OWN: Self = Self { oldest: 1, newest: 8 };
 
     #[inline]
     fn has(self, version: u8) -> bool {
@@ -148,12 +152,12 @@ const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
 pub const JOINED_BYTES_MAX: usize = 1_232;
 /// The same for the frames of batches on loopback, where no MTU applies.
 pub const LOOPBACK_BYTES_MAX: usize = 32 * 1024;
-/// A longer frame goes over the bulk transport. Only one with a large item is.
+/// The longest frame in a datagram.
 pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 
-/// A frame that travels as a bulk request. Its envelope contains its tag, so the bulk transport authenticates only that.
+/// A frame on a [`stream`]. Its envelope contains its tag, so the connection authenticates only that.
 pub const STREAMED_FRAMES: bulk::SealedRequests =
     bulk::SealedRequests { since: 6, magic: PEER_MAGIC, prefix_bytes: ENVELOPE_BYTES };
 

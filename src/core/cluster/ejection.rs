@@ -11,11 +11,13 @@
 //! 3. An accusation ends after `ON_TIME_MIN` consecutive timely probe replies. The member then advertises its return,
 //!    [catches up](crate::replica::state) and serves again.
 //!
+//! Distance and saturation are no lateness. A saturated link counts only if it is a [bottleneck](note_bottlenecks).
+//!
 //! At most one member in `EJECTED_SHARE` is ejected, and none while a member is down: a slow replica is better than none.
 
-use super::{ClusterView, MemberState};
+use super::{ClusterView, MemberState, Peer};
 use crate::time::{Duration, Instant};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// The fixed-point scale of the share of late replies.
 const ONE: u32 = 1 << 16;
@@ -43,6 +45,9 @@ const ACCUSED_SHARE: usize = 4;
 /// From this cluster size, ejection needs two accusers: a single one may itself be the slow node.
 const ACCUSERS_TWO_FROM: usize = 4;
 
+/// A link is a bottleneck if most comparable links are this many times as fast.
+const BOTTLENECK_FACTOR: u64 = 8;
+
 /// A peer's share of late replies, and the accusations in both directions.
 #[derive(Debug, Default)]
 pub struct Lateness {
@@ -60,6 +65,8 @@ pub struct Lateness {
     on_time: AtomicU32,
     /// When it last accused this node; 0 = never.
     accuses_me_at: AtomicU64,
+    /// See [`note_bottlenecks`].
+    is_bottleneck: AtomicBool,
 }
 
 impl Lateness {
@@ -82,10 +89,21 @@ impl Lateness {
         }
     }
 
-    /// Whether it has been late too often for long enough.
-    fn is_late(&self, now: Instant) -> bool {
+    /// Whether it is a bottleneck, or has been late too often for this long.
+    fn is_late_for(&self, now: Instant, time: Duration) -> bool {
         let since = at(&self.late_since);
-        since != Instant::ZERO && now.since(at(&self.noted_at)) < AVERAGE_TTL && LATE_FOR <= now.since(since)
+        (since != Instant::ZERO && now.since(at(&self.noted_at)) < AVERAGE_TTL && time <= now.since(since))
+            || self.is_bottleneck.load(Ordering::Relaxed)
+    }
+
+    fn is_late(&self, now: Instant) -> bool {
+        self.is_late_for(now, LATE_FOR)
+    }
+
+    /// Forgets the late replies so far.
+    pub fn forgive(&self) {
+        self.late_since.store(0, Ordering::Relaxed);
+        self.share.store(0, Ordering::Relaxed);
     }
 
     /// Whether this node accuses it.
@@ -127,12 +145,44 @@ pub struct DueProbe {
     pub late: bool,
 }
 
+/// Finds the members whose link throttles writes that the other links could carry. Remote members are compared only with each
+/// other, because distance alone makes a link slower. An accused member stays a bottleneck while its hints keep the link busy.
+pub fn note_bottlenecks(view: &ClusterView, now: Instant) {
+    let others = || (0..).zip(view.members()).filter(|(index, _)| *index != view.me() && view.is_up(*index));
+    let is_remote = |peer: &Peer| peer.is_far() && peer.flow.rtt.detour().is_zero();
+    for (index, member) in (0..).zip(view.members()) {
+        let (peer, status) = (&*member.peer, member.peer.flow.status(now));
+        let is_behind = match peer.lateness.is_accused() {
+            true => 0 < status.queued_bytes || peer.flow.is_loaded(),
+            false => status.saturated_for.is_some_and(|time| LATE_FOR <= time),
+        };
+        let is_bottleneck = status.rate.filter(|_| is_behind).is_some_and(|rate| {
+            let comparable =
+                others().filter(|(other, it)| *other != index && is_remote(&it.peer) == is_remote(peer));
+            let votes = comparable.map(|(_, other)| {
+                // A local link that has never been congested has no measurement.
+                let is_fast = other
+                    .peer
+                    .flow
+                    .status(now)
+                    .rate
+                    .map_or(!other.peer.is_far(), |it| BOTTLENECK_FACTOR * rate <= it);
+                if is_fast && !other.peer.flow.is_saturated(now) { 1 } else { -1 }
+            });
+            0 < votes.sum::<i32>()
+        });
+        peer.lateness.is_bottleneck.store(is_bottleneck, Ordering::Relaxed);
+    }
+}
+
 /// Starts and ends accusations, and returns the probes to send. Call it every [`PROBE_EVERY`].
 #[must_use]
 pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
     let lateness = |member: u16| &view.member(member).peer.lateness;
-    let wrong = |member: &u16| lateness(*member).is_accused() || lateness(*member).is_late(now);
+    // A cause that all members share reaches one of them first, so the others count as soon as they begin to be late.
+    let wrong =
+        |member: &u16| lateness(*member).is_accused() || lateness(*member).is_late_for(now, Duration::ZERO);
     if others().filter(wrong).count() <= share_of(view, ACCUSED_SHARE) {
         for member in
             others().filter(|member| !lateness(*member).is_accused() && lateness(*member).is_late(now))
@@ -150,7 +200,7 @@ pub fn unmeasured(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16>
     let round = now.as_nanos() / PROBE_EVERY.as_nanos() as u64;
     let is_due = move |to: &u16| {
         let peer = &view.member(*to).peer;
-        let is_new = peer.min_rtt.samples() < MEASURED_MIN;
+        let is_new = peer.flow.rtt.samples() < MEASURED_MIN;
         *to != view.me()
             && !peer.lateness.is_accused()
             && view.is_up(*to)
@@ -165,14 +215,13 @@ fn probe(lateness: &Lateness, to: u16, now: Instant, round_trip: Duration) -> Du
     let was_answered = answered == lateness.probed_at.load(Ordering::Relaxed)
         || PROBE_EVERY < round_trip
             && now.since(Instant::from_nanos(answered)) <= PROBE_EVERY * 3 / 2 + round_trip;
-    let on_time = if was_answered { lateness.on_time.load(Ordering::Relaxed) + 1 } else { 0 };
+    let is_well = was_answered && !lateness.is_bottleneck.load(Ordering::Relaxed);
+    let on_time = if is_well { lateness.on_time.load(Ordering::Relaxed) + 1 } else { 0 };
     lateness.on_time.store(on_time, Ordering::Relaxed);
     let late = on_time <= ON_TIME_MIN;
     if !late {
-        for cleared in [&lateness.accused_at, &lateness.late_since] {
-            cleared.store(0, Ordering::Relaxed);
-        }
-        lateness.share.store(0, Ordering::Relaxed);
+        lateness.accused_at.store(0, Ordering::Relaxed);
+        lateness.forgive();
     }
     lateness.probed_at.store(now.as_nanos(), Ordering::Relaxed);
     DueProbe { to, stamp: now.as_nanos(), late }

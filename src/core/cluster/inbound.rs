@@ -6,6 +6,7 @@
 
 use super::peer::FrameLane;
 use crate::ids::Generation;
+use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::time::{Duration, Instant};
 
 /// Frames are reordered by thousands when a sender thread is preempted after numbering some.
@@ -34,6 +35,10 @@ pub(super) struct Inbound {
     pub latest: Generation,
     peer: Window,
     gossip: Window,
+    /// The last number on the stream, which delivers in order.
+    stream: u64,
+    /// The frames of the peer lane that have come by UDP.
+    pub datagram_frames: u32,
     /// Lowest seen difference between our clock and the sender's, delay included, in nanoseconds.
     skew: i64,
     skew_at: Instant,
@@ -66,6 +71,8 @@ impl Default for Inbound {
             latest: 0,
             peer: Window::default(),
             gossip: Window::default(),
+            stream: 0,
+            datagram_frames: 0,
             skew: i64::MAX,
             skew_at: Instant::ZERO,
             skew_before: i64::MAX,
@@ -124,7 +131,16 @@ impl Inbound {
     /// Whether the number is new on this lane; remembers it.
     pub fn admit(&mut self, lane: FrameLane, sequence: u64) -> bool {
         match lane {
-            FrameLane::Peer => self.peer.admit(sequence),
+            FrameLane::Peer if sequence & STREAM_SEQUENCE_BIT != 0 => {
+                let is_new = self.stream < sequence;
+                self.stream = self.stream.max(sequence);
+                is_new
+            }
+            FrameLane::Peer => {
+                let is_new = self.peer.admit(sequence);
+                self.datagram_frames = self.datagram_frames.wrapping_add(is_new.into());
+                is_new
+            }
             FrameLane::Gossip => self.gossip.admit(sequence),
         }
     }

@@ -1,20 +1,22 @@
-//! Per-peer state: a timeout failure detector, RTT estimates, the advertised status and delayed read acknowledgements.
+//! Per-peer state: a timeout failure detector, the link, the advertised status and delayed read acknowledgements.
 //!
 //! All views share it, and it changes with every frame. Invariant: only a fresh, unreplayed frame of the peer's current
 //! generation ends its silence or updates its status.
 //!
 //! A peer is silent after `suspect-after-ms` without a frame despite pings, or a third of that for a client's retry.
-//! Timeouts are added to the minimum RTT, which excludes queueing.
+//! The RTT is added to these timeouts, and never shortens them.
 
 use super::ejection::Lateness;
 use super::inbound::Inbound;
+use super::link::Flow;
 use super::reachability::Reachability;
 use crate::ids::{Generation, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::message::ANSWERED_MAX;
 use crate::peer::progress::Impairment;
+use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::peer::{Answered, Envelope, MemberStatus};
-use crate::time::{Duration, Instant, LeastDuration, TailDuration, UsualDuration};
+use crate::time::{Duration, Instant, TailDuration, UsualDuration};
 use crossbeam_utils::atomic::AtomicCell;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -23,14 +25,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 /// Anti-entropy, which runs every ten seconds, has seen a returning member's data within this time.
 const BACK_AFTER: Duration = Duration::from_secs(30);
 
-/// The RTT from which a member counts as remote.
-const FAR_FROM: Duration = Duration::from_millis(2);
-
 /// What this process knows of a member, changed with every frame.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// The last sequence number sent on the peer lane.
+    /// The last sequence number sent by UDP, the last on the stream, and the last ID of a fragmented frame.
     sequence: AtomicU64,
+    stream_sequence: AtomicU64,
+    fragmented: AtomicU64,
     heard_at: AtomicU64,
     /// When its latest ejection was first seen.
     ejected_at: AtomicU64,
@@ -57,15 +58,15 @@ pub struct Peer {
     pub usual_read: UsualDuration,
     /// Its tail read latency, excluding the RTT.
     pub read_tail: TailDuration,
-    /// The lowest RTT of probes. It extends every timeout for this peer.
-    pub min_rtt: LeastDuration,
+    /// The link to it.
+    pub flow: Flow,
     /// Whether its answers are late too often.
     pub lateness: Lateness,
     /// Whether it receives this node's frames.
     pub reachability: Reachability,
     /// The cause that it last reported. It is current only while the member is ejected.
     pub impairment: AtomicCell<Option<Impairment>>,
-    /// A frame went to it over TCP since the watchdog last looked.
+    /// A value that needs TCP went to it since the watchdog last looked.
     pub has_streamed: AtomicBool,
     /// A packed [`MemberStatus`].
     member_status: AtomicU64,
@@ -140,6 +141,40 @@ impl Peer {
     /// The next sequence number for a peer-lane frame to this member; the first is 1.
     pub fn next_sequence(&self) -> u64 {
         self.sequence.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// The same for a frame with a part of a streamed message.
+    pub(super) fn next_stream_sequence(&self) -> u64 {
+        STREAM_SEQUENCE_BIT | (self.stream_sequence.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// The ID of the next fragmented frame.
+    pub(super) fn next_fragmented(&self) -> u64 {
+        self.fragmented.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// The frames that were sent to it by UDP.
+    pub(super) fn frames_sent(&self) -> u64 {
+        self.sequence.load(Ordering::Relaxed)
+    }
+
+    /// The frames that its current process has delivered by UDP, modulo 2^32.
+    #[must_use]
+    pub fn frames_received(&self) -> u32 {
+        self.inbound.lock().datagram_frames
+    }
+
+    /// Records a reply that came before its timeout. That follows the RTT, so the reply is still late if the path adds more than
+    /// `allowed` to the distance.
+    #[inline]
+    pub fn note_reply(&self, now: Instant, allowed: Duration) {
+        if allowed < self.flow.rtt.detour() { self.note_late(now) } else { self.lateness.note(now, false) }
+    }
+
+    /// Records a late reply. On a saturated link, the cause is this node's own traffic.
+    #[cold]
+    pub fn note_late(&self, now: Instant) {
+        self.lateness.note(now, !self.flow.is_saturated(now));
     }
 
     /// Records whether the member list says that it is gone for good.
@@ -405,17 +440,17 @@ impl Peer {
         }
     }
 
-    /// The minimum RTT plus an eighth for jitter; zero until measured.
+    /// The RTT of the current route plus an eighth for jitter; zero until measured.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
-        let least = self.min_rtt.get();
-        least + least / 8
+        let path = self.flow.rtt.path();
+        path + path / 8
     }
 
     /// Whether the RTT suggests a WAN path, where packet loss is expected.
     #[must_use]
     pub fn is_far(&self) -> bool {
-        FAR_FROM <= self.min_rtt.get()
+        self.flow.is_far()
     }
 
     /// Whether it has been silent for the suspicion timeout plus the RTT. A ping must be overdue too, because replies to
@@ -680,7 +715,7 @@ mod tests {
     fn the_suspicion_timeout_includes_the_rtt() {
         let peer = Peer::default();
         let suspect_after = Duration::from_millis(80);
-        peer.min_rtt.note(at(1), Duration::from_millis(200));
+        peer.flow.rtt.note(at(1), Duration::from_millis(200));
         peer.note_asked(at(10));
         assert!(peer.take_ping(at(30), suspect_after / 4));
         assert!(!peer.is_silent(at(315), suspect_after) && peer.is_silent(at(316), suspect_after));

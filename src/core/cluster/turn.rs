@@ -32,8 +32,18 @@ impl Turn<'_> {
         self.view.index_of(member).map_or(Duration::ZERO, |index| self.view.member(index).peer.round_trip())
     }
 
-    /// The highest RTT to these members.
-    pub fn farthest(&self, members: impl Iterator<Item = MemberId>) -> Duration {
-        members.map(|member| self.round_trip(member)).max().unwrap_or_default()
+    /// The longest timeout of the links to these members, for small frames.
+    #[must_use]
+    pub fn timeout(&self, members: impl IntoIterator<Item = MemberId>) -> Duration {
+        let known = members.into_iter().filter_map(|member| self.view.index_of(member));
+        known.map(|index| self.view.member(index).peer.flow.rtt.timeout()).max().unwrap_or_default()
+    }
+
+    /// Whether a member may be streaming the reply to a request of this time.
+    #[must_use]
+    pub fn may_be_replying(&self, member: MemberId, asked_at: Instant) -> bool {
+        self.view
+            .index_of(member)
+            .is_some_and(|index| self.view.member(index).peer.flow.may_be_replying(self.now, asked_at))
     }
 }

@@ -12,6 +12,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::membership::cluster_id::ClusterTag;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::metrics::traffic::FrameKind;
 use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::greeting::Greeting;
 use crate::peer::{Envelope, is_encrypted};
@@ -121,6 +122,7 @@ impl Control {
                     key.seal((receiver, newest.max(oldest)), &envelope, out, body);
                 }
             });
+            outbox.count_frame(FrameKind::Gossip, outbox.sends().last().map_or(0, |send| send.bytes()));
         }
     }
 }

@@ -80,7 +80,7 @@ impl Control {
                 Step::Housekeeping
             }
             Step::Housekeeping => {
-                self.deliver_hints(now, outbox);
+                self.serve_links(now, outbox);
                 self.log_events(now, outbox);
                 self.node.review_join(outbox);
                 self.log_warnings(now, outbox);

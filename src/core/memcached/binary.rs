@@ -117,6 +117,9 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
                 return Ok(refuse(Status::InvalidValue, State::Skip(body_bytes))
                     .after(oversized_removal(&command), state));
             }
+            if options.sheds_value && input.len() < end {
+                return Ok(refuse(super::BUSY, State::Skip(body_bytes)));
+            }
             let version = if extra_bytes == 8 { number(&extras[..4]) as i32 } else { 0 };
             command.value = Value { bytes: input.get(value_at..end).ok_or(end)?, version };
             if verb.counts() {
@@ -219,6 +222,7 @@ pub(super) fn format(
         (_, Status::Malformed) => (4, "Invalid arguments"),
         (_, Status::UnknownCommand) => (0x81, "Unknown command"),
         (_, Status::OutOfSpace) => (0x82, "Out of memory"),
+        (_, super::BUSY) => (0x85, server_error(super::BUSY)),
         (_, READ_ONLY) => (0x20, server_error(READ_ONLY)),
         _ if *status == flush_refusal() => (0x20, "flush_all not allowed"),
         _ => (0x84, server_error(*status)),

@@ -1,6 +1,7 @@
 //! One client connection: buffers its input and starts its commands, as far as order and memory allow.
 //!
-//! Invariant: a connection that cannot proceed stops reading. Nothing is shed, and commands start in order.
+//! Invariant: a connection that cannot proceed stops reading. Commands start in order. A write is shed only after
+//! it has waited for a saturated link, because the sockets would otherwise hold a backlog that no client waits for.
 
 mod compound;
 mod login;
@@ -70,6 +71,8 @@ pub struct Connection {
     /// The next step waits for a reply, for the client to read, or for memory.
     is_blocked: bool,
     poll_at: Option<Instant>,
+    /// Since when the next command has lacked the buffer for its value.
+    starved_since: Option<Instant>,
     /// The last step was a quiet read, and more input has arrived with it.
     is_in_multi_get: bool,
     progress: Progress,
@@ -166,11 +169,21 @@ impl Connection {
                 self.progress.renew(now);
                 self.pipeline.resume(context, requests, turn);
             }
+            let mut shedding = self.must_shed(context, turn, input.capacity()).then(|| {
+                self.needed = 1;
+                Options { sheds_value: true, ..*context.options }
+            });
             while self.state != State::Closed && self.needed <= input.len() - consumed {
                 let rest = &mut input[consumed..];
                 let mut parsed = match &mut self.stream {
                     Some(stream) => stream.parse(now, rest, context.options),
-                    None => parse(self.state, self.first_byte.unwrap_or(0), rest, context.options, &mut name),
+                    None => parse(
+                        self.state,
+                        self.first_byte.unwrap_or(0),
+                        rest,
+                        shedding.as_ref().unwrap_or(context.options),
+                        &mut name,
+                    ),
                 };
                 if self.is_read_only
                     && let Ok(step) = &mut parsed
@@ -182,6 +195,7 @@ impl Connection {
                     Ok(step) if self.start(&step, context, requests, turn, scratch) => {
                         (self.state, self.needed, self.is_in_multi_get) = (step.next, 1, step.is_quiet_read);
                         self.progress.renew(now);
+                        (shedding, self.starved_since) = (None, None);
                         consumed += step.consumed;
                         if let Some(stream) = &mut self.stream
                             && let Some(replies) = stream.on_started(&requests.shared.access, turn)
@@ -203,6 +217,19 @@ impl Connection {
         self.is_in_multi_get &= !self.input.is_empty();
         let may_lack_memory = self.is_blocked || self.lacks_input_buffer();
         self.poll_at = (context.room != Room::Ample && may_lack_memory).then_some(now + MEMORY_POLL);
+    }
+
+    /// Whether the next value has waited too long for a buffer, while the others wait for a link. A native client's request
+    /// has its own deadline.
+    #[inline]
+    fn must_shed(&mut self, context: &Context<'_>, turn: &Turn<'_>, capacity: usize) -> bool {
+        if self.needed <= capacity || context.room.allows(self.needed) || self.is_stream() {
+            return false;
+        }
+        let waited = turn.now.since(*self.starved_since.get_or_insert(turn.now));
+        let links = turn.view.members().iter().map(|member| &member.peer.flow);
+        context.options.timeout / 2 <= waited
+            && 0 < links.filter(|flow| flow.explains_backlog(turn.now)).count()
     }
 
     /// A request has ended, which the next step may have waited for.
@@ -306,6 +333,10 @@ impl Connection {
                 text = statistics::run(*topic, context, turn.now);
                 let value = Value { bytes: text.as_bytes(), version: 0 };
                 Outcome { status: Status::Success, reply: Reply { value, ..Reply::default() } }
+            }
+            Action::Answer(super::BUSY) => {
+                turn.outbox.count(Metric::MemcachedTimeouts);
+                super::BUSY.into()
             }
             Action::Answer(READ_ONLY) => {
                 turn.outbox.count(Metric::RefusedPrivilege);

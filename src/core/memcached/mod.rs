@@ -52,6 +52,8 @@ const OLD_MEMBER: Status = Status::Other(0x7e);
 const CONTENDED: Status = Status::Other(0x7f);
 /// A third such status: the user may not write.
 const READ_ONLY: Status = Status::Other(0x7d);
+/// And a fourth: the write was shed before any member saw it.
+const BUSY: Status = Status::Other(0x7c);
 
 /// The settings of all connections.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +61,8 @@ pub struct Options {
     allows_flush: bool,
     order: MemcachedOrder,
     value_bytes_max: usize,
+    /// Set for one step: a value that has not arrived yet is discarded.
+    sheds_value: bool,
     timeout: Duration,
     started: Instant,
     pid: u32,
@@ -79,6 +83,7 @@ impl Options {
             allows_flush: config.allows_flush(),
             order: config.connection_order(),
             value_bytes_max: config.item_bytes_max(),
+            sheds_value: false,
             timeout,
             started,
             pid,
@@ -264,6 +269,7 @@ fn server_error(status: Status) -> &'static str {
         NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
         OLD_MEMBER => "not executed, because a member runs an older release that lacks one of these flags",
         READ_ONLY => "this user is read-only",
+        BUSY => "not executed, because a link to another member is saturated",
         CONTENDED => "not executed, because the item keeps changing",
         _ => "the command may have been executed, but its result is unknown",
     }

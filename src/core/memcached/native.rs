@@ -215,7 +215,8 @@ pub(super) fn format(
     out: &mut Vec<u8>,
     push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
 ) {
-    stream::encode_reply_head(id_of(echo), outcome.status, &outcome.reply, out);
+    let status = if outcome.status == super::BUSY { stream::TOO_LATE } else { outcome.status };
+    stream::encode_reply_head(id_of(echo), status, &outcome.reply, out);
     if outcome.status == Status::Success {
         push_value(out, outcome.reply.value.bytes);
     }

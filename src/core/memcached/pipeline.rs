@@ -17,13 +17,14 @@ use super::output::{OUTPUT_BYTES_MAX, Output};
 use super::slot::{Budget, Request, Slot, State, Waiting};
 use super::window::Window;
 use super::{Outcome, Room, Step, Style, Tally, meta, text};
+use crate::cluster::link::retry::{PROCESSING_TIME, backoff};
 use crate::cluster::{ClusterView, Turn};
 use crate::config::MemcachedOrder;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::requests::Requests;
 use crate::requests::op::{Action, LocalCommand, Op, OwnedOp, ReplyTo};
-use crate::requests::shared::items::{encoded, transfer_time};
+use crate::requests::shared::items::encoded;
 use crate::time::{Duration, Instant};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -34,10 +35,7 @@ use violet_client::wire::stream::Direction;
 use violet_client::{Format, MessageId, Status, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The interval of the first retries, which doubles every four. A failover takes about 400 ms.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// A round trip of up to this long, plus the transfer of its value, uses none of the timeout of the command's later requests.
-const PROMPT_MAX: Duration = RETRY_AFTER;
+/// A reply that comes within its timeout and the transfer of its value uses none of the time of the command's later requests.
 /// That transfer may be as slow as 250 kB/s, because the large replies of all connections queue on one stream.
 const PROMPT_PER_BYTE: Duration = Duration::from_micros(4);
 /// How often a large read that waits for room tries again.
@@ -243,6 +241,7 @@ impl Pipeline {
             merged: Vec::new(),
             budget: self.budget,
             tries: 0,
+            network_time: Duration::ZERO,
             retry_at: Instant::ZERO,
             started: None,
             refusal: Status::Overload,
@@ -282,22 +281,41 @@ impl Pipeline {
                 waiting.retry_at = turn.now + ROOM_POLL;
                 continue;
             }
-            let deadline =
-                *waiting.started.get_or_insert(turn.now) + timeout.saturating_sub(waiting.budget.delay);
-            let request_bytes = waiting.request.op().map_or(0, OwnedOp::datagram_bytes);
-            // The write of a transaction replicates the item that it has read.
-            let item_bytes = waiting.transaction.as_ref().map_or(0, |it| it.held_bytes());
-            let transfer = transfer_time(2 * (request_bytes + item_bytes + waiting.large_bytes));
-            // While large replies fill the buffers, this request is more likely queued behind them than lost.
-            let doublings = if room == Room::Ample { (waiting.tries / 4).min(2) } else { 3 };
-            waiting.retry_at = deadline.min(turn.now + RETRY_AFTER * (1 << doublings) + transfer);
-            waiting.tries += 1;
+            let started = *waiting.started.get_or_insert(turn.now);
+            let deadline = started + timeout.saturating_sub(waiting.budget.delay);
+            let backoff = if started == turn.now { Duration::ZERO } else { backoff(turn.now, started) };
             match &waiting.request {
-                Request::Item { op, .. } => ops.push(op.as_op()),
+                Request::Item { op, .. } => {
+                    let op = op.as_op();
+                    if let Some(delay) = requests.delay_of(turn, &op, started) {
+                        turn.outbox.count_many(Metric::WritesDelayed, u64::from(started == turn.now));
+                        waiting.retry_at = deadline.min(turn.now + delay.max(backoff));
+                        // With so little time left, it would use the link and time out anyway.
+                        let is_unsent =
+                            waiting.tries == 0 && waiting.transaction.is_none() && op.client.mutates;
+                        if is_unsent && timeout / 2 <= turn.now.since(started) {
+                            (waiting.refusal, waiting.budget.delay) = (super::BUSY, timeout);
+                            waiting.retry_at = turn.now;
+                        }
+                        continue;
+                    }
+                    // The write of a transaction replicates the item that it has read.
+                    let item_bytes = waiting.transaction.as_ref().map_or(0, |it| it.held_bytes());
+                    waiting.network_time = Requests::network_time(
+                        turn,
+                        &op,
+                        op.datagram.len() + item_bytes + waiting.large_bytes,
+                    );
+                    ops.push(op);
+                }
                 // No other request waits beside it.
                 Request::Flush(delay) => requests.flush(turn, self.connection, waiting.id, *delay),
                 Request::Paused { .. } => unreachable!("a paused transaction is never due"),
             }
+            // While large replies fill the buffers, this request is more likely queued behind them than lost.
+            let processing = if room == Room::Ample { PROCESSING_TIME } else { 8 * PROCESSING_TIME };
+            waiting.retry_at = deadline.min(turn.now + (processing + waiting.network_time).max(backoff));
+            waiting.tries += 1;
             if ops.len() == REQUESTS_MAX {
                 requests.submit(turn, &ops);
                 ops.clear();
@@ -356,7 +374,7 @@ impl Pipeline {
         let tally = access.map(|it| Tally::of(it.verb, it.has_token(), response.status, commands));
         let continues =
             waiting.transaction.is_some() || Reply::decode(reply).is_some_and(|it| style.claims(it.token));
-        let prompt = PROMPT_MAX + PROMPT_PER_BYTE * reply.len() as u32;
+        let prompt = PROCESSING_TIME + waiting.network_time + PROMPT_PER_BYTE * reply.len() as u32;
         let delay = waiting.started.map_or(Duration::ZERO, |at| now.since(at).saturating_sub(prompt));
         let used = Budget { delay: waiting.budget.delay + delay, ..waiting.budget };
         let is_lost = reply.is_empty() && verb.is_some_and(Verb::counts) && !is_native;

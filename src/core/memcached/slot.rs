@@ -36,6 +36,8 @@ pub(super) struct Waiting {
     /// That of its command before `started`.
     pub(super) budget: Budget,
     pub(super) tries: u32,
+    /// What the network was expected to take for the last try.
+    pub(super) network_time: Duration,
     pub(super) retry_at: Instant,
     /// `None` while it waits for room.
     pub(super) started: Option<Instant>,

@@ -283,6 +283,9 @@ pub(super) fn with_data<'a>(
         .after(removal, state));
     }
     let end = step.consumed + bytes + 2;
+    if options.sheds_value && input.len() < end {
+        return Ok(Step { action: Action::Answer(super::BUSY), next: State::Skip(bytes + 2), ..step });
+    }
     let Some(data) = input.get(step.consumed..end).ok_or(end)?.strip_suffix(b"\r\n") else {
         return Ok(say("CLIENT_ERROR bad data chunk", end));
     };

@@ -2,6 +2,7 @@
 
 use super::{Node, ReceivedLayouts};
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
 use crate::peer::{MemberLists, Message, NOTICES_SINCE};
 use crate::replica::state::catch_up::{Answer, Responder};
 use crate::time::Instant;
@@ -69,6 +70,7 @@ impl Node {
             });
         }
         self.announce_timeout(turn, from);
+        self.link.on_answer(turn, from, Topic::CatchUp);
         let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));
         let responder = if was_there { Responder::Running } else { Responder::Paused };
         self.states.on_catch_up_answer(

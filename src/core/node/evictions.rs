@@ -9,6 +9,7 @@
 
 use super::Node;
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
 use crate::peer::EVICTION_NOTICES_SINCE;
 use crate::peer::notice::Notice;
@@ -42,6 +43,7 @@ impl Node {
             due.extend(understands.then_some(index));
             understands
         });
+        due.retain(|to| self.link.may_ask(turn, *to, Topic::Eviction));
         due.into_iter().for_each(|to| self.send_notice(turn, to, &Notice::Evicted));
     }
 

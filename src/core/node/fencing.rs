@@ -30,6 +30,15 @@ impl Node {
         }
     }
 
+    /// The same on a thread whose progress says nothing about the workers.
+    pub(super) fn detect_stalled_workers(&self, now: Instant, outbox: &mut Outbox) {
+        if self.states.are_workers_stalled(now) {
+            self.detect_worker_pause(now, outbox)
+        } else {
+            self.detect_pause(now, outbox)
+        }
+    }
+
     /// Fences this node if a peer's timestamps show that the local clock froze, as in a paused VM. No local clock shows that,
     /// so reads may be stale until the first frame arrives.
     pub(crate) fn detect_frozen_clock(
@@ -66,6 +75,7 @@ impl Node {
     #[cold]
     #[inline(never)]
     fn on_pause(&self, now: Instant, outbox: &mut Outbox) {
+        self.link.abandon(&self.view.load());
         // Set before anything is sent, so that peers do not mistake the pause for a network partition.
         self.link.say(MemberStatus { full: false, paused: true, ..self.link.member_status() });
         self.update_expiry_time(now);

@@ -10,7 +10,9 @@ use crate::outbox::{Datagram, Outbox};
 use crate::peer::fragments::{Fragment, Reassembled};
 use crate::peer::message::answered::split_answered;
 use crate::peer::notice::Notice;
-use crate::peer::{Envelope, ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, frames, is_encrypted};
+use crate::peer::{
+    Envelope, FLOW_CONTROL_SINCE, ITEMS_SINCE, Message, NOTICES_SINCE, OWN_IDS_SINCE, frames, is_encrypted,
+};
 use crate::replica::anti_entropy::Since;
 use crate::requests::shared::cold::Sender;
 use crate::time::{Duration, Instant};
@@ -179,6 +181,7 @@ impl Node {
         }
         match Message::decode(body) {
             Some(Message::Fragment(fragment)) => self.on_fragment(turn, from, origin, &fragment, delay),
+            Some(Message::Part(part)) => self.on_part(turn, from, origin.0, &part, delay),
             Some(message) => {
                 // The tail of a chain got the write from another member.
                 if !ends_chain && message.is_reply() {
@@ -198,6 +201,7 @@ impl Node {
         fragment: &Fragment<'_>,
         delay: Delay,
     ) {
+        turn.view.member(from).peer.flow.note_piece(turn.now, delay.late_by);
         let mut reassembly = self.reassembly.lock();
         let gathered = reassembly.add(
             turn.now,
@@ -251,18 +255,25 @@ impl Node {
                 peer.lateness.on_accused(turn.now, late);
                 let queued_us = u32::try_from(turn.now.since(delay.received_at).as_micros()).ok();
                 let queued_us = queued_us.filter(|_| self.link.speaks(peer, NOTICES_SINCE));
-                self.answer_peer(turn, from, &Message::Echo { stamp, queued_us });
+                let received = self.link.speaks(peer, FLOW_CONTROL_SINCE).then(|| peer.frames_received());
+                self.answer_peer(turn, from, &Message::Echo { stamp, queued_us, received });
             }
-            Message::Echo { stamp, queued_us } => {
+            Message::Echo { stamp, queued_us, received } => {
                 let queued_there = Duration::from_micros(queued_us.unwrap_or(0).into());
                 self.on_echo(turn, from, stamp, queued_there + turn.now.since(delay.received_at));
+                self.link.on_echo(
+                    turn.now,
+                    &turn.view.member(from).peer,
+                    Instant::from_nanos(stamp),
+                    received,
+                );
             }
             Message::Ping => {
                 self.detect_backlog(turn.now, delay.received_at, turn.outbox);
                 self.answer_peer(turn, from, &Message::Pong);
             }
-            // A pong only proves liveness, and `on_body` handles fragments.
-            Message::Pong | Message::Fragment(_) => {}
+            // A pong only proves liveness, and `on_body` handles fragments and parts.
+            Message::Pong | Message::Fragment(_) | Message::Part(_) => {}
             _ => self.requests.protocol.on_message(
                 turn,
                 Sender { member: from, late_by: delay.late_by },
@@ -275,10 +286,17 @@ impl Node {
     fn on_echo(&self, turn: &Turn<'_>, from: u16, stamp: u64, queued: Duration) {
         let queued = if inject!(self.replica, queueing_counts_as_rtt) { Duration::ZERO } else { queued };
         let peer = &turn.view.member(from).peer;
-        if !inject!(self.replica, round_trips_do_not_count) {
-            peer.min_rtt.note(turn.now, turn.now.since(Instant::from_nanos(stamp)).saturating_sub(queued));
+        let (rtt, sample) =
+            (&peer.flow.rtt, turn.now.since(Instant::from_nanos(stamp)).saturating_sub(queued));
+        let is_blind = inject!(self.replica, distance_counts_as_lateness) && 0 < rtt.samples();
+        let sample = if is_blind { rtt.least() } else { sample };
+        let has_grown = !inject!(self.replica, round_trips_do_not_count) && rtt.note(turn.now, sample);
+        if has_grown && rtt.detour().is_zero() {
+            // The timeouts since the route changed were too short.
+            peer.lateness.forgive();
         }
-        peer.lateness.on_echo(turn.now, stamp, self.requests.ack_timeout() + peer.round_trip());
+        let distance = rtt.path().saturating_sub(rtt.detour());
+        peer.lateness.on_echo(turn.now, stamp, self.requests.ack_timeout() + distance + distance / 8);
     }
 
     #[inline(never)]

@@ -14,6 +14,7 @@ use super::Node;
 use super::persisted_state::PersistedState;
 use crate::cluster::Turn;
 use crate::cluster::layout::replicas_in;
+use crate::cluster::link::retry::Topic;
 use crate::config::Config;
 use crate::events::Level;
 use crate::ids::MemberId;
@@ -24,7 +25,6 @@ use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::ops::Range;
 
-const ASK_EVERY: Duration = Duration::from_millis(200);
 /// When a wait for good copies is logged first, and how often after that.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -39,7 +39,6 @@ pub(super) struct Healing {
     /// The partitions that they may belong to.
     partitions: PartitionSet,
     answers: VecMap<MemberId, Copies>,
-    ask_at: Instant,
     /// Set when the wait begins.
     warn_at: Option<Instant>,
 }
@@ -83,8 +82,7 @@ impl Node {
             complete.iter().flat_map(|(_, set)| set.iter()).chain(held).filter(|it| *it < count).collect()
         };
         self.replica.completeness.set_salvaged(true);
-        let (ask_at, warn_at) = (Instant::ZERO, None);
-        *self.healing.lock() = Some(Healing { period, partitions, answers: VecMap::new(), ask_at, warn_at });
+        *self.healing.lock() = Some(Healing { period, partitions, answers: VecMap::new(), warn_at: None });
     }
 
     /// While the node heals, the latest version that a lost entry can have superseded.
@@ -132,11 +130,8 @@ impl Node {
             );
             turn.outbox.say(Level::Warn, "damaged", text);
         }
-        if healing.ask_at <= turn.now {
-            healing.ask_at = turn.now + ASK_EVERY;
-            drop(guard);
-            self.ask_for_copies(turn);
-        }
+        drop(guard);
+        self.ask_for_copies(turn);
         false
     }
 
@@ -171,6 +166,9 @@ impl Node {
         for (index, member) in
             (0..).zip(view.members()).filter(|(index, _)| *index != view.me() && view.is_up(*index))
         {
+            if !self.link.may_ask(turn, index, Topic::Copies) {
+                continue;
+            }
             if self.link.speaks(&member.peer, PRUNING_SINCE) {
                 self.send_notice(turn, index, &Notice::CheckCopies(query));
             } else {

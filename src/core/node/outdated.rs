@@ -12,6 +12,7 @@
 use super::Node;
 use super::sweep::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
 use crate::peer::notice::{GcHistory, Notice};
 use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet};
@@ -163,6 +164,7 @@ impl Node {
             }
         }
         drop(check);
+        to_ask.retain(|to| self.link.may_ask(turn, *to, Topic::Directory));
         to_ask.into_iter().for_each(|index| self.request_history(turn, index, None));
     }
 

@@ -14,6 +14,7 @@ use super::absences::{Absence, Absences, Cause, Coverage, OUTAGE_MIN, Stage};
 use super::outdated::LATE_DISCARD_PAUSE;
 use super::sweep::COLLECTING_WITHIN;
 use super::unreplicated::REVIEW_EVERY;
+use crate::cluster::link::retry::Topic;
 use crate::cluster::{Member, Turn};
 use crate::events::Level;
 use crate::ids::MemberId;
@@ -108,8 +109,10 @@ impl Node {
         returns.is_checking = is_checking;
         drop(guard);
         for (to, query) in queries {
-            turn.view.member(to).peer.note_asked(turn.now);
-            self.send_notice(turn, to, &Notice::CheckReturn(query));
+            if self.link.may_ask(turn, to, Topic::Return) {
+                turn.view.member(to).peer.note_asked(turn.now);
+                self.send_notice(turn, to, &Notice::CheckReturn(query));
+            }
         }
         is_checking
     }

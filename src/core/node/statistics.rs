@@ -2,12 +2,15 @@
 
 use super::Node;
 use super::health::Redundancy;
+use crate::cluster::link::LinkStatus;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::{Histogram, Timer, command_of};
 use crate::metrics::{Group, Metric, Metrics};
 use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
+use crate::sorted::CompactSort;
 use crate::time::Instant;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 
@@ -15,6 +18,12 @@ use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 const EVENTS_BYTES_MAX: usize = 3_000;
 /// Members that the report names as unreachable over TCP.
 const TCP_UNREACHABLE_MAX: usize = 4;
+/// Links that it lists, the saturated and the slowest first.
+const LINKS_MAX: usize = 8;
+/// What the report leaves out, in this order, if the rest would not fit. That takes counters of more than 15 digits.
+const DISPENSABLE: [&str; 3] = ["latencies_log2_ns", "latency_log2_ns", "counters"];
+/// The space that the lists always have.
+const LISTS_BYTES_MIN: usize = 400;
 
 impl Node {
     /// Whether this node is fenced or ejected, and so forwards requests.
@@ -60,7 +69,6 @@ impl Node {
             "members_alive": view.alive_count(),
             "members_known": view.members().len(),
             "site": self.site.as_str(),
-            "down": [],
             "placement": {
                 "partitions": view.partitions(),
                 "replicas": view.replicas_of(0).len(),
@@ -154,13 +162,26 @@ impl Node {
         stats["unready"] = self.last_unready().into();
         stats["tcp_unreachable"] =
             self.tcp_unreachable().iter().take(TCP_UNREACHABLE_MAX).map(ToString::to_string).collect();
-        // Truncated JSON is invalid, so the lists get only the remaining space.
-        let taken = stats.to_string().len() + ",\"events\":[]".len();
-        let mut room = PROTOBUF_VALUE_BYTES_MAX.saturating_sub(taken);
-        stats["down"] = take_fitting(&mut room, self.down(&view)).into();
-        room = room.min(EVENTS_BYTES_MAX);
-        stats["events"] = take_fitting(&mut room, self.events.to_json()).into();
-        stats.to_string()
+        let unconfirmed = self.oldest_unconfirmed_write();
+        stats["unconfirmed_write"] = unconfirmed
+            .map(|(age, member)| serde_json::json!({ "member": member.to_string(), "age_ms": age.as_millis() as u64 }))
+            .into();
+        with_lists(stats, self.links_json(), self.down(&view), self.events.to_json())
+    }
+
+    fn links_json(&self) -> Vec<serde_json::Value> {
+        let mut links = self.links();
+        links.compact_sort_by_key(|(_, link)| std::cmp::Reverse((link.saturated_for, link.rtt)));
+        let one = |(member, link): &(SocketAddr, LinkStatus)| {
+            serde_json::json!({
+                "member": member.to_string(),
+                "rtt_us": link.rtt.as_micros() as u64,
+                "queued_bytes": link.queued_bytes,
+                "bytes_per_s": link.rate,
+                "saturated_ms": link.saturated_for.map(|time| time.as_millis() as u64),
+            })
+        };
+        links.iter().take(LINKS_MAX).map(one).collect()
     }
 
     /// The members that are marked down, and for how long.
@@ -182,6 +203,35 @@ impl Node {
         };
         members.map(one).collect()
     }
+}
+
+/// The report with as much of its lists as fits one datagram. Truncated JSON would be invalid.
+fn with_lists(
+    mut stats: serde_json::Value,
+    mut links: Vec<serde_json::Value>,
+    down: Vec<serde_json::Value>,
+    events: Vec<serde_json::Value>,
+) -> String {
+    ["links", "down", "events"].into_iter().for_each(|list| stats[list] = serde_json::json!([]));
+    let room_in =
+        |stats: &serde_json::Value| PROTOBUF_VALUE_BYTES_MAX.saturating_sub(stats.to_string().len());
+    let mut room = room_in(&stats);
+    for name in DISPENSABLE {
+        if room < LISTS_BYTES_MIN {
+            stats[name] = serde_json::Value::Null;
+            room = room_in(&stats);
+        }
+    }
+    // The worst link goes before the other lists, and the others get what those leave.
+    let other_links = links.split_off(links.len().min(1));
+    links = take_fitting(&mut room, links);
+    stats["down"] = take_fitting(&mut room, down).into();
+    room = room.min(EVENTS_BYTES_MAX);
+    stats["events"] = take_fitting(&mut room, events).into();
+    stats["links"] = links.clone().into();
+    links.extend(take_fitting(&mut room_in(&stats), other_links));
+    stats["links"] = links.into();
+    stats.to_string()
 }
 
 fn strict_json(status: &StrictStatus) -> serde_json::Value {
@@ -304,6 +354,25 @@ mod tests {
             sheet.add_time(command, nanos);
         }
         assert_eq!(latency_buckets(&metrics), [0, 0, 2, 0, 1]);
+    }
+
+    #[test]
+    fn a_report_of_any_size_is_whole_and_names_its_worst_link() {
+        let list = || vec![serde_json::Value::from("x".repeat(150)); 100];
+        for bytes in [100, 9_000, 9_900, 20_000] {
+            let text = with_lists(
+                serde_json::json!({ "counters": "9".repeat(bytes), "id": 1 }),
+                list(),
+                list(),
+                list(),
+            );
+            let stats: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+            assert!(
+                text.len() <= PROTOBUF_VALUE_BYTES_MAX && stats["id"] == 1 && stats["links"][0].is_string(),
+                "{bytes}"
+            );
+            assert_eq!(stats["counters"].is_string(), bytes <= 9_000);
+        }
     }
 
     #[test]

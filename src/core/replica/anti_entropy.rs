@@ -36,9 +36,8 @@ use std::sync::Arc;
 
 /// The steady-state interval between comparisons of a partition with each other replica.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
-/// The retry timeouts of a comparison: while syncing, and otherwise.
-const SYNC_RETRY_AFTER: Duration = Duration::from_millis(250);
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// The processing time of a comparison, which comes in bursts of many datagrams.
+const COMPARE_TIME: Duration = Duration::from_millis(250);
 /// How often leftover partitions and agreement are reviewed.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// A member that is marked down but sends frames counts as live for this long after each. By then gossip has caught up.
@@ -185,7 +184,7 @@ impl AntiEntropy {
     /// Forgets all results and abandons the pulls, because this node now accepts records that it has ignored so far.
     pub fn start_over(&self) {
         for partner in self.state.lock().partners.values_mut() {
-            partner.running = None;
+            partner.running.clear();
             partner.forget_results();
         }
     }
@@ -289,7 +288,7 @@ impl AntiEntropy {
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
         let syncing = state.sure.iter().filter(|partition| self.local.states.is_syncing(**partition)).count();
-        let pulls = state.partners.values().filter(|partner| partner.running.is_some()).count()
+        let pulls = state.partners.values().map(|partner| partner.running.len()).sum::<usize>()
             + state.scans().count()
             + state.pulls_waiting;
         Backlog { syncing, owned: state.sure.len(), leftovers: state.leftovers.len(), pulls }
@@ -370,6 +369,6 @@ impl State {
                 || !partner.wanted.is_empty()
                 || !partner.uncopied.is_empty()
         };
-        self.partners.retain(|_, partner| is_needed(partner) || partner.running.is_some());
+        self.partners.retain(|_, partner| is_needed(partner) || !partner.running.is_empty());
     }
 }

@@ -14,7 +14,7 @@ use crate::peer::Write;
 use crate::sorted::VecMap;
 use crate::storage::siblings::{self, Joined};
 use crate::storage::{Budget, Record};
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,8 @@ pub struct Hint {
     /// The value and the client's number; `None` is a removal.
     value: Option<(Bytes, i32)>,
     form: Form,
-    sent_at: Instant,
+    /// When it was first sent, and when it is due again.
+    sent: Option<(Instant, Instant)>,
 }
 
 impl Hint {
@@ -51,7 +52,7 @@ impl Hint {
             request: write.request,
             value: write.value.map(|value| (Bytes::copy_from_slice(value.bytes), value.version)),
             form: write.form,
-            sent_at: Instant::ZERO,
+            sent: None,
         }
     }
 
@@ -106,8 +107,21 @@ struct Kept {
 #[derive(Debug, Default)]
 struct Owner {
     hints: BTreeMap<Key, Hint>,
-    /// Where the next round of deliveries goes on.
+    /// Where the search for unsent hints goes on.
     cursor: Option<Key>,
+    /// The timers of the sent ones. One whose hint has gone or was replaced stays until it is due.
+    timers: BTreeSet<(Instant, Key)>,
+}
+
+/// What becomes of a hint that is due.
+#[derive(Clone, Copy, Debug)]
+pub enum Delivery {
+    /// It is sent, and is due again at this time.
+    Send(Instant),
+    /// Its last copy is still under way. It is due again at this time.
+    InFlight(Instant),
+    /// It stays due.
+    NoRoom,
 }
 
 impl Hints {
@@ -191,32 +205,56 @@ impl Hints {
         self.kept.lock().by_owner.keys().copied().collect()
     }
 
-    /// The next hints to deliver to a member, at most `count`: each not sent within `again_after`.
+    /// The hints to send to a member now. `plan` sees all overdue ones with the time at which they were first sent, and then
+    /// new ones until one has no room.
     pub fn take_due(
         &self,
         owner: MemberId,
         now: Instant,
-        again_after: Duration,
-        count: usize,
+        mut plan: impl FnMut(&Write<'_>, Option<Instant>) -> Delivery,
     ) -> Vec<(Key, Hint)> {
-        let mut kept = self.kept.lock();
-        let Some(owner) = kept.by_owner.get_mut(&owner) else { return Vec::new() };
-        let start = owner.cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut due = Vec::new();
-        let mut cursor = None;
-        for (key, hint) in owner.hints.range_mut((start, Bound::Unbounded)) {
-            if due.len() == count {
-                break;
-            }
-            cursor = Some(*key);
-            if again_after <= now.since(hint.sent_at) {
-                hint.sent_at = now;
-                due.push((*key, hint.clone()));
+        let (mut kept, mut due) = (self.kept.lock(), Vec::new());
+        let Some(Owner { hints, cursor, timers }) = kept.by_owner.get_mut(&owner) else { return due };
+        let mut offer = |key: Key, hint: &mut Hint| {
+            let first_sent_at = hint.sent.map(|(first, _)| first);
+            let delivery = plan(&hint.write(key), first_sent_at);
+            let (Delivery::Send(at) | Delivery::InFlight(at)) = delivery else { return None };
+            hint.sent = Some((first_sent_at.unwrap_or(now), at));
+            due.extend(matches!(delivery, Delivery::Send(_)).then(|| (key, hint.clone())));
+            Some(at)
+        };
+        for (at, key) in timers.iter().take_while(|(at, _)| *at <= now).copied().collect::<Vec<_>>() {
+            timers.remove(&(at, key));
+            if let Some(hint) = hints.get_mut(&key).filter(|hint| hint.sent.is_some_and(|(_, due)| due == at))
+            {
+                timers.insert((offer(key, hint).unwrap_or(at), key));
             }
         }
-        // At the end of the list the next round starts over.
-        owner.cursor = if due.len() == count { cursor } else { None };
+        let start = cursor.take().map_or(Bound::Unbounded, Bound::Included);
+        for (key, hint) in hints.range_mut((start, Bound::Unbounded)).filter(|(_, hint)| hint.sent.is_none())
+        {
+            let Some(at) = offer(*key, hint) else {
+                *cursor = Some(*key);
+                break;
+            };
+            timers.insert((at, *key));
+        }
         due
+    }
+
+    /// Records that a write was sent as soon as it was kept, and when it is due again.
+    pub fn on_sent(&self, owner: MemberId, write: &Write<'_>, now: Instant, due: Instant) {
+        if let Some(Owner { hints, timers, .. }) = self.kept.lock().by_owner.get_mut(&owner)
+            && let Some(hint) =
+                hints.get_mut(&write.key).filter(|hint| hint.version == write.version && !hint.form.is_set())
+        {
+            // Timers are not collected while the member waits for its check, so their number needs a bound.
+            const TIMERS_MAX: usize = 16_384;
+            if timers.len() < TIMERS_MAX {
+                hint.sent = Some((now, due));
+                timers.insert((due, write.key));
+            }
+        }
     }
 
     /// The owner keeps this version, or something newer: forgets the hint unless it has become newer
@@ -326,7 +364,8 @@ mod tests {
 
     fn due(hints: &Hints, millis: u64, count: usize) -> Vec<(String, u64)> {
         let now = Instant::from_nanos(millis * 1_000_000);
-        let due = hints.take_due(OWNER, now, Duration::from_millis(100), count);
+        let mut room = (0..count).map(|_| Delivery::Send(now + crate::time::Duration::from_millis(100)));
+        let due = hints.take_due(OWNER, now, |_, _| room.next().unwrap_or(Delivery::NoRoom));
         due.iter().map(|(key, hint)| (format!("{key:?}"), hint.version.time)).collect()
     }
 
@@ -363,13 +402,13 @@ mod tests {
         keep_set(2, 20);
         keep_set(1, 10);
         assert_eq!(hints.usage().0, 1);
-        let (_, hint) = hints.take_due(OWNER, Instant::FAR, Duration::ZERO, 9).remove(0);
+        let (_, hint) = hints.take_due(OWNER, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
         let write = hint.write(key);
         assert_eq!((write.version, write.form.is_set()), (Version { time: 20, writer: 2 }, true));
         let set = siblings::Siblings::decode(write.value.expect("a value").bytes).expect("a set");
         assert_eq!(set.len(), 2);
         assert!(keep(&hints, b"k", 30, b"plain"), "a newer value takes the set's place");
-        let (_, hint) = hints.take_due(OWNER, Instant::FAR, Duration::ZERO, 9).remove(0);
+        let (_, hint) = hints.take_due(OWNER, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
         assert!(!hint.write(key).form.is_set());
     }
 

@@ -190,6 +190,14 @@ impl Protocol {
         }
     }
 
+    /// Since when the oldest write has been waiting for another member, and that member.
+    pub(crate) fn oldest_unconfirmed(&self) -> Option<(Instant, MemberId)> {
+        match self {
+            Self::Available(available) => available.coordinator().oldest_unconfirmed(),
+            Self::Strict(strict) => strict.oldest_unconfirmed(),
+        }
+    }
+
     /// The memory of the completion records.
     pub(crate) fn completion_bytes(&self) -> usize {
         match self {

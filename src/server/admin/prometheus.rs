@@ -1,6 +1,8 @@
 //! Metrics under Prometheus naming conventions: base units, `_total` for counters, and labels. Invariant: the legacy
 //! names, which are printed first, stay unchanged.
 
+mod links;
+
 use super::process;
 use crate::metrics::times::{COMMANDS, Histogram, Timer};
 use crate::metrics::{Group, Metric, Metrics};
@@ -34,6 +36,8 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
     let help = "Members that answer this node over UDP but not over TCP.";
     page.gauge("members_tcp_unreachable", help, node.tcp_unreachable().len() as u64);
     page.counts(node.metrics());
+    page.traffic(node.metrics());
+    page.links(node);
     page.gauge("ready", "1 while /readyz reports ready.", node.unready().is_none().into());
     let impairment = node.impairment();
     let causes =

@@ -124,6 +124,13 @@ impl<P: BulkPlane> Answering<P> {
                     .into_iter()
                     .for_each(|it| self.plane.on_client_stream(it));
             }
+            Err(End::FrameStream(from)) => {
+                return inbound
+                    .pipe
+                    .detach(tools)
+                    .into_iter()
+                    .for_each(|pipe| self.plane.on_frame_stream(from, pipe));
+            }
             Err(end) => return self.close(&inbound, end, tools),
             Ok(Turn::MayGoOn) => tools.ready.push_back(token),
             Ok(Turn::Waits) => {}
@@ -222,6 +229,9 @@ impl<P: BulkPlane> Answering<P> {
         }
         if !self.plane.is_member(from) {
             return Err(End::Unknown);
+        }
+        if inbound.pipe.carries_frames() {
+            return Err(if from == MemberId::PROGRAM { End::Malformed } else { End::FrameStream(from) });
         }
         let others = self.connections.values().filter(|other| other.from == Some(from)).count();
         let most = if from == MemberId::PROGRAM { INBOUND_OF_PROGRAMS_MAX } else { INBOUND_PER_MEMBER_MAX };

@@ -1,20 +1,20 @@
 //! The client side of the bulk transport: a bounded connection pool. Invariant: each member has at most one
-//! connection, with one request in flight.
+//! connection. Requests are pipelined on it, and answered in order.
 //!
 //! Requests wait at their member, in order. A connection is opened when the first one comes, and kept
 //! for a while after the last. When it breaks, everything that was asked of that member fails: the caller
 //! knows better whether and when to ask again. Only a connection that broke *between* requests is
 //! replaced in silence. When all [`OUTBOUND_MAX`] connections are busy, further members wait in line.
 
-use super::pipe::Pipe;
-use super::streams::{STREAMED_BYTES_MAX, TICKET};
-use super::{End, Outcome, Tools, Turn, new_nonce};
+use super::pipe::{Pipe, Protection};
+use super::probing::TICKET;
+use super::{End, Outcome, Tools, Turn};
+use crate::cluster::link::TRANSFERS_MAX;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::BulkAsk;
-use crate::peer::bulk::{Conversation, Heard, Hello, LARGE_FRAME_BYTES_MAX};
+use crate::peer::bulk::{Heard, LARGE_FRAME_BYTES_MAX};
 use crate::time::Instant;
-use mio::net::TcpStream;
 use mio::{Token, Waker};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 /// Connections to other members; each may have a response in memory.
 pub(super) const OUTBOUND_MAX: usize = 16;
-/// Requests that wait behind the one that is being asked, for each member.
-pub(super) const ASKS_PER_MEMBER_MAX: usize = 8;
+/// Requests that wait behind the one that is being answered, for each member.
+pub(super) const ASKS_PER_MEMBER_MAX: usize = TRANSFERS_MAX + 8;
 /// Bytes of all requests that wait.
 const ASKED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -34,8 +34,6 @@ enum Step {
     Greeting,
     /// Nothing is being asked. (There was something before: connections are opened to ask.)
     Idle,
-    /// A request is being written.
-    Asking,
     /// The response is still to come.
     Listening,
     /// It is coming.
@@ -47,7 +45,9 @@ struct Outbound {
     pipe: Pipe,
     step: Step,
     /// What is being asked.
-    ticket: Option<u64>,
+    tickets: VecDeque<u64>,
+    /// Bytes of a response have come since the last turn.
+    has_heard: bool,
 }
 
 /// A member that is being asked something, or was lately.
@@ -123,11 +123,9 @@ impl Asking {
     /// Takes a request in, or fails it at once.
     pub(super) fn ask(&mut self, ask: BulkAsk, tools: &mut Tools) {
         tools.count(Metric::BulkAsked, 1);
-        let bytes_max =
-            if ask.ticket == TICKET { STREAMED_BYTES_MAX } else { ASKED_BYTES_MAX + self.streamed_bytes() };
         let is_too_much = LARGE_FRAME_BYTES_MAX < ask.request.len()
-            || bytes_max < self.queued_bytes + ask.request.len()
-            || self.members.get(&ask.member).is_some_and(|asked| asked.is_full(&ask));
+            || ASKED_BYTES_MAX < self.queued_bytes + ask.request.len()
+            || self.members.get(&ask.member).is_some_and(Asked::is_full);
         if is_too_much {
             return self.outcomes.conclude(ask.ticket, None, tools);
         }
@@ -141,11 +139,6 @@ impl Asking {
         if let Some(connection) = &asked.connection {
             tools.ready.push_back(connection.token);
         }
-    }
-
-    fn streamed_bytes(&self) -> usize {
-        let queued = self.members.values().flat_map(|asked| &asked.queue);
-        queued.filter(|ask| ask.ticket == TICKET).map(|ask| ask.request.len()).sum()
     }
 
     /// Passes on the outcome of a request that needed no connection.
@@ -185,20 +178,19 @@ impl Asking {
         }
     }
 
-    /// Goes on with a connection as far as it can now, or until one response is there. Returns the member that sent it.
+    /// Goes on with a connection as far as it can now, or until one response is there. Returns the member if it has sent any of it.
     pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) -> Option<MemberId> {
         let member = self.tokens.get(&token).copied()?;
         let asked = self.members.get_mut(&member).expect("who has a connection is known");
         let connection = asked.connection.as_mut().expect("a token has its connection");
-        match connection.go_on(&mut asked.queue, &mut self.queued_bytes, &mut self.outcomes, tools) {
+        let turn = connection.go_on(&mut asked.queue, &mut self.queued_bytes, &mut self.outcomes, tools);
+        let has_heard = std::mem::take(&mut connection.has_heard);
+        match turn {
             Ok(Turn::Waits) => {}
-            Ok(Turn::MayGoOn) => {
-                tools.ready.push_back(token);
-                return Some(member);
-            }
+            Ok(Turn::MayGoOn) => tools.ready.push_back(token),
             Err(end) => self.close(member, end, tools),
         }
-        None
+        has_heard.then_some(member)
     }
 
     /// When the next connection is too late.
@@ -247,7 +239,7 @@ impl Asking {
         if connection.step == Step::Idle && !asked.queue.is_empty() {
             return self.in_line.push_back(member);
         }
-        if let Some(ticket) = connection.ticket {
+        for ticket in connection.tickets {
             self.outcomes.conclude(ticket, None, tools);
         }
         self.give_up(member, tools);
@@ -264,35 +256,16 @@ impl Asking {
 }
 
 impl Asked {
-    /// Only bytes limit streamed frames, and those take no place from the controller's requests.
-    fn is_full(&self, next: &BulkAsk) -> bool {
-        let is_asking = self.connection.as_ref().is_some_and(|connection| connection.ticket.is_some());
+    fn is_full(&self) -> bool {
         // The first one does not wait behind any other.
-        next.ticket != TICKET
-            && ASKS_PER_MEMBER_MAX + usize::from(!is_asking)
-                <= self.queue.iter().filter(|ask| ask.ticket != TICKET).count()
+        ASKS_PER_MEMBER_MAX < self.queue.len() + self.connection.as_ref().map_or(0, |it| it.tickets.len())
     }
 }
 
 fn connect(to: SocketAddr, member: MemberId, encrypts: bool, tools: &mut Tools) -> Option<Outbound> {
-    let identity = &tools.identity;
-    let hello = Hello {
-        newest: 0,
-        key: [0; 4],
-        sender: identity.me,
-        receiver: member,
-        generation: identity.generation,
-        nonce: new_nonce()?,
-    };
-    let talk = Conversation::ask((identity.key)(), hello);
-    let stream = TcpStream::connect(to).ok()?;
-    let token = tools.new_token();
-    let mut pipe = Pipe::open(stream, talk, token, tools.now() + tools.times.connect, tools)?;
-    if encrypts {
-        pipe.connect_tls();
-    }
-    pipe.hello();
-    Some(Outbound { token, pipe, step: Step::Connecting, ticket: None })
+    let (token, pipe) =
+        Pipe::connect(to, member, if encrypts { Protection::Tls } else { Protection::Tags }, tools)?;
+    Some(Outbound { token, pipe, step: Step::Connecting, tickets: VecDeque::new(), has_heard: false })
 }
 
 impl Outbound {
@@ -310,11 +283,15 @@ impl Outbound {
                 }
                 self.take_step(Step::Greeting, tools);
             }
-            if !self.pipe.write(tools)? {
-                return Ok(Turn::Waits);
-            }
-            if self.step == Step::Asking {
-                self.take_step(Step::Listening, tools);
+            // The other side reads no request while it cannot write a response, so reading goes on when writing blocks.
+            let is_written = self.pipe.write(tools)?;
+            if is_written
+                && self.is_listening()
+                && let Some(ask) = queue.pop_front()
+            {
+                *queued_bytes -= ask.request.len();
+                self.ask(ask, tools)?;
+                continue;
             }
             if self.is_listening() && !outcomes.unsent.is_empty() {
                 outcomes.hold(self.token);
@@ -328,32 +305,35 @@ impl Outbound {
                 // Others come first.
                 (Some(Heard::Frame), _) => return Ok(Turn::MayGoOn),
                 // In an idle connection nothing to read means that the other side has not hung up.
-                (Some(Heard::Hello), _) | (None, Step::Idle) => {
+                (Some(Heard::Hello), _) | (None, Step::Idle) if is_written || heard.is_some() => {
                     let Some(ask) = queue.pop_front() else { return Ok(Turn::Waits) };
                     *queued_bytes -= ask.request.len();
                     self.ask(ask, tools)?;
                 }
                 (None, _) => return Ok(Turn::Waits),
-                (Some(Heard::Part | Heard::Proof), _) => {}
+                (Some(Heard::Part | Heard::Hello | Heard::Proof), _) => {}
             }
         }
     }
 
     fn ask(&mut self, ask: BulkAsk, tools: &Tools) -> Result<(), End> {
-        self.ticket = Some(ask.ticket);
-        self.take_step(Step::Asking, tools);
+        self.tickets.push_back(ask.ticket);
+        if !self.is_listening() {
+            self.take_step(Step::Listening, tools);
+        }
         self.pipe.send_request(ask.request)
     }
 
     fn on_heard(&mut self, heard: Heard, outcomes: &mut Outcomes, tools: &Tools) -> Result<(), End> {
+        self.has_heard |= self.is_listening();
         match (heard, self.step) {
             (Heard::Part, Step::Greeting | Step::Receiving) => {}
             (Heard::Part, Step::Listening) => self.take_step(Step::Receiving, tools),
             (Heard::Hello, Step::Greeting) => self.pipe.greet(),
             (Heard::Frame, Step::Listening | Step::Receiving) => {
-                let ticket = self.ticket.take().expect("whoever listens has asked");
+                let ticket = self.tickets.pop_front().expect("whoever listens has asked");
                 outcomes.conclude(ticket, Some(self.pipe.talk().take_frame()), tools);
-                self.take_step(Step::Idle, tools);
+                self.take_step(if self.tickets.is_empty() { Step::Idle } else { Step::Listening }, tools);
             }
             // It speaks without being asked.
             (Heard::Part | Heard::Hello | Heard::Proof | Heard::Frame, _) => return Err(End::Forged),
@@ -364,7 +344,7 @@ impl Outbound {
     fn is_listening(&self) -> bool {
         match self.step {
             Step::Listening | Step::Receiving => true,
-            Step::Connecting | Step::Greeting | Step::Idle | Step::Asking => false,
+            Step::Connecting | Step::Greeting | Step::Idle => false,
         }
     }
 
@@ -374,7 +354,7 @@ impl Outbound {
             Step::Connecting => times.connect,
             Step::Greeting => times.handshake,
             Step::Idle => times.idle * 2 / 3,
-            Step::Asking | Step::Listening | Step::Receiving => times.transfer,
+            Step::Listening | Step::Receiving => times.transfer,
         };
         self.step = step;
         self.pipe.deadline = tools.now() + time;

@@ -1,6 +1,8 @@
 //! Connects the bulk transport to the node, and does the waiting and file reading that the core must not.
 
 use super::BulkPlane;
+use super::Streams;
+use super::pipe::Pipe;
 use crate::events::{Event, Level};
 use crate::ids::MemberId;
 use crate::log::slot_name;
@@ -8,7 +10,6 @@ use crate::node::Node;
 use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
 use crate::server::connections::Connections;
-use crate::server::frame_inlet::FrameInlet;
 use crate::server::free_space::filesystem;
 use crate::server::job::Shared;
 use crate::server::logging::log_format;
@@ -45,8 +46,7 @@ pub(crate) struct NodePlane {
     pub(crate) round: Mutex<Option<u64>>,
     /// Wakes the listener, which begins that round.
     pub(crate) data_plane: Arc<Shared>,
-    /// Takes streamed frames to the workers.
-    pub(crate) inlet: FrameInlet,
+    pub(crate) streams: Streams,
     pub(crate) connections: Arc<Connections>,
     pub(crate) clock: Clock,
     /// When each cause of a refusal was last logged.
@@ -56,12 +56,6 @@ pub(crate) struct NodePlane {
 impl BulkPlane for NodePlane {
     fn is_member(&self, id: MemberId) -> bool {
         self.node.accepts_bulk_from(id)
-    }
-
-    fn member_at(&self, address: SocketAddr) -> Option<MemberId> {
-        let view = self.node.view();
-        let members = view.members().iter().filter(|member| member.address == address);
-        members.max_by_key(|member| member.peer.heard_at()).map(|member| member.id)
     }
 
     fn encrypts_for(&self, member: MemberId) -> bool {
@@ -105,11 +99,16 @@ impl BulkPlane for NodePlane {
         self.connections.adopt(stream);
     }
 
+    fn on_frame_stream(&self, from: MemberId, pipe: Pipe) {
+        self.streams.adopt(from, pipe);
+    }
+
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool {
-        let view = self.node.view();
-        let Some(sender) = view.index_of(from).map(|index| view.member(index).address) else { return false };
-        self.inlet.submit(sender, self.clock.now(), frame);
-        true
+        let is_member = from != MemberId::PROGRAM;
+        if is_member {
+            self.streams.pass_on(from, frame);
+        }
+        is_member
     }
 
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {

@@ -4,18 +4,36 @@
 //! than the next thing needs, so a side that stops reading leaves the rest to the kernel, whose flow
 //! control stops the sender. With TLS it reads at most one record ahead.
 
+use super::new_nonce;
 use super::{End, SCRATCH_BYTES, Tools};
+use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::STREAMED_FRAMES;
+use crate::peer::bulk::Hello;
 use crate::peer::bulk::{BULK_MAGIC, Conversation, Fault, Heard};
+use crate::peer::stream::STREAM_MAGIC;
 use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 use rustix::buffer::spare_capacity;
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use violet_client::members::tls::{HANDSHAKE_RECORD, Tls};
 use violet_client::wire::stream::MAGIC;
+
+/// With IPv6 and TCP headers a segment then has 1,280 bytes, like a datagram. A path that drops larger packets and filters
+/// ICMP would otherwise stall every transfer. The SYN announces the limit, so it holds in both directions.
+const SEGMENT_BYTES_MAX: u32 = 1_220;
+
+/// How a connection that this node opens is protected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    Tags,
+    Tls,
+    /// It carries only frames, which protect themselves.
+    Frames,
+}
 
 impl From<Fault> for End {
     fn from(fault: Fault) -> Self {
@@ -37,7 +55,7 @@ impl From<io::Error> for End {
 }
 
 /// A connection.
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     stream: TcpStream,
     tls: Option<Box<Tls>>,
     talk: Conversation,
@@ -47,6 +65,7 @@ pub(super) struct Pipe {
     written_bytes: usize,
     /// The first bytes, which tell TLS, plaintext and client streams apart.
     magic: Vec<u8>,
+    carries_frames: bool,
     /// When what is going on must be over.
     pub(super) deadline: Instant,
 }
@@ -72,6 +91,7 @@ impl Pipe {
             request: Vec::new(),
             written_bytes: 0,
             magic: Vec::new(),
+            carries_frames: false,
             deadline,
         })
     }
@@ -88,10 +108,55 @@ impl Pipe {
         }
     }
 
-    /// Makes a connection that this node has opened use TLS.
-    pub(super) fn connect_tls(&mut self) {
-        self.talk.over_tls();
-        self.tls = Some(Box::new(Tls::connect(self.talk.key())));
+    /// Begins to connect to a member, and queues the hello.
+    pub(super) fn connect(
+        to: SocketAddr,
+        member: MemberId,
+        protection: Protection,
+        tools: &mut Tools,
+    ) -> Option<(Token, Self)> {
+        let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP)).ok()?;
+        socket.set_nonblocking(true).ok()?;
+        if !to.ip().is_loopback() {
+            // If the system refuses, the connection depends on path MTU discovery.
+            let _ = socket.set_tcp_mss(SEGMENT_BYTES_MAX);
+        }
+        let is_in_progress =
+            |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error());
+        if socket.connect(&to.into()).is_err_and(|error| !is_in_progress(&error)) {
+            return None;
+        }
+        let (token, identity) = (tools.new_token(), &tools.identity);
+        let hello = Hello {
+            newest: 0,
+            key: [0; 4],
+            sender: identity.me,
+            receiver: member,
+            generation: identity.generation,
+            nonce: new_nonce()?,
+        };
+        let (stream, talk) = (TcpStream::from_std(socket.into()), Conversation::ask((identity.key)(), hello));
+        let mut pipe = Self::open(stream, talk, token, tools.now() + tools.times.connect, tools)?;
+        match protection {
+            Protection::Tags => {}
+            Protection::Tls => {
+                pipe.talk.over_tls();
+                pipe.tls = Some(Box::new(Tls::connect(pipe.talk.key())));
+            }
+            Protection::Frames => (pipe.out, pipe.carries_frames) = (STREAM_MAGIC.to_vec(), true),
+        }
+        pipe.out.extend_from_slice(&pipe.talk.hello());
+        Some((token, pipe))
+    }
+
+    /// Whether it has begun as a [frame stream](crate::peer::stream).
+    pub(super) fn carries_frames(&self) -> bool {
+        self.carries_frames
+    }
+
+    /// For its options.
+    pub(super) fn socket(&self) -> SockRef<'_> {
+        SockRef::from(&self.stream)
     }
 
     /// Whether the other side has authenticated with a backup key.
@@ -102,11 +167,6 @@ impl Pipe {
     /// The other side's address, while it is connected.
     pub(super) fn peer_address(&self) -> Option<SocketAddr> {
         self.stream.peer_addr().ok()
-    }
-
-    /// Says hello.
-    pub(super) fn hello(&mut self) {
-        self.out.extend_from_slice(&self.talk.hello());
     }
 
     /// Says what is due after the other side's hello.
@@ -127,8 +187,23 @@ impl Pipe {
     }
 
     /// Its socket, for another thread's poll.
-    pub(super) fn into_stream(mut self, tools: &Tools) -> Option<TcpStream> {
-        tools.registry.deregister(&mut self.stream).ok().map(|()| self.stream)
+    pub(super) fn into_stream(self, tools: &Tools) -> Option<TcpStream> {
+        Some(self.detach(tools)?.stream)
+    }
+
+    /// Takes it out of this thread's poll.
+    pub(super) fn detach(mut self, tools: &Tools) -> Option<Self> {
+        tools.registry.deregister(&mut self.stream).ok().map(|()| self)
+    }
+
+    /// Adds it to this thread's poll.
+    pub(super) fn attach(&mut self, tools: &mut Tools) -> Option<Token> {
+        let token = tools.new_token();
+        tools
+            .registry
+            .register(&mut self.stream, token, Interest::READABLE | Interest::WRITABLE)
+            .ok()
+            .map(|()| token)
     }
 
     /// The conversation.
@@ -190,17 +265,21 @@ impl Pipe {
             if is_unidentified && self.identify(received, tools)? {
                 continue;
             }
-            return Ok(Some(self.talk.feed(received)?));
+            return Ok(Some(self.talk.feed(if is_unidentified { &self.magic } else { received })?));
         }
     }
 
-    /// Takes the first bytes of a connection. Returns whether they start a TLS handshake.
+    /// Takes the first bytes of a connection. Returns `false` if they are for the conversation.
     fn identify(&mut self, mut bytes: &[u8], tools: &Tools) -> Result<bool, End> {
         self.magic.extend_from_slice(bytes);
         if self.magic == MAGIC {
             return Err(End::ClientStream);
         }
-        if self.magic == BULK_MAGIC && tools.identity.requires_tls {
+        if STREAM_MAGIC.starts_with(&self.magic) {
+            self.carries_frames |= self.magic == STREAM_MAGIC && self.talk.is_answerer();
+            return Ok(true);
+        }
+        if self.magic == BULK_MAGIC && tools.identity.requires_tls && !self.carries_frames {
             return Err(End::Plaintext);
         }
         if self.magic[0] != HANDSHAKE_RECORD || !self.talk.is_answerer() {

@@ -6,6 +6,8 @@ use crate::ids::MemberId;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 
+/// The ticket of all probes. The controller gets no outcome for it.
+pub(super) const TICKET: u64 = u64::MAX;
 /// The interval between two calls of [`Probing::step`].
 pub(super) const STEP: Duration = Duration::from_secs(1);
 /// How long a probe has for its answer: the timeout of a connection attempt.

@@ -1,72 +1,165 @@
-//! Carries frames with a large value from the threads that run the core to the bulk thread, which sends each as a request.
+//! The thread `v-stream`, which drives the [streams](crate::peer::stream) to and from the other members.
 //!
-//! Such a frame would take a thousand UDP fragments, and be lost with any two in a group. Invariant: delivery is best effort,
-//! as for a datagram. A frame that finds the queue full is dropped, and the core retransmits it.
+//! The [links](crate::cluster::link) own the queues and all timeouts, and this thread only the sockets. It handles what it
+//! receives itself, so a node that falls behind slows its senders through TCP and drops nothing.
 //!
-//! A frame takes this path above 65,000 bytes. It travels alone, and its length is 0 if it does not fit the field. A
-//! master appends to its segment backups by datagram, so the `backups` mode has no such values.
+//! Invariant: no connection blocks the thread, and there is at most one to and one from each member.
 
-use mio::Waker;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+mod inbound;
+mod outbound;
 
-/// The ticket of all streamed frames and background probes. The bulk thread reports no outcome for it.
-pub(super) const TICKET: u64 = u64::MAX;
-/// The limit on frames that wait for the bulk thread, and on those that wait for their connections.
-pub(super) const STREAMED_BYTES_MAX: usize = 8 << 20;
+use super::pipe::Pipe;
+use super::{Bulk, Identity, Times, Tools, WAKER};
+use crate::ids::MemberId;
+use crate::node::Node;
+use crate::outbox::Outbox;
+use crate::server::job::{Runner, Shared};
+use crate::time::{Duration, Instant};
+use inbound::Inbound;
+use mio::{Events, Poll, Waker};
+use outbound::Outbound;
+use parking_lot::Mutex;
+use socket2::TcpKeepalive;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-#[derive(Debug, Default)]
-struct Common {
-    waker: OnceLock<Arc<Waker>>,
-    queued_bytes: AtomicUsize,
+/// What a connection may send or receive before the others get their turn.
+const TURN_BYTES: usize = 256 << 10;
+/// The connections and frames that may wait for this thread, and how long the bulk thread waits for room.
+const ARRIVALS_MAX: usize = 4;
+const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(200);
+/// How often idle connections are checked for members that are gone.
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
+/// Keepalives hold NAT mappings open, and end the connections of a host that has vanished.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
+
+/// What the bulk thread has received from a member.
+enum Arrival {
+    Connection(Box<Pipe>),
+    /// An older release sends frames as bulk requests.
+    Frame(Vec<u8>),
 }
 
-/// The sending end.
-#[derive(Clone, Debug)]
-pub(crate) struct Streams(flume::Sender<(SocketAddr, Vec<u8>)>, Arc<Common>);
+/// The other threads' way to this one.
+#[derive(Clone)]
+pub(crate) struct Streams(Arc<Common>);
 
-/// The bulk thread's end.
-#[derive(Debug)]
-pub(crate) struct Frames(flume::Receiver<(SocketAddr, Vec<u8>)>, Arc<Common>);
+struct Common {
+    node: Arc<Node>,
+    waker: Arc<Waker>,
+    /// The members whose links have something to do.
+    due: Mutex<BTreeSet<MemberId>>,
+    arrivals: flume::Sender<(MemberId, Arrival)>,
+}
+
+/// The thread's end, before it starts.
+pub(crate) struct Inputs {
+    common: Arc<Common>,
+    poll: Poll,
+    arrivals: flume::Receiver<(MemberId, Arrival)>,
+}
 
 impl Streams {
-    pub(crate) fn new() -> (Self, Frames) {
-        let ((sender, receiver), common) = (flume::unbounded(), Arc::<Common>::default());
-        (Self(sender, Arc::clone(&common)), Frames(receiver, common))
+    pub(crate) fn new(node: Arc<Node>) -> io::Result<(Self, Inputs)> {
+        let (poll, (sender, arrivals)) = (Poll::new()?, flume::bounded(ARRIVALS_MAX));
+        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+        let common = Arc::new(Common { node, waker, due: Mutex::default(), arrivals: sender });
+        Ok((Self(Arc::clone(&common)), Inputs { common, poll, arrivals }))
     }
 
-    /// Queues a frame for the member at this address. Returns whether there was room.
-    pub(crate) fn send(&self, to: SocketAddr, frame: &[u8]) -> bool {
-        let add = |bytes: usize| Some(bytes + frame.len()).filter(|bytes| *bytes <= STREAMED_BYTES_MAX);
-        let is_queued = self.1.queued_bytes.try_update(Relaxed, Relaxed, add).is_ok()
-            && self.0.send((to, frame.to_vec())).is_ok();
-        // A failed wake-up only delays the frame until the thread's sleep is over.
-        self.1.waker.get().into_iter().for_each(|waker| _ = waker.wake());
-        is_queued
+    /// Queues what an outbox has for a member's stream.
+    pub(crate) fn send<'a>(
+        &self,
+        now: Instant,
+        to: MemberId,
+        records: impl Iterator<Item = &'a [u8]>,
+        outbox: &Outbox,
+    ) {
+        records.for_each(|record| self.0.node.enqueue(now, to, record, outbox));
+        let mut due = self.0.due.lock();
+        if due.insert(to) && due.len() == 1 {
+            drop(due);
+            self.wake();
+        }
+    }
+
+    pub(super) fn adopt(&self, from: MemberId, pipe: Pipe) {
+        self.hand_over(from, Arrival::Connection(Box::new(pipe)));
+    }
+
+    pub(super) fn pass_on(&self, from: MemberId, frame: Vec<u8>) {
+        self.hand_over(from, Arrival::Frame(frame));
+    }
+
+    fn hand_over(&self, from: MemberId, arrival: Arrival) {
+        // What finds no room is lost, and its sender retries.
+        let _ = self.0.arrivals.send_timeout((from, arrival), ARRIVAL_WAIT_MAX);
+        self.wake();
+    }
+
+    fn wake(&self) {
+        // A failed wake-up only delays the work until the thread's sleep is over.
+        let _ = self.0.waker.wake();
     }
 }
 
-impl Frames {
-    pub(super) fn wake_with(&self, waker: &Arc<Waker>) {
-        self.1.waker.get_or_init(|| Arc::clone(waker));
+impl Inputs {
+    /// Starts the thread.
+    pub(crate) fn start(
+        self,
+        identity: Identity,
+        runner: Runner,
+        data_plane: Arc<Shared>,
+    ) -> io::Result<Bulk> {
+        let (node, waker, stop) =
+            (Arc::clone(&self.common.node), Arc::clone(&self.common.waker), Arc::<AtomicBool>::default());
+        let tools = Tools::new(&self.poll, identity, runner.clock, node.metrics().sheet(), Times::default())?;
+        let is_stopping = Arc::clone(&stop);
+        let run = move || self.run(Driver { node, runner, tools }, &data_plane, &is_stopping);
+        Ok(Bulk { stop, waker, thread: crate::server::spawn("v-stream".into(), run)? })
     }
 
-    pub(super) fn take(&self) -> impl Iterator<Item = (SocketAddr, Vec<u8>)> {
-        self.0.drain().inspect(|(_, frame)| _ = self.1.queued_bytes.fetch_sub(frame.len(), Relaxed))
+    fn run(mut self, mut driver: Driver, data_plane: &Shared, stop: &AtomicBool) -> io::Result<()> {
+        let (mut events, mut swept_at) = (Events::with_capacity(128), Instant::ZERO);
+        let (mut inbound, mut outbound) = (Inbound::default(), Outbound::default());
+        while !stop.load(Ordering::Acquire) {
+            let sleep = if driver.tools.ready.is_empty() { SWEEP_EVERY } else { Duration::ZERO };
+            match self.poll.poll(&mut events, Some(sleep)) {
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+                Err(_) | Ok(()) => {}
+            }
+            for (from, arrival) in self.arrivals.drain() {
+                match arrival {
+                    Arrival::Connection(pipe) => inbound.adopt(from, *pipe, &mut driver),
+                    Arrival::Frame(frame) => driver.handle(from, &frame),
+                }
+            }
+            let ready: BTreeSet<_> =
+                events.iter().map(|event| event.token()).chain(driver.tools.ready.drain(..)).collect();
+            let mut due = BTreeSet::new();
+            for token in ready {
+                inbound.drive(token, &mut driver);
+                due.extend(outbound.receive(token, &mut driver));
+            }
+            driver.runner.log_events(&*driver.node);
+            driver.runner.flush();
+            data_plane.wake_for(|| driver.node.next_deadline());
+            due.append(&mut self.common.due.lock());
+            if SWEEP_EVERY <= driver.tools.now().since(swept_at) {
+                swept_at = driver.tools.now();
+                due.extend(outbound.members());
+            }
+            due.into_iter().for_each(|member| outbound.send(member, &mut driver));
+        }
+        Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn frames_beyond_the_limit_are_dropped_until_the_queue_is_taken() {
-        let ((streams, frames), to, frame) =
-            (Streams::new(), "127.0.0.1:1".parse().unwrap(), vec![0; STREAMED_BYTES_MAX / 2]);
-        assert_eq!([(); 3].map(|()| streams.send(to, &frame)), [true, true, false]);
-        assert_eq!(frames.take().count(), 2);
-        assert!(streams.send(to, &frame));
-    }
+/// What both directions work with.
+struct Driver {
+    node: Arc<Node>,
+    runner: Runner,
+    tools: Tools,
 }

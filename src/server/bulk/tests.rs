@@ -123,7 +123,6 @@ impl Host {
         let waker = Waker::new(controller.registry(), WAKER).expect("a waker");
         let parts = Parts {
             listener,
-            frames: None,
             plane: Arc::clone(&plane),
             identity: Identity {
                 me,
@@ -337,22 +336,21 @@ fn requests_beyond_the_queue_fail_at_once() {
     for ticket in 0..waiting {
         assert_eq!(a.outcome(), (ticket, None));
     }
-    assert_eq!(a.counts(), "bulk_asked 12, bulk_failed 12");
+    assert_eq!(a.counts(), format!("bulk_asked {0}, bulk_failed {0}", waiting + 3));
 }
 
 #[test]
-fn streamed_frames_beyond_their_limit_are_dropped_and_leave_room_for_requests() {
+fn requests_do_not_wait_for_earlier_responses() {
     let a = Host::start();
-    let silent = StdTcpListener::bind("127.0.0.1:0").expect("a port");
-    let to = silent.local_addr().expect("bound");
-    for _ in 0..streams::STREAMED_BYTES_MAX / (1 << 20) + 2 {
-        a.ask_at(to, streams::TICKET, &vec![0; 1 << 20]);
-    }
-    a.ask_at(to, 1, b"x");
-    wait_until("all are taken", || a.total(Metric::BulkAsked) == 11 && 2 <= a.total(Metric::BulkFailed));
-    assert_eq!(a.counts(), "bulk_asked 11, bulk_failed 2");
-    drop(silent);
-    assert_eq!(a.outcome(), (1, None));
+    let listener = StdTcpListener::bind("127.0.0.1:0").expect("a port");
+    let to = listener.local_addr().expect("bound");
+    a.ask_at(to, 1, b"request");
+    a.ask_at(to, 2, &[0; 5_000]);
+    let mut other = Foe::accept_request(&listener);
+    wait_until("the second request", || 5_000 < a.total(Metric::BulkBytesOut));
+    other.say(b"one");
+    other.say(b"two");
+    assert_eq!([a.outcome(), a.outcome()], [(1, Some(b"one".to_vec())), (2, Some(b"two".to_vec()))]);
 }
 
 #[test]

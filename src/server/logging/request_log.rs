@@ -7,8 +7,10 @@
 //! and replies of an encrypting client. When disabled, it costs one comparison per datagram.
 
 use super::stderr;
+use crate::cluster::link::streamed_message;
 use crate::config::Switch;
 use crate::node::Node;
+use crate::outbox::Destination;
 use crate::outbox::{Datagram, Lane, Outbox};
 use crate::peer::{Message, frames, glance};
 use crate::time::Instant;
@@ -48,7 +50,11 @@ pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
     let mut lines = String::new();
     for send in outbox.sends() {
         let bytes = outbox.bytes(send);
-        let to = send.address().map_or_else(|| "a memcached client".to_owned(), |to| to.to_string());
+        let to = match send.to {
+            Destination::Address(to) => to.to_string(),
+            Destination::Connection(_) => "a memcached client".to_owned(),
+            Destination::Stream(member) => format!("member {member}"),
+        };
         if send.lane == Lane::Client {
             if let Some((id, status)) = decode_reply(bytes).filter(|_| !is_encrypted_reply(bytes)) {
                 writeln!(lines, "request {id:?} answered to {to}: {status:?}")
@@ -57,7 +63,14 @@ pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
             continue;
         }
         let revealed = node.zip(send.address()).map(|(node, to)| node.reveal(to, bytes));
-        for (_, message) in frames(revealed.as_deref().unwrap_or(bytes)).filter_map(glance) {
+        let messages: Vec<_> = match send.to {
+            Destination::Stream(_) => streamed_message(bytes).into_iter().collect(),
+            _ => frames(revealed.as_deref().unwrap_or(bytes))
+                .filter_map(glance)
+                .map(|(_, message)| message)
+                .collect(),
+        };
+        for message in messages {
             let (id, what) = match message {
                 Message::Forward { datagram, .. } => match wire::decode_request(datagram, Accept::Auto) {
                     Ok(request) => (request.id, "forwarded to"),

@@ -26,7 +26,7 @@ impl Stage {
         world.pass_all_sizes();
         // A scenario's network keeps its distances. What was done to it is undone, and it loses nothing any more.
         world.network.links.reset();
-        if self.timeline.is_some() {
+        if self.timeline.is_some() || self.profile == FaultProfile::Congested {
             let lossless = Settings::parse_change("loss=0%").expect("it is allowed");
             let done = world.network.links.change(&Ends::all(), &Ends::all(), &lossless);
             done.expect("no other change is in force");
@@ -66,6 +66,10 @@ impl Stage {
             let barrier = Duration::from_secs(self.config.await_members_s);
             self.holds_within(barrier, |stage| stage.world.hosts.iter().any(Host::is_serving));
             self.world.forget_ghosts();
+        }
+        if matches!(self.profile, FaultProfile::Congested | FaultProfile::Crowded) {
+            // No data has to move, so the time for convergence does not come on top.
+            self.check_idle();
         }
         let rested_after = self.wait_for_rest();
         // The clients' last repeats, which may find a node that has just come back.

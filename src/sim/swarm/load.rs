@@ -38,6 +38,8 @@ impl Stage {
             | FaultProfile::Far
             | FaultProfile::FarCrashes
             | FaultProfile::Busy
+            | FaultProfile::Congested
+            | FaultProfile::Crowded
             | FaultProfile::Power
             | FaultProfile::Disks
             | FaultProfile::Cold

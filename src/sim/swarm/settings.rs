@@ -61,6 +61,8 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         | FaultProfile::Far
         | FaultProfile::FarCrashes
         | FaultProfile::Busy
+        | FaultProfile::Congested
+        | FaultProfile::Crowded
         | FaultProfile::Upgrades
         | FaultProfile::Used
         | FaultProfile::Timeline => {}

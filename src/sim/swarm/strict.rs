@@ -169,9 +169,11 @@ impl Stage {
     /// A cluster that answers nothing is linearizable. So requests between faults must be answered: all of them in a run
     /// without faults or packet loss, and otherwise most.
     fn check_availability(&mut self) {
-        use FaultProfile::{Busy, Calm, Cold, Disks, Expiry, Full, Sick, Skewed};
+        use FaultProfile::{Busy, Calm, Cold, Congested, Crowded, Disks, Expiry, Full, Sick, Skewed};
         // The fault log does not have overload, size-dependent loss, bad disks or a lack of space.
-        if matches!(self.profile, Busy | Cold | Disks | Expiry | Full | Sick) || self.variant.size_loss {
+        if matches!(self.profile, Busy | Congested | Crowded | Cold | Disks | Expiry | Full | Sick)
+            || self.variant.size_loss
+        {
             return;
         }
         let history = &self.world.history;

@@ -44,7 +44,7 @@ impl World {
     pub(super) fn answer_bulk(&mut self, ask: Ask, request: &[u8]) {
         self.note("bulk", ask.asker as u64, request.len() as u64);
         self.mix(xxh3_64(request));
-        let is_cut = self.is_cut_between(ask);
+        let is_cut = self.is_tcp_cut(ask.asker, ask.asked);
         let asker = self.hosts[ask.asker].id;
         let (now, host) = (self.now, &mut self.hosts[ask.asked]);
         let (response, wait) = match host.state {
@@ -64,7 +64,7 @@ impl World {
         let at = self.now + wait + bulk_time(&mut self.bulk_rng, &link, bytes);
         let resources = &mut self.hosts[ask.asker].resources;
         let at = at + resources.receive(now, ask.cost(response.as_ref())).since(now).saturating_sub(wait);
-        self.push(at, Event::Received { ask, response });
+        self.transmit_bulk((ask.asked, ask.asker), bytes, at, Event::Received { ask, response });
     }
 
     /// A response has arrived, and waits for the asker's CPU.
@@ -75,9 +75,9 @@ impl World {
         }
     }
 
-    pub(super) fn is_cut_between(&self, ask: Ask) -> bool {
-        let (a, b) = (Place::Node(ask.asker), Place::Node(ask.asked));
-        let is_blocked = self.hosts[ask.asker].is_tcp_blocked || self.hosts[ask.asked].is_tcp_blocked;
+    pub(super) fn is_tcp_cut(&self, one: usize, other: usize) -> bool {
+        let (a, b) = (Place::Node(one), Place::Node(other));
+        let is_blocked = self.hosts[one].is_tcp_blocked || self.hosts[other].is_tcp_blocked;
         is_blocked || self.network.is_cut(a, b) || self.network.is_cut(b, a)
     }
 
@@ -95,7 +95,7 @@ impl World {
                 self.push(resumes_at + Duration::from_millis(1), Event::Answer { ask, response });
             }
             State::Up => {
-                let response = response.filter(|_| !self.is_cut_between(ask));
+                let response = response.filter(|_| !self.is_tcp_cut(ask.asker, ask.asked));
                 self.note("answer", ask.ticket, response.as_ref().map_or(0, |bytes| xxh3_64(bytes)));
                 if let Some(process) = self.hosts[ask.asker].process.as_ref().filter(|_| response.is_some()) {
                     process.node.note_bulk_delivery(ask.member);

@@ -66,7 +66,7 @@ fn note_frame(
     }
 }
 
-fn note_message(history: &mut History, message: &Message<'_>) {
+pub(super) fn note_message(history: &mut History, message: &Message<'_>) {
     match message {
         Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write } => {
             history.note_write(write)

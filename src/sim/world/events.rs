@@ -44,6 +44,10 @@ pub(super) enum Event {
         ask: Ask,
         response: Option<Vec<u8>>,
     },
+    /// A TCP connection may put more bytes on its link.
+    Burst(super::tcp::Direction),
+    /// Something happens to the frame stream with this number.
+    Connection(super::streams::Ends, u64, super::streams::Happening),
     /// A memcached connection gets a reply from its node, or has a deadline.
     Session {
         index: usize,

@@ -1,16 +1,15 @@
-//! Memcached clients of simulated nodes, and frames that members send over TCP.
+//! Memcached clients of simulated nodes.
 //!
 //! A client runs on its node's machine, so its connection loses nothing, and ends with the process.
 
 use super::World;
-use super::bulk::bulk_time;
+use super::datagrams::note_message;
 use super::events::Event;
+use crate::cluster::link::streamed_message;
 use crate::memcached::{Connection, Context, Options, Room};
 use crate::outbox::{Destination, Send};
-use crate::peer::DATAGRAM_FRAME_BYTES_MAX;
 use crate::sim::host::{Host, Plane, State};
 use crate::sim::item_load::{ItemLoad, STEP_EVERY};
-use crate::sim::network::Place;
 use crate::sim::verbs::{self, VerbLoad};
 use crate::time::{Duration, Instant};
 
@@ -120,7 +119,7 @@ impl World {
     /// Takes what leaves over TCP out of a node's outbox.
     pub(super) fn divert(&mut self, node: usize, leaves_at: Instant) {
         let Some(process) = &mut self.hosts[node].process else { return };
-        let is_for_tcp = |send: &Send| send.address().is_none() || DATAGRAM_FRAME_BYTES_MAX < send.bytes();
+        let is_for_tcp = |send: &Send| send.address().is_none();
         let mut diverted = Vec::new();
         if let Some(first) = process.outbox.sends().iter().position(is_for_tcp) {
             process
@@ -130,14 +129,12 @@ impl World {
         for (to, bytes) in diverted {
             if let Destination::Connection(id) = to {
                 self.push(leaves_at, Event::Session { index: id as usize, reply: Some(bytes) });
-            } else if let Destination::Address(to) = to
-                && let Some(other) = Host::at(&self.hosts, to)
-                && let (here, there) = (Place::Node(node), Place::Node(other))
-                && !(self.network.is_cut(here, there) || self.network.is_cut(there, here))
-                && !(self.hosts[node].is_tcp_blocked || self.hosts[other].is_tcp_blocked)
+            } else if let (Destination::Stream(to), host @ Host { process: Some(process), .. }) =
+                (to, &self.hosts[node])
             {
-                let takes = bulk_time(&mut self.bulk_rng, &self.network.settings(here, there), bytes.len());
-                self.push(leaves_at + takes, Event::Arrive { from: self.hosts[node].address, to, bytes });
+                process.node.enqueue(host.local(self.now), to, &bytes, &process.outbox);
+                streamed_message(&bytes).iter().for_each(|message| note_message(&mut self.history, message));
+                self.poll_stream((node, to));
             }
         }
     }

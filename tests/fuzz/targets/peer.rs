@@ -3,6 +3,7 @@
 use super::cli::dump_line::from_hex;
 use super::{VERSION, encoded, flip_bit, gossip, tagged};
 use std::sync::LazyLock;
+use violet::cluster::link::{INBOX_BYTES_MAX, Inbox};
 use violet::config::PeerEncryption;
 use violet::ids::MemberId;
 use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
@@ -11,6 +12,7 @@ use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use violet::peer::notice::Notice;
 use violet::peer::scan::{CopyReport, Coverage, ListRequest, Part, Request, Response, Survey};
+use violet::peer::stream::{self, Class};
 use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
 use violet::requests::strict::chains::Chains;
 use violet::requests::strict::message::{Body, Write as StrictWrite};
@@ -205,9 +207,10 @@ fn with_checksum(greeting: &[u8]) -> Option<Vec<u8>> {
     Some([&header[..5], &length.to_le_bytes(), &xxh3_64(checked).to_le_bytes(), checked].concat())
 }
 
-/// Fragments with arbitrary, possibly contradictory headers.
+/// Fragments and stream parts with arbitrary, possibly contradictory headers.
 fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
     let (mut reassembly, mut now, mut completed) = (Reassembly::default(), Instant::ZERO, None);
+    let mut inbox = Inbox::default();
     let headers = std::iter::from_fn(|| Some((*headers.take()?, headers.u32()?, headers.u16()?)));
     for ([delay_ms, sender, id, index], whole_bytes, length) in headers.take(FRAGMENTS_MAX) {
         now = now + Duration::from_millis(delay_ms.into());
@@ -218,6 +221,18 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
             assert_eq!(bytes.len(), whole_bytes as usize);
             completed = Some(());
         }
+        let part = stream::Part {
+            class: Class::Write,
+            message: id.into(),
+            total_bytes: whole_bytes,
+            offset: u32::from(index) * u32::from(length),
+            queued_ms: 0,
+            age_ms: 0,
+            bytes: fragment.bytes,
+        };
+        let message = inbox.add(now, (MemberId(sender.into()), 1), &part);
+        assert!(message.is_none_or(|bytes| bytes.len() == whole_bytes as usize));
+        assert!(inbox.bytes() <= INBOX_BYTES_MAX);
     }
     completed
 }

@@ -115,6 +115,8 @@ const WARNING: &[Case] = &[
     ),
     ("ClockOffset", NODE, &[("violet_clock_within_limit", ONE, ZERO)]),
     ("TcpBlocked", "", &[("violet_members_tcp_unreachable", ZERO, ONE)]),
+    ("LinkSaturated", NODE, &[("violet_link_saturated", ZERO, ONE)]),
+    ("WriteUnconfirmed", NODE, &[("violet_unconfirmed_write_seconds", ONE, RISING)]),
     // Healthy writes take up to three RTTs of 300 ms, and one in ten needs a retransmission.
     (
         "SlowCommits",

@@ -43,8 +43,9 @@ impl Health {
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         let errors = self.faults().into_iter().chain(self.strict_faults()).chain(self.data_faults());
-        let rules =
-            errors.map(|rule| (Level::Error, rule)).chain(self.risks().map(|rule| (Level::Warn, rule)));
+        let [unconfirmed, saturated] = self.link_faults();
+        let (errors, risks) = (errors.chain([unconfirmed]), self.risks().into_iter().chain([saturated]));
+        let rules = errors.map(|rule| (Level::Error, rule)).chain(risks.map(|rule| (Level::Warn, rule)));
         rules
             .filter_map(|(level, (name, what, detail, remedy))| {
                 Some(Warning { name, level, text: format!("{what}: {}", detail?), remedy })
@@ -136,6 +137,31 @@ impl Health {
                 "members of another layout register seen by",
                 counted(|it| it.foreign_members),
                 "Compare strict.voters in `violet-client stats`, and stop the nodes that do not belong.",
+            ),
+        ]
+    }
+
+    /// Traffic between members that does not get through in time.
+    fn link_faults(&self) -> [Rule; 2] {
+        /// A burst fills a link for less than this, and a failover delays a write for less than that.
+        const SATURATED_MS_MIN: u64 = 3_000;
+        const UNCONFIRMED_MS_MIN: u64 = 10_000;
+        let lasting = |link: Option<(std::net::SocketAddr, u64)>, millis_min| {
+            let (member, millis) = link.filter(|(_, millis)| millis_min <= *millis)?;
+            Some(format!(" to {member} (for {} s)", millis / 1_000))
+        };
+        [
+            (
+                "write-unconfirmed",
+                "a write stays unconfirmed",
+                self.affected(|report| lasting(report.unconfirmed_write, UNCONFIRMED_MS_MIN)),
+                "Check the link to that member, and the disk and memory of the key's replicas.",
+            ),
+            (
+                "link-saturated",
+                "saturated links",
+                self.affected(|report| lasting(report.saturated_link, SATURATED_MS_MIN)),
+                "Requests are delayed or shed. Send fewer or smaller values, or add bandwidth.",
             ),
         ]
     }
@@ -261,8 +287,7 @@ impl Health {
     }
 }
 
-const TCP_REMEDY: &str =
-    "Open the members' port for TCP as well as UDP. Repair, rebalancing and large values need it.";
+const TCP_REMEDY: &str = "Open the members' port for TCP as well as UDP, with an MTU of at least 1,280. Repair, rebalancing and large values need it.";
 const ROOM_REMEDY: &str = "Add nodes, delete keys, or raise memory-mib (disk-mib with values=disk).";
 
 fn remedy_for_impairment(cause: &str) -> &'static str {

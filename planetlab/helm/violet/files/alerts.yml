@@ -163,6 +163,22 @@ groups:
         annotations:
           summary: "Members of {{ $labels.job }}{{ with $labels.namespace }}/{{ . }}{{ end }}{{ with $labels.cluster }}/{{ . }}{{ end }} cannot reach each other over TCP"
           description: "Repair, rebalancing and large values need TCP on the same port as UDP. Run violet-client health to find the members, and open that port in the firewall."
+      - alert: VioletLinkSaturated
+        expr: avg_over_time(violet_link_saturated[5m]) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link from {{ $labels.instance }} to {{ $labels.member }} is saturated"
+          description: "Requests are delayed or shed. Send fewer or smaller values, or add bandwidth. violet_frames_sent_bytes_total shows what the node sends."
+      - alert: VioletWriteUnconfirmed
+        expr: violet_unconfirmed_write_seconds > 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A write on {{ $labels.instance }} stays unconfirmed"
+          description: "In strict mode, later writes of its partition wait for it. Run violet-client health to find the member, and check its link, disk and memory."
       # The threshold allows a chain of replicas with an RTT of 300 ms, and a retransmission. Lower it for a single site.
       - alert: VioletSlowCommits
         expr: histogram_quantile(0.9, rate(violet_commit_duration_seconds_bucket[5m])) > 1.5

@@ -2,6 +2,7 @@
 
 use super::super::fields::{ReadWrite, Reader};
 use super::super::fragments::Fragment;
+use super::super::stream::Part;
 use super::{
     ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room, Roots,
     WriteOutcome,
@@ -156,10 +157,12 @@ impl<'a> Message<'a> {
                 layouts: MemberLists(reader.rest()),
             },
             40 => Self::Probe { stamp: reader.u64()?, late: reader.flag()? },
-            kind @ (41 | 54) => Self::Echo {
+            kind @ (41 | 54 | 66) => Self::Echo {
                 stamp: reader.u64()?,
-                queued_us: if kind == 54 { Some(reader.u32()?) } else { None },
+                queued_us: if kind == 41 { None } else { Some(reader.u32()?) },
+                received: if kind == 66 { Some(reader.u32()?) } else { None },
             },
+            67 => Self::Part(Part::decode(&mut reader)?),
             42 => Self::Fragment(Fragment {
                 whole: reader.u64()?,
                 whole_bytes: reader.u32()?,

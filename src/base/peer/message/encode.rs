@@ -272,10 +272,22 @@ impl Message<'_> {
                 push_u64(out, *stamp);
                 out.push(u8::from(*late));
             }
-            Self::Echo { stamp, queued_us } => {
-                out.push(if queued_us.is_some() { 54 } else { 41 });
+            Self::Echo { stamp, queued_us, received } => {
+                let received = queued_us.and(*received);
+                out.push(match (queued_us, received) {
+                    (None, _) => 41,
+                    (Some(_), None) => 54,
+                    (Some(_), Some(_)) => 66,
+                });
                 push_u64(out, *stamp);
-                queued_us.iter().for_each(|queued| out.extend_from_slice(&queued.to_le_bytes()));
+                queued_us
+                    .iter()
+                    .chain(&received)
+                    .for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+            }
+            Self::Part(part) => {
+                out.push(67);
+                part.encode(out);
             }
             Self::Fragment(Fragment { whole, whole_bytes, index, bytes }) => {
                 out.push(42);

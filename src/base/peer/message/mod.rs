@@ -9,9 +9,11 @@ pub mod batched;
 mod decode;
 mod encode;
 mod group;
+mod kind;
 pub mod lists;
 
 use super::fragments::Fragment;
+use super::stream::Part;
 use crate::ids::{Form, MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
 pub use group::{GroupEntry, GroupOutcome};
@@ -439,9 +441,13 @@ pub enum Message<'a> {
         stamp: u64,
         /// Since version 3: how long the probe waited in the receive queue, in microseconds.
         queued_us: Option<u32>,
+        /// Since version 8: how many of the receiver's frames have reached the sender by UDP, modulo 2^32.
+        received: Option<u32>,
     },
     /// A part of the body of a frame that was too long for its way.
     Fragment(Fragment<'a>),
+    /// Since version 8: a part of a message on a stream.
+    Part(Part<'a>),
     /// Since version 3: an encoded [`Notice`](super::notice::Notice).
     Notice(&'a [u8]),
     /// Only with `consistency=strict`, which has its own frame key: an encoded message of that mode.
@@ -534,6 +540,7 @@ impl Message<'_> {
             | Self::Notice(_)
             | Self::Strict(_)
             | Self::Fragment(_)
+            | Self::Part(_)
             | Self::Pong => false,
         }
     }

@@ -105,7 +105,7 @@ fn samples() -> Vec<Message<'static>> {
         Message::Completion { token: 8, known: CompletionRecord::Done(1), number: None },
         Message::Finished { session: None, request, status: violet_client::Status::Success },
         Message::Probe { stamp: 9, late: true },
-        Message::Echo { queued_us: None, stamp: 9 },
+        Message::Echo { queued_us: None, stamp: 9, received: None },
         Message::Fragment(Fragment { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
         Message::Ping,
         Message::Pong,
@@ -177,7 +177,7 @@ fn samples_3() -> Vec<Message<'static>> {
         Message::Witness { token: 1, coordinator: MemberId(8), write, session },
         Message::AskCompletion { token: 1, request, session, room: None },
         Message::Finished { request, session, status: violet_client::Status::Success },
-        Message::Echo { stamp: 4, queued_us: Some(5) },
+        Message::Echo { stamp: 4, queued_us: Some(5), received: None },
         Message::Writes { token: 1, entries: entries.leak() },
         Message::WritesStored { token: 1, outcome: GroupOutcome { applied: 3, existed: 2, failed: 4 } },
         Message::Undo {
@@ -277,6 +277,22 @@ fn samples_6() -> Vec<Message<'static>> {
     ]
 }
 
+fn samples_8() -> Vec<Message<'static>> {
+    let class = crate::peer::stream::Class::Repair;
+    vec![
+        Message::Echo { stamp: 4, queued_us: Some(5), received: Some(6) },
+        Message::Part(Part {
+            class,
+            message: 1,
+            total_bytes: 9,
+            offset: 3,
+            queued_ms: 5,
+            age_ms: 4,
+            bytes: b"part",
+        }),
+    ]
+}
+
 #[test]
 fn a_list_ends_at_an_invalid_place_or_after_64_entries() {
     let count = |entries: &[u8]| Message::ReadResults { token: 1, entries }.operations();
@@ -300,9 +316,16 @@ fn member_lists_survive_the_wire_and_differences_are_short() {
 
 #[test]
 fn messages_survive_the_wire_and_cut_ones_do_not() {
-    for message in
-        [samples(), samples_2(), samples_3(), samples_5(), samples_6(), vec![Message::Strict(b"body")]]
-            .concat()
+    for message in [
+        samples(),
+        samples_2(),
+        samples_3(),
+        samples_5(),
+        samples_6(),
+        samples_8(),
+        vec![Message::Strict(b"body")],
+    ]
+    .concat()
     {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
@@ -324,6 +347,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Notice(_)
                 | Message::Strict(_)
                 | Message::Fragment(_)
+                | Message::Part(_)
         );
         if !open_ended {
             for end in 0..bytes.len() {
@@ -354,4 +378,5 @@ fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-3.txt"].assert_eq(&recorded(samples_3()));
     expect_test::expect_file!["recorded/frames-5.txt"].assert_eq(&recorded(samples_5()));
     expect_test::expect_file!["recorded/frames-6.txt"].assert_eq(&recorded(samples_6()));
+    expect_test::expect_file!["recorded/frames-8.txt"].assert_eq(&recorded(samples_8()));
 }

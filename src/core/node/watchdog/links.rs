@@ -16,7 +16,7 @@ const FIRST_TICKET: u64 = 3 << 60;
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// A link is probed when other requests have had no response for this long.
 const ASKED_FOR_MAX: Duration = Duration::from_secs(2);
-/// Probes that may wait for one member, which leaves half of its queue to other requests.
+/// Probes that may wait for one member, which leaves most of its queue to other requests.
 const IN_FLIGHT_MAX: usize = 4;
 /// The silence, beyond some RTTs, after which a link is reported, and after which it is blocked. In between the members
 /// probe further links.

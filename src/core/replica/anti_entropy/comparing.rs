@@ -1,7 +1,8 @@
 //! Schedules digest comparisons, earliest deadline first. Invariant: a tick sends at most `compares_per_tick` batches.
 
-use super::{ASK_AGAIN, AntiEntropy, Local, Partner, SYNC_RETRY_AFTER, State};
+use super::{AntiEntropy, COMPARE_TIME, Local, Partner, State};
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
 use crate::peer::Roots;
 use crate::sorted::{CompactSort, VecSet};
 use crate::time::{Duration, Instant};
@@ -28,7 +29,11 @@ impl State {
             let Some(index) = turn.view.index_of(*member).filter(|index| turn.is_usable(*index)) else {
                 continue;
             };
-            while partner.due <= turn.now && messages < local.replica.limits().compares_per_tick {
+            // A member that does not answer gets one datagram per retry.
+            while partner.due <= turn.now
+                && messages < local.replica.limits().compares_per_tick
+                && (partner.is_responsive(turn, index) || local.link.may_ask(turn, index, Topic::Compare))
+            {
                 let asked = partner.send_compare(local, turn, index, &skipped);
                 messages += usize::from(0 < asked);
                 if asked < local.replica.limits().roots_per_message {
@@ -45,7 +50,7 @@ impl Partner {
     /// Whether no comparison is overdue. A member may send but not receive, and a pull from it would block other pulls until
     /// long after the link recovers.
     pub(super) fn is_responsive(&self, turn: &Turn<'_>, index: u16) -> bool {
-        let patience = SYNC_RETRY_AFTER + self.takes(turn, index);
+        let patience = COMPARE_TIME + self.takes(turn, index);
         self.unanswered_since.is_none_or(|since| turn.now.since(since) <= patience)
     }
 
@@ -59,12 +64,14 @@ impl Partner {
 
     /// The expected response time.
     fn takes(&self, turn: &Turn<'_>, index: u16) -> Duration {
-        turn.view.member(index).peer.round_trip().max(self.answer_took)
+        turn.view.member(index).peer.flow.rtt.timeout().max(self.answer_took)
     }
 
     /// Probes with one comparison, because no regular one may be due.
     pub(super) fn probe_responsiveness(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16) {
-        self.not_before = turn.now + SYNC_RETRY_AFTER;
+        if !local.link.may_ask(turn, index, Topic::Compare) {
+            return;
+        }
         let mut roots = Vec::new();
         for &partition in self.wanted.iter().take(1) {
             Roots::push(&mut roots, partition, local.replica.digest(partition).root());
@@ -90,9 +97,8 @@ impl Partner {
         for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();
-            let again = if local.states.is_syncing(partition) { SYNC_RETRY_AFTER } else { ASK_AGAIN };
             // A retry invalidates the reply in flight, so allow for the response time.
-            item.due = turn.now + again + takes;
+            item.due = turn.now + COMPARE_TIME + takes;
             Roots::push(&mut roots, partition, item.asked_root);
             asked += 1;
         }

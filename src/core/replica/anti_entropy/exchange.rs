@@ -3,7 +3,7 @@
 //! Invariant: only the reply to this node's own request advances `verified_at`, and only to the time of that request.
 
 use super::partner::partner_of;
-use super::{ASK_AGAIN, AntiEntropy, COMPARE_EVERY, Local, SYNC_RETRY_AFTER, Since, State};
+use super::{AntiEntropy, COMPARE_EVERY, COMPARE_TIME, Local, Since, State};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
@@ -76,7 +76,7 @@ impl AntiEntropy {
         partner.unanswered_since = None;
         partner.tombstones_from = since.tombstones_from;
         let asked_at = Instant::from_nanos(asked_at);
-        partner.answer_took = turn.now.since(asked_at).min(ASK_AGAIN);
+        partner.answer_took = turn.now.since(asked_at).min(8 * COMPARE_TIME);
         let mut compared = 0;
         for (partition, theirs) in roots.iter() {
             let Some(item) = partner.items.get_mut(&partition).filter(|item| item.asked_at == asked_at)
@@ -110,7 +110,7 @@ impl AntiEntropy {
             let counts = !local.states.is_syncing(partition)
                 || counts_since
                     .is_some_and(|since| since.max(local.states.missed_write_at(partition)) <= asked_at);
-            item.due = turn.now + if counts { COMPARE_EVERY } else { SYNC_RETRY_AFTER };
+            item.due = turn.now + if counts { COMPARE_EVERY } else { COMPARE_TIME };
         }
         turn.outbox.count_many(Metric::Compares, compared);
     }

@@ -27,11 +27,14 @@ pub(super) struct Partner {
     pub(super) retry_at: Instant,
     /// The last `verified_at` of the partitions of which it has ceased to be a replica.
     pub(super) copied_until: BTreeMap<u16, Instant>,
-    pub(super) running: Option<Running>,
+    pub(super) running: Vec<Running>,
+    /// When one of those pulls last had a response. They share a connection, and wait for each other.
+    pub(super) responded_at: Instant,
     pub(super) scanning: Option<Scanning>,
     /// The syncing partitions that it was asked to scan.
     pub(super) offered: VecSet<u16>,
-    pub(super) not_before: Instant,
+    /// The last pull has failed.
+    pub(super) has_failed: bool,
 }
 
 /// One partition, compared with one member.
@@ -61,7 +64,7 @@ pub(super) struct Item {
 impl Partner {
     /// Whether it is a replica of a partition here, or is handing one off to this node.
     pub(super) fn shares_data(&self) -> bool {
-        !self.items.is_empty() || !self.wanted.is_empty() || self.running.is_some()
+        !self.items.is_empty() || !self.wanted.is_empty() || !self.running.is_empty()
     }
 
     /// Discards the results if the peer has restarted: it may have lost its data, and any pull was interrupted.

@@ -9,19 +9,19 @@
 
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
+use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::peer::{NOTICES_SINCE, Roots};
 use crate::replica::transfer::{Outcome, Pull, Step};
 use crate::sorted::{CompactSort, VecSet};
 use crate::storage::Usage;
 use crate::time::{Duration, Instant};
 
-/// Backoff after a failed pull.
-const PULL_BACKOFF: Duration = Duration::from_millis(500);
 /// How often records that did not fit are tried again.
 const RETRY_EVERY: Duration = Duration::from_secs(10);
-/// A pull without a response for this long no longer keeps other sources from its partitions.
+/// A pull without a response for this long, beyond some RTTs and the transfer of a page, no longer keeps other sources from its partitions.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// A write may reach one replica this much later than another.
@@ -53,14 +53,18 @@ pub(super) struct Running {
     begun: Instant,
     /// When the request in flight was sent; `None` while the pull waits for the disk.
     asked_at: Option<Instant>,
+    stalled_after: Duration,
     pull: Pull,
     /// It has applied a record.
     has_copied: bool,
 }
 
-impl Running {
-    fn is_active(&self, now: Instant) -> bool {
-        self.asked_at.is_none_or(|at| now.since(at) < STALLED_AFTER)
+impl Partner {
+    /// Its pulls that have not stalled. The first response also waits for the connection and for slow start.
+    fn active_pulls(&self, now: Instant) -> impl Iterator<Item = &Running> {
+        self.running.iter().filter(move |it| {
+            it.asked_at.is_none_or(|at| now.since(at.max(self.responded_at)) < it.stalled_after)
+        })
     }
 }
 
@@ -69,9 +73,11 @@ impl AntiEntropy {
     pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
         let mut state = self.state.lock();
         for (member, partner) in &mut state.partners {
-            let Some(mut running) = partner.running.take_if(|running| running.ticket == ticket) else {
+            let Some(mut running) = partner.running.extract_if(.., |running| running.ticket == ticket).next()
+            else {
                 continue;
             };
+            partner.responded_at = turn.now;
             let step =
                 response.map_or(Step::Broken, |bytes| running.pull.on_answer(&self.local.replica, bytes));
             partner.proceed(&self.local, turn, *member, running, step);
@@ -84,49 +90,56 @@ impl AntiEntropy {
 impl State {
     /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
     pub(super) fn half_streamed(&self, now: Instant) -> VecSet<u16> {
-        let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
-        running
-            .filter(|running| running.is_active(now))
-            .filter_map(|running| running.pull.half_streamed())
-            .chain(self.in_scans())
-            .collect()
+        let active = self.partners.values().flat_map(|partner| partner.active_pulls(now));
+        active.filter_map(|running| running.pull.half_streamed()).chain(self.in_scans()).collect()
     }
 
     /// The partitions of the scans, and of the pulls that have not stalled.
     pub(super) fn in_transfer(&self, now: Instant) -> VecSet<u16> {
-        let running = self.partners.values().filter_map(|partner| partner.running.as_ref());
-        let active = running.filter(|running| running.is_active(now));
+        let active = self.partners.values().flat_map(|partner| partner.active_pulls(now));
         active.flat_map(|running| running.pull.partitions().keys().copied()).chain(self.in_scans()).collect()
     }
 
     /// Continues the pulls that wait for the disk.
     pub(super) fn resume_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
         for (member, partner) in &mut self.partners {
-            let Some(mut running) = partner.running.take_if(|running| running.asked_at.is_none()) else {
-                continue;
-            };
-            let step = running.pull.next_step(&local.replica);
-            partner.proceed(local, turn, *member, running, step);
+            for mut running in
+                partner.running.extract_if(.., |running| running.asked_at.is_none()).collect::<Vec<_>>()
+            {
+                let step = running.pull.next_step(&local.replica);
+                partner.proceed(local, turn, *member, running, step);
+            }
         }
     }
 
     /// Starts pulls. A partition is pulled from one source at a time, so that its records cross the network once.
     pub(super) fn begin_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
-        let limits = local.replica.limits();
-        let mut count = self.partners.values().filter(|partner| partner.running.is_some()).count();
+        while self.begin_one_pull_each(local, turn) {}
+    }
+
+    /// Starts a pull from each source whose link has room for another. Returns whether more may fit.
+    fn begin_one_pull_each(&mut self, local: &Local, turn: &mut Turn<'_>) -> bool {
+        let (limits, mut has_room) = (local.replica.limits(), false);
+        let mut count = self.partners.values().filter(|partner| !partner.running.is_empty()).count();
         let mut in_transfer = self.in_transfer(turn.now);
         let (completeness, served) = (&local.replica.completeness, self.served_while_lacking(turn));
-        let mut sources: Vec<_> = self
-            .partners
-            .iter_mut()
-            .filter(|(_, partner)| partner.running.is_none() && !partner.wanted.is_empty())
-            .collect();
+        let mut sources: Vec<_> =
+            self.partners.iter_mut().filter(|(_, partner)| !partner.wanted.is_empty()).collect();
         sources.compact_sort_by_key(|(member, _)| **member <= self.pulled_from);
         self.pulls_waiting = 0;
         for (member, partner) in sources {
             let Some(index) = usable_index(turn, *member) else { continue };
+            let (flow, is_first) = (&turn.view.member(index).peer.flow, partner.running.is_empty());
+            let pulls_max = if partner.has_failed { 1 } else { flow.transfers_max(turn.now) };
+            if pulls_max <= partner.running.len()
+                || partner.active_pulls(turn.now).count() < partner.running.len()
+            {
+                continue;
+            }
             self.pulls_waiting += 1;
-            if limits.pulls <= count || turn.now < partner.not_before {
+            if (is_first && limits.pulls <= count)
+                || (partner.has_failed && !local.link.may_ask(turn, index, Topic::Transfer))
+            {
                 continue;
             }
             if !partner.is_responsive(turn, index) {
@@ -166,18 +179,21 @@ impl State {
             self.pulls_waiting -= 1;
             self.next_ticket += 1;
             self.pulled_from = *member;
-            count += 1;
+            count += usize::from(is_first);
+            has_room |= partner.running.len() + 1 < pulls_max;
             turn.outbox.count(Metric::RepairPulls);
             let running = Running {
                 ticket: self.next_ticket,
                 generation: partner.generation,
                 begun: turn.now,
                 asked_at: None,
+                stalled_after: STALLED_AFTER + 8 * flow.rtt.least() + flow.transfer_time(FRAME_BYTES_MAX),
                 pull,
                 has_copied: false,
             };
             partner.proceed(local, turn, *member, running, Step::Ask(request));
         }
+        has_room
     }
 
     /// The partitions of which a reachable replica has a complete copy; none unless this node lacks something.
@@ -245,20 +261,21 @@ impl Partner {
         match (step, index) {
             (Step::Ask(request), Some(index)) => {
                 turn.outbox.ask_bulk(turn.view.member(index).address, member, running.ticket, &request);
-                self.running = Some(Running { asked_at: Some(turn.now), ..running });
+                self.running.push(Running { asked_at: Some(turn.now), ..running });
             }
-            (Step::WaitForDisk, Some(_)) => self.running = Some(Running { asked_at: None, ..running }),
+            (Step::WaitForDisk, Some(_)) => self.running.push(Running { asked_at: None, ..running }),
             (Step::Done, Some(index)) => self.finish(local, turn, index, &running),
             (Step::Ask(_) | Step::WaitForDisk | Step::Done | Step::Broken, _) => {
                 turn.outbox.count(Metric::RepairPullsFailed);
                 self.wanted.extend(running.pull.partitions().keys());
-                self.not_before = turn.now + PULL_BACKOFF;
+                self.has_failed = true;
             }
         }
     }
 
     fn finish(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, running: &Running) {
         let mut covered = Vec::new();
+        self.has_failed = false;
         for (&partition, transfer) in running.pull.partitions() {
             let (mine, theirs) = (local.replica.digest(partition).root(), transfer.root);
             let outcome = if mine == theirs { Outcome::Complete } else { transfer.outcome };

@@ -5,9 +5,8 @@
 use super::Completions;
 use crate::ids::MemberId;
 use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 
-const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A member is abandoned after this many unanswered polls. A timeout would blame it for this node's own slowness.
 pub(super) const POLLS_MAX: u32 = 10;
 
@@ -20,7 +19,6 @@ pub(super) struct CatchUp {
     pub(super) completions: Completions,
     /// The best kind of member that has answered.
     pub(super) answered_by: Option<Responder>,
-    polled_at: Instant,
     known: VecSet<MemberId>,
     /// Members whose frames were dropped as stale. They are running, even if gossip has them down.
     stale: VecSet<MemberId>,
@@ -68,7 +66,6 @@ impl CatchUp {
             since,
             completions: Completions::Complete,
             answered_by: None,
-            polled_at: Instant::ZERO,
             known: VecSet::new(),
             stale: VecSet::new(),
             waiting: None,
@@ -78,7 +75,7 @@ impl CatchUp {
     /// The `awaited` members are never abandoned.
     pub(super) fn poll(
         &mut self,
-        now: Instant,
+        is_due: impl Fn(MemberId) -> bool,
         mut members: VecSet<MemberId>,
         awaited: &VecSet<MemberId>,
         has_joined: bool,
@@ -88,26 +85,27 @@ impl CatchUp {
         let waiting = self.waiting.get_or_insert_default();
         // A new process that has had no answer cannot tell dead members from its own isolation.
         let may_abandon = has_joined || self.answered_by.is_some();
-        let before = waiting.len();
+        if adds_members {
+            waiting.extend(members.iter().filter(|member| self.known.insert(**member)).map(|new| (*new, 0)));
+        }
+        let (before, mut due) = (waiting.len(), Vec::new());
         waiting.retain(|member, polls| {
-            members.contains(member) && (!may_abandon || *polls < POLLS_MAX || awaited.contains(member))
+            if !members.contains(member) || !is_due(*member) {
+                return members.contains(member);
+            }
+            *polls += 1;
+            let stays = !may_abandon || *polls <= POLLS_MAX || awaited.contains(member);
+            due.extend(stays.then_some(*member));
+            stays
         });
         if waiting.len() < before {
             self.completions = Completions::Incomplete;
         }
-        if adds_members {
-            waiting
-                .extend(members.into_iter().filter(|member| self.known.insert(*member)).map(|new| (new, 0)));
+        match (waiting.is_empty(), due.is_empty()) {
+            (true, _) => Progress::Complete(self.round),
+            (false, true) => Progress::Idle,
+            (false, false) => Progress::Poll(self.round, due),
         }
-        if waiting.is_empty() {
-            return Progress::Complete(self.round);
-        }
-        if now.since(self.polled_at) < POLL_EVERY {
-            return Progress::Idle;
-        }
-        self.polled_at = now;
-        waiting.values_mut().for_each(|polls| *polls += 1);
-        Progress::Poll(self.round, waiting.keys().copied().collect())
     }
 
     pub(super) fn on_answer(&mut self, member: MemberId, answer: Answer) {

@@ -141,7 +141,7 @@ impl ReplicaStates {
     /// Advances the catch-up with the `live` members, and with the `awaited` ones however long they take.
     pub fn poll_catch_up(
         &self,
-        now: Instant,
+        is_due: impl Fn(MemberId) -> bool,
         live: impl Iterator<Item = MemberId>,
         awaited: &VecSet<MemberId>,
     ) -> Progress {
@@ -150,7 +150,7 @@ impl ReplicaStates {
             return Progress::Idle;
         }
         let members = live.chain(awaited.iter().copied()).collect();
-        self.history.lock().catch_up.poll(now, members, awaited, condition.has_joined())
+        self.history.lock().catch_up.poll(is_due, members, awaited, condition.has_joined())
     }
 
     /// A member has answered a poll.

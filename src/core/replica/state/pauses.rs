@@ -77,6 +77,13 @@ impl ReplicaStates {
         false
     }
 
+    /// Whether [`Self::check_workers`] would find a pause.
+    pub fn are_workers_stalled(&self, now: Instant) -> bool {
+        let Heartbeats { fence_after, workers, .. } = &self.heartbeats;
+        let last = workers.load(Ordering::Acquire).max(self.fenced_at().as_nanos());
+        fence_after.load(Ordering::Relaxed) < now.as_nanos().saturating_sub(last)
+    }
+
     /// A peer's frames show that the local clock was frozen after `heard_at`. Returns whether this call fenced the node;
     /// the frames of further peers show the same pause.
     pub fn on_frozen_clock(&self, now: Instant, heard_at: Instant) -> bool {

@@ -18,7 +18,7 @@ fn started() -> ReplicaStates {
 
 /// Polls, and lifts the fence when the round is complete.
 fn poll(states: &ReplicaStates, now: u64, live: &[MemberId]) -> Progress {
-    let progress = states.poll_catch_up(at(now), live.iter().copied(), &VecSet::new());
+    let progress = states.poll_catch_up(|_| true, live.iter().copied(), &VecSet::new());
     if let Progress::Complete(round) = progress {
         states.end_catch_up(at(now), round).expect("the current round");
     }

@@ -1,6 +1,7 @@
 //! A mutation on its way to its coordinator, and the one form in which an operation waits.
 
 use super::reply_cache::RequestId;
+use crate::cluster::link::Demand;
 use crate::ids::RequestKey;
 use crate::peer::FastPath;
 use crate::requests::op::{Op, OwnedOp};
@@ -26,6 +27,11 @@ pub(crate) struct WaitingOp {
 }
 
 impl Arrival<'_> {
+    /// What it asks of a link.
+    pub(super) fn demand(&self) -> Demand {
+        Demand { is_large: self.op.action.may_write_much(), is_forwarded: 0 < self.hops, waited: self.waited }
+    }
+
     pub(super) fn id(&self) -> RequestId {
         RequestId::new(self.request, self.op.client.id)
     }

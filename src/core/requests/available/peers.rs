@@ -9,6 +9,7 @@ use crate::metrics::Metric;
 use crate::peer::{BATCHES_SINCE, ClientAddress, Message, SESSIONS_SINCE};
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::op::Client;
+use crate::requests::op::Op;
 use crate::requests::shared::Shared;
 use crate::time::Instant;
 use violet_client::wire::session::SessionId;
@@ -72,6 +73,14 @@ impl Shared {
             && self.link.speaks(peer, BATCHES_SINCE)
     }
 
+    /// Whether a write must go to a member alone, so that the link can admit, queue and deduplicate it.
+    #[inline]
+    pub(super) fn needs_admission(turn: &Turn<'_>, to: u16, op: &Op<'_>) -> bool {
+        let flow = &turn.view.member(to).peer.flow;
+        (flow.is_constrained() || flow.is_loaded())
+            && (op.action.may_write_much() || !flow.window_admits(false))
+    }
+
     /// The session of a request, if the member can decode it.
     pub(super) fn session_for(&self, turn: &Turn<'_>, to: u16, client: &Client) -> Option<SessionId> {
         SessionId::of(client.id).filter(|_| self.link.speaks(&turn.view.member(to).peer, SESSIONS_SINCE))
@@ -82,8 +91,9 @@ impl Shared {
         if let Some(index) = turn.view.index_of(member) {
             let peer = &turn.view.member(index).peer;
             peer.usual_read.note(turn.now.since(asked_at));
+            peer.flow.note_timeout();
             if asked_at < peer.heard_at() {
-                peer.lateness.note(turn.now, true);
+                peer.note_late(turn.now);
             }
         }
     }

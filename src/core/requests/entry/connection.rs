@@ -2,11 +2,13 @@
 
 use super::Requests;
 use crate::cluster::Turn;
+use crate::cluster::link::Demand;
+use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::requests::op::{LocalCommand, Op, ReplyTo};
 use crate::requests::shared::items::Outcome;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use violet_client::MessageId;
 
 impl Requests {
@@ -28,6 +30,44 @@ impl Requests {
             self.shared.note_received(turn, op, &op.client.reply_to, turn.now);
         }
         self.protocol.submit(turn, ops, turn.now, None);
+    }
+
+    /// How long the network may take for an operation with a value of this length: to its coordinator, and from there to the
+    /// other replicas.
+    pub(crate) fn network_time(turn: &Turn<'_>, op: &Op<'_>, bytes: usize) -> Duration {
+        let timeouts =
+            turn.view.other_replicas(op.partition).map(|to| turn.view.member(to).peer.flow.timeout(bytes));
+        2 * timeouts.max().unwrap_or_default()
+    }
+
+    /// How long to hold back an operation that has been waiting since then, if at all. A connection can wait where the
+    /// protocol would have to shed: a write for room on its first links, and the retry of a read for a reply that is arriving.
+    pub(crate) fn delay_of(&self, turn: &Turn<'_>, op: &Op<'_>, since: Instant) -> Option<Duration> {
+        let (view, flow) = (turn.view, |to: u16| &turn.view.member(to).peer.flow);
+        if !op.client.mutates {
+            let is_arriving = since < turn.now
+                && view.other_replicas(op.partition).any(|to| flow(to).may_be_replying(turn.now, since));
+            return is_arriving.then_some(PROCESSING_TIME);
+        }
+        let is_sent_to_all =
+            view.replicas_of(op.partition).first() == Some(&view.me()) && self.protocol.strict().is_none();
+        let demand = || Demand {
+            is_large: op.action.may_write_much(),
+            is_forwarded: false,
+            waited: turn.now.since(since),
+        };
+        let is_full = |to: &u16| {
+            !self.shared.link.admits(turn, *to, demand) && !view.member(*to).peer.member_status().ejected
+        };
+        let full = view
+            .other_replicas(op.partition)
+            .take(if is_sent_to_all { usize::MAX } else { 1 })
+            .find(is_full)?;
+        Some(
+            (flow(full).transfer_time(0) / 2)
+                .clamp(PROCESSING_TIME / 10, PROCESSING_TIME)
+                .max(flow(full).rtt.path() / 4),
+        )
     }
 
     /// Whether commands may be merged before they are submitted. A trace would not show them.

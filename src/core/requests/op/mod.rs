@@ -15,6 +15,7 @@ pub(crate) use decode::{Decoded, decode, decode_into, decode_item};
 pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
 
+use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::metrics::Metric;
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Key, Value};
@@ -42,6 +43,21 @@ pub(crate) enum Action<'a> {
     PutWithContext { context: &'a [u8], value: Value<'a> },
     Remove,
     Item(Command<'a>),
+}
+
+impl Action<'_> {
+    /// Whether it may store a value of more than one packet. Some short commands replicate a whole item.
+    pub(crate) fn may_write_much(&self) -> bool {
+        match self {
+            Self::Get | Self::GetSiblings | Self::Locate | Self::Remove => false,
+            Self::Item(Command {
+                verb: Verb::Append | Verb::Prepend | Verb::Touch | Verb::Extended, ..
+            }) => true,
+            Self::Put(value) | Self::PutWithContext { value, .. } | Self::Item(Command { value, .. }) => {
+                SMALL_BYTES_MAX < value.bytes.len()
+            }
+        }
+    }
 }
 
 /// What a mutating action does to its key.

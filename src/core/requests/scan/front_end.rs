@@ -9,6 +9,7 @@ use super::cursor::Cursor;
 use super::merge::{Listings, Merged, merge};
 use super::plan::{Obstacle, Plan, Surveys};
 use crate::cluster::Turn;
+use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::ScanAccess;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
@@ -26,8 +27,6 @@ use violet_client::{Status, Value, wire};
 
 /// The pages in progress on one node. Further requests are shed.
 pub const PAGES_MAX: usize = 64;
-/// The time beyond the RTT after which a request is resent, or a survey that has met an obstacle is repeated.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// An obstacle is reported only after this long, which outlasts a failover or a false suspicion.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// A page that still waits for a member after this long is given up.
@@ -220,7 +219,7 @@ impl Scanner<'_> {
         if requests.iter().any(|(to, _)| (1..SCANS_SINCE).contains(&view.member(*to).peer.newest_frames())) {
             return self.on_obstacle(turn, op, Obstacle::OldMember);
         }
-        let deadline = turn.now + RETRY_AFTER + turn.farthest(op.waiting.keys().copied());
+        let deadline = turn.retry_at(op.started, PROCESSING_TIME, op.waiting.keys().copied());
         self.scans.pages.insert(token, deadline, op);
         for (to, request) in requests {
             let peer = &view.member(to).peer;
@@ -240,7 +239,11 @@ impl Scanner<'_> {
         let status = match obstacle {
             Obstacle::OldMember => Status::UnknownCommand,
             Obstacle::Transient | Obstacle::Incomplete if turn.now.since(op.started) < REPORT_AFTER => {
-                return self.scans.pages.insert(self.new_token(), turn.now + RETRY_AFTER, op);
+                return self.scans.pages.insert(
+                    self.new_token(),
+                    turn.retry_at(op.started, PROCESSING_TIME, []),
+                    op,
+                );
             }
             Obstacle::Transient => return self.shared.shed(turn, &op.client, Metric::DroppedUnavailable),
             Obstacle::Incomplete => INCOMPLETE,

@@ -67,6 +67,11 @@ impl Shared {
     /// Drops the delayed duplicate of a request that its client has acknowledged. A batch does not wait for it.
     pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Client) {
         turn.outbox.count(Metric::DroppedDuplicate);
+        self.omit_reply(turn, client);
+    }
+
+    /// Tells a local batch not to wait for the reply to a request.
+    pub(crate) fn omit_reply(&self, turn: &mut Turn<'_>, client: &Client) {
         if client.front_end.is_none() && client.reply_to.is_internal() {
             self.deliver(turn, &client.reply_to, client.asked, |_| {});
         }

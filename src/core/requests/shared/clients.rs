@@ -34,6 +34,9 @@ const REPEATS_MIN: u32 = 4;
 /// The lowest bit of a time in [`Recent`]: the attempt was to be answered directly, and no retry of it has been counted.
 const DIRECT: u64 = 1;
 
+/// The position of the port in a digest.
+const PORT_SHIFT: u32 = 48;
+
 /// A direct-mapped cache of request digests and their times.
 #[derive(Debug)]
 struct Recent(Vec<(AtomicU64, AtomicU64)>);
@@ -63,9 +66,9 @@ impl Default for Recent {
     }
 }
 
-/// Includes the port, because clients retry from the same socket.
+/// Includes the port, because clients retry from the same socket. Its slot in [`Recent`] depends only on the request.
 fn digest_of(request: RequestKey, from: &ReplyTo) -> u64 {
-    request.short().wrapping_add(u64::from(from.to_wire().port()).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    request.short().wrapping_add(u64::from(from.to_wire().port()) << PORT_SHIFT)
 }
 
 /// The wildcard for all sockets of an IP address. No real socket has port 0.
@@ -193,6 +196,14 @@ impl Clients {
             self.note_asked(now, from);
         }
         self.forwarded.note(now, digest_of(request, from), !needs_proxy);
+    }
+
+    /// Whether this node has forwarded a request within `window`, from any socket; `None` if a later one has taken its slot.
+    pub fn has_forwarded(&self, now: Instant, request: RequestKey, window: Duration) -> Option<bool> {
+        let (noted, at) = &self.forwarded.0[request.short() as usize % REQUESTS];
+        let is_recent = now.since(Instant::from_nanos(at.load(Ordering::Relaxed))) < window;
+        let is_it = (noted.load(Ordering::Relaxed) ^ request.short()) << (u64::BITS - PORT_SHIFT) == 0;
+        (is_it || !is_recent).then_some(is_recent)
     }
 
     /// Whether this is a retry of a forwarded mutation. Counts it if the last attempt was not proxied.

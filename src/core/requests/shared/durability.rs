@@ -134,6 +134,7 @@ impl Shared {
             | Message::Ping
             | Message::Pong
             | Message::Fragment(_)
+            | Message::Part(_)
             | Message::Probe { .. }
             | Message::Echo { .. } => return,
         }

@@ -6,21 +6,12 @@ use crate::peer::{ITEMS_SINCE, LEASES_SINCE};
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::numbers::token_of;
 use crate::requests::op::{Client, Extension, ReplyTo};
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
 use violet_client::members::item::Item;
 use violet_client::wire::item::{self, Command, Reply, Verb};
 use violet_client::{Key, Status, Value};
-
-/// The rate at which timeouts expect a large value to travel, in bytes per millisecond.
-const TRANSFER_BYTES_PER_MS: usize = 10_000;
-
-/// The time that a message with a value of this length may take beyond the usual timeout.
-#[must_use]
-pub fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis((bytes / TRANSFER_BYTES_PER_MS) as u64)
-}
 
 /// The result of an item command.
 #[derive(Clone, Copy, Debug)]

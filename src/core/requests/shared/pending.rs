@@ -91,6 +91,14 @@ impl<Op> Pending<Op> {
             .sum()
     }
 
+    /// The lowest value that any operation has, by scanning the table.
+    pub fn min<T: Ord>(&self, value: impl Fn(&Op) -> Option<T>) -> Option<T> {
+        self.shards
+            .iter()
+            .filter_map(|shard| shard.lock().entries.values().filter_map(|entry| value(&entry.op)).min())
+            .min()
+    }
+
     /// The lowest token of a matching operation, by scanning the table.
     pub fn find(&self, predicate: impl Fn(&Op) -> bool) -> Option<Token> {
         let lowest = self.shards.iter().filter_map(|shard| {

@@ -93,7 +93,8 @@ impl Strict {
         body: &Body<'_>,
         after_offset: u64,
     ) {
-        match output.bundles.as_mut().and_then(|bundles| self.bundle_for(turn, bundles, to, after_offset)) {
+        let bundles = output.bundles.as_mut().filter(|_| !Self::is_costly(turn, to, body.value_bytes()));
+        match bundles.and_then(|bundles| self.bundle_for(turn, bundles, to, after_offset)) {
             Some(bundle) => {
                 bundle.bodies.push(|out| Bundled::push(out, body));
                 bundle.after_offset = bundle.after_offset.max(after_offset);

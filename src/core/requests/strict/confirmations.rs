@@ -1,4 +1,4 @@
-//! Confirmations from the tail, retransmissions, and the other timers of the write path.
+//! Confirmations from the tail, and the timers of the write path.
 //!
 //! Invariant: a write is kept and retransmitted until the tail confirms it; no timeout completes or cancels it.
 
@@ -9,11 +9,10 @@ use super::compare::Position;
 use super::completions::{Completions, SWEEPS_PER_WINDOW};
 use super::link::{Phase, Sequence};
 use super::message::{Body, Write};
+use super::resends::CHECK_EVERY;
 use super::slots::Unconfirmed;
 use super::writes::WINDOW_MAX;
 use crate::cluster::Turn;
-use crate::ids::MemberId;
-use crate::metrics::Metric;
 use crate::metrics::times::Timer;
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
@@ -24,23 +23,14 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(4);
 const HELD_TICK: Duration = Duration::from_micros(64);
 /// Confirmations per frame, so that it needs no fragments.
 const CONFIRMS_MAX: usize = 48;
-/// How often unconfirmed writes are checked, and their timeout beyond the chain's RTTs. It doubles up to three times.
-const RESEND_CHECK_EVERY: Duration = Duration::from_millis(10);
-pub(super) const RESEND_AFTER: Duration = Duration::from_millis(20);
-/// One retransmission of a partition stops after this many bytes.
-const RESEND_BYTES_MAX: usize = 64 << 10;
-/// The retry budget: each check may retransmit this many KiB, and as many as were confirmed since the last one. Otherwise
-/// the retransmissions of a node with many chains would overload a slow successor further.
-const RESEND_KIB_MIN: usize = 32;
 
 /// The deadlines of the write path.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     confirm_at: Instant,
     resend_at: Instant,
-    /// What was confirmed since the last check, and the partition at which that check ran out of budget.
-    confirmed_kib: usize,
-    resend_from: u16,
+    /// The partition at which the last check for retransmissions ran out of budget.
+    pub(super) resend_from: u16,
     /// The next partition whose completion records are swept, and when the current round began.
     sweep: (u16, Instant),
     /// The rounds that have begun since the sessions were aged.
@@ -56,28 +46,27 @@ impl Strict {
     }
 
     pub(super) fn on_confirm(&self, turn: &Turn<'_>, confirmed: &[(u16, Epoch, Sequence)], held: &[u8]) {
-        let (now, mut bytes, mut kib, mut was_window_full) = (turn.now, 0, 0, false);
+        let (now, mut bytes, mut was_window_full) = (turn.now, 0, false);
         confirmed.iter().for_each(|(partition, ..)| self.slots.prefetch(*partition));
         for (place, &(partition, epoch, sequence)) in confirmed.iter().enumerate() {
             let Some(mut slot) = self.slots.get(partition) else { continue };
             was_window_full |= WINDOW_MAX <= slot.link.unconfirmed().len();
             let before = bytes;
             for write in slot.link.confirm(epoch, sequence) {
-                (bytes, kib) = (bytes + write.bytes.len(), kib + write.kib());
+                bytes += write.bytes.len();
                 if write.received_at != Instant::ZERO {
                     let held = HELD_TICK * held.get(place).copied().unwrap_or(0).into();
                     turn.outbox.record(Timer::Commit, now.since(write.received_at).saturating_sub(held));
                 }
             }
             if before < bytes {
-                (slot.sent_at, slot.resends) = (now, 0);
+                (slot.sent_at, slot.waiting_since) = (now, now);
             }
         }
         if was_window_full || self.space.is_throttling() {
             self.held.release(now, &self.due);
         }
         self.space.on_released(bytes);
-        self.timers.lock().confirmed_kib += kib;
     }
 
     /// Moves the slots to a new value of the register.
@@ -101,7 +90,7 @@ impl Strict {
             self.space.on_released(
                 released.iter().map(|write| &write.bytes).chain(early.values()).map(|it| it.len()).sum(),
             );
-            (slot.sent_at, slot.resends, slot.stalled_since) = (Instant::ZERO, 0, None);
+            (slot.sent_at, slot.waiting_since, slot.stalled_since) = (Instant::ZERO, now, None);
             if slot.link.is_tail() && slot.link.has_copies() {
                 committed.extend(released);
             }
@@ -130,7 +119,7 @@ impl Strict {
             self.due.wake_at(timers.confirm_at);
         }
         if resends {
-            timers.resend_at = now + RESEND_CHECK_EVERY;
+            timers.resend_at = now + CHECK_EVERY;
         } else {
             self.due.wake_at(timers.resend_at);
         }
@@ -190,49 +179,6 @@ impl Strict {
         for (member, (confirmed, held)) in owed {
             for (some, held) in confirmed.chunks(CONFIRMS_MAX).zip(held.chunks(CONFIRMS_MAX)) {
                 self.emit(turn, output, member, &Body::Confirm(some.to_vec(), held), logged_until);
-            }
-        }
-    }
-
-    fn resend_all(&self, turn: &mut Turn<'_>, output: &mut Output) {
-        let (mut partitions, mut timers) = (self.slots.to_resend.take(), self.timers.lock());
-        let (mut budget, mut from) =
-            (RESEND_KIB_MIN + std::mem::take(&mut timers.confirmed_kib), timers.resend_from);
-        drop(timers);
-        let first = partitions.partition_point(|partition| *partition < from);
-        partitions.rotate_left(first);
-        for partition in partitions {
-            from = if budget == 0 { from } else { partition + 1 };
-            self.resend(turn, output, partition, &mut budget);
-        }
-        self.timers.lock().resend_from = from;
-    }
-
-    fn resend(&self, turn: &mut Turn<'_>, output: &mut Output, partition: u16, budget: &mut usize) {
-        let mut slot = self.slots.lock(partition);
-        if slot.link.is_drained() {
-            return;
-        }
-        self.slots.to_resend.add(partition);
-        self.due.wake_at(turn.now + RESEND_CHECK_EVERY);
-        let round_trips = || slot.link.members().iter().map(|id| turn.round_trip(MemberId(*id))).sum();
-        let waited = turn.now.since(slot.sent_at).checked_sub(RESEND_AFTER * (1 << slot.resends));
-        // The first transmission in an epoch is no retry.
-        let is_retry = slot.sent_at != Instant::ZERO;
-        if is_retry && (*budget == 0 || waited.is_none_or(|waited| waited < round_trips())) {
-            return;
-        }
-        (slot.sent_at, slot.resends) = (turn.now, (slot.resends + 1).min(3));
-        let mut bytes = 0;
-        for (sequence, write) in (slot.link.confirmed() + 1..).zip(slot.link.unconfirmed()) {
-            if is_retry {
-                turn.outbox.count(Metric::Retransmissions);
-                *budget = budget.saturating_sub(write.kib());
-            }
-            self.send_write(turn, output, partition, &slot, sequence, &write.bytes);
-            bytes += write.bytes.len();
-            if RESEND_BYTES_MAX <= bytes {
-                break;
             }
         }
     }

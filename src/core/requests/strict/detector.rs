@@ -8,6 +8,9 @@ use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+/// The longest that a heartbeat may wait behind its sender's other traffic.
+const QUEUED_FOR_MAX: Duration = Duration::from_secs(2);
+
 /// What a member tells all others, periodically and when it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
@@ -56,6 +59,8 @@ struct Peer {
     heard_at: Instant,
     /// The same in real time. After a local pause a member is not suspected, but not connected either.
     received_at: Instant,
+    /// When the heartbeat itself arrived, in real time.
+    arrived_at: Instant,
     /// When its previous incarnation was last heard.
     restarted_at: Instant,
     /// Since when it has reported each of its suspects.
@@ -110,8 +115,25 @@ impl Detector {
         let suspects = heartbeat.suspects.iter().map(|id| (*id, since(id))).collect();
         self.peers.insert(
             from,
-            Peer { heartbeat, heard_at: now, received_at: self.advanced_at, restarted_at, suspects },
+            Peer {
+                heartbeat,
+                heard_at: now,
+                received_at: self.advanced_at,
+                arrived_at: self.advanced_at,
+                restarted_at,
+                suspects,
+            },
         );
+    }
+
+    /// Delayed data arrived from a member at this time. Its next heartbeat is queued behind that, so the last one stays valid.
+    pub fn on_delayed_data(&mut self, from: Id, at: Instant) {
+        if let Some(peer) = self.peers.get_mut(&from)
+            && peer.received_at < at
+            && at.since(peer.arrived_at) < QUEUED_FOR_MAX
+        {
+            (peer.heard_at, peer.received_at) = (self.now, at);
+        }
     }
 
     /// Forgets the members that fail the predicate.

@@ -11,7 +11,10 @@ use super::survey::Page;
 use crate::backup::LogId;
 use crate::backup::message::{Ack, Append};
 use crate::backup::space::Room;
+use crate::cluster::link::{Payload, PayloadId, SMALL_BYTES_MAX};
 use crate::ids::{Form, MemberId, OwnAddress, Token, Version};
+use crate::metrics::traffic::FrameKind;
+use crate::peer::stream::Class;
 use crate::requests::op::{Action, Client, ReplyRoute, ReplyShape, ReplyTo, decode_item};
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -172,6 +175,10 @@ pub enum Control {
     Survey(Epoch, u16),
     /// The answer.
     Reports(Page),
+    /// In place of a retransmission: has the successor applied this write? Since frame version 8.
+    Poll(u16, Epoch, Sequence),
+    /// It has not applied these writes.
+    Missing(u16, Epoch, std::ops::RangeInclusive<Sequence>),
 }
 
 /// Encodes with `postcard`.
@@ -179,7 +186,61 @@ pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, Vec::new()).expect("a vector takes any length")
 }
 
+/// What the copies of a [`Body::Write`] have in common.
+pub(super) fn write_id(partition: u16, epoch: Epoch, sequence: Sequence) -> PayloadId {
+    PayloadId::of(("chained write", partition, epoch, sequence))
+}
+
 impl<'a> Body<'a> {
+    /// Its kind in the metrics.
+    #[inline]
+    pub(super) fn kind(&self) -> FrameKind {
+        match self {
+            Self::Request(_) => FrameKind::Request,
+            Self::Write { .. } | Self::Append(..) => FrameKind::Write,
+            Self::Fetch(..) | Self::Fetched(..) => FrameKind::Hint,
+            Self::Ack(_) | Self::Confirm(..) => FrameKind::Ack,
+            Self::Bundle(_) => FrameKind::Bundle,
+            Self::Check(_) => FrameKind::Read,
+            Self::Vouch { .. } => FrameKind::Reply,
+            Self::Control(Control::Heartbeat(_)) => FrameKind::Liveness,
+            Self::Room(_) | Self::Control(_) => FrameKind::Control,
+        }
+    }
+
+    /// The length of its value, if a link may queue it. Appends to a backup node have a window of their own, and must stay
+    /// in order with its probes.
+    #[inline]
+    pub(super) fn value_bytes(&self) -> usize {
+        match self {
+            Self::Request(Request { command: Command::Mutate(_, Some(value)), .. })
+            | Self::Fetched(.., value) => value.bytes.len(),
+            Self::Request(Request { command: Command::Item(_, bytes), .. })
+            | Self::Write { write: bytes, .. } => bytes.len(),
+            _ => 0,
+        }
+    }
+
+    /// How a link treats it, if its value is large.
+    #[inline]
+    pub(super) fn payload(&self) -> Option<Payload> {
+        (SMALL_BYTES_MAX < self.value_bytes()).then(|| match *self {
+            Self::Request(Request {
+                command: Command::Mutate(hash, _) | Command::Item(hash, _),
+                hops,
+                ..
+            }) => Payload {
+                class: Class::Write,
+                id: Some(PayloadId::of(("request", hash, hops))),
+                onward_hops: 2,
+            },
+            Self::Write { partition, epoch, sequence, .. } => {
+                Payload::new(Class::Write, Some(write_id(partition, epoch, sequence)))
+            }
+            _ => Payload::new(Class::Repair, None),
+        })
+    }
+
     /// Appends the body.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {

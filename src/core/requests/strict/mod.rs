@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | Layout register | [`chains`], [`paxos`] | `register`, `stored` |
 //! | Failure detection and shrinking | [`detector`], [`leader`] | `register`, `withdrawal`, `rivals` |
-//! | Reads and writes | [`link`] | `routing`, `held`, `reads`, `execute`, `writes`, `confirmations`, `import` |
+//! | Reads and writes | [`link`] | `routing`, `held`, `reads`, `execute`, `writes`, `confirmations`, `resends`, `import` |
 //! | Batches | [`link`] | `bundles`, `read_groups` |
 //! | At-most-once | [`completions`], `sessions`, `pacing` | `retries` |
 //! | Growing and reordering | [`link`], [`target`] | `newcomer` with `mirror`, and `head` |
@@ -44,6 +44,7 @@ mod read_groups;
 mod reads;
 mod recover;
 mod register;
+mod resends;
 mod resume;
 mod retries;
 mod rivals;
@@ -202,6 +203,12 @@ impl Strict {
             }
             Some(Body::Control(Control::Abandoned(offers))) => self.on_abandoned(turn.now, sender, &offers),
             Some(Body::Control(Control::Thaw(partitions))) => self.on_thaw(turn.now, sender, &partitions),
+            Some(Body::Control(Control::Poll(partition, epoch, last))) => {
+                self.on_poll(turn, output, sender, (partition, epoch), last)
+            }
+            Some(Body::Control(Control::Missing(partition, epoch, missing))) => {
+                self.on_missing(turn, output, (partition, epoch), &missing)
+            }
             Some(Body::Control(control)) => self.on_register_message(turn, sender, control),
             Some(Body::Bundle(_)) | None => turn.outbox.count(Metric::PeerMalformed),
         }
@@ -254,7 +261,14 @@ impl Strict {
         let Some(to) = turn.view.index_of(MemberId(to)).filter(|to| *to != turn.view.me()) else { return };
         let (mut bytes, first) = (turn.outbox.lend(), turn.outbox.sends().len());
         body.encode(&mut bytes);
-        self.shared.link.send(turn.now, turn.view, to, &Message::Strict(&bytes), turn.outbox);
+        let contents = (body.kind(), body.payload());
+        self.shared.link.send_as(
+            turn.now,
+            (turn.view, to),
+            &Message::Strict(&bytes),
+            Some(&contents),
+            turn.outbox,
+        );
         turn.outbox.give_back(bytes);
         Self::delay_frames(turn, first, after_offset);
     }

@@ -4,6 +4,9 @@
 //! A batch of partitions is copied while its head serves, then frozen and copied again until the digests match. Its
 //! completion records and sessions follow. After an fsync this node offers the copies, and the head proposes the longer chains.
 //!
+//! Several batches of a distant head overlap. They freeze only after all have been copied once, because a freeze must not wait
+//! behind their pages.
+//!
 //! Invariant: a copy is offered only if its digest equals that of the drained head.
 
 use super::Strict;
@@ -18,10 +21,11 @@ use super::preload::{Preload, Preloaded};
 use super::sessions::Summary;
 use super::target::Targets;
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Retry;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::STRICT_SESSIONS_SINCE;
-use crate::sorted::VecMap;
+use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -31,8 +35,6 @@ use violet_client::Status;
 const BUSY_TICK: Duration = Duration::from_millis(4);
 /// The interval of the search for work, unless the register or the layout changes.
 const SCAN_EVERY: Duration = Duration::from_millis(250);
-/// How often the register is requested, and an offer repeated.
-const ASK_EVERY: Duration = Duration::from_millis(100);
 /// A partition is tried again after so long if its copy failed, and if it did not fit.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -41,17 +43,23 @@ const ROUNDS_MAX: u32 = 24;
 /// The ticket of a request for the register.
 const REGISTER_TICKET: u64 = 0;
 
+/// The most overlapping batches of one head. Their partitions are frozen at the same time.
+const BATCHES_PER_HEAD_MAX: usize = 8;
+
+/// A head, and the number of one of its batches.
+type BatchId = (Id, usize);
+
 /// The copies in progress.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    batches: VecMap<Id, Batch>,
-    /// The offers that await a new epoch, by head, and when they were last sent.
-    offers: VecMap<Id, (Vec<Offer>, Instant)>,
+    batches: VecMap<BatchId, Batch>,
+    /// The offers that await a new epoch, by head.
+    offers: VecMap<Id, (Vec<Offer>, Retry)>,
     /// Partitions that wait until this time, unless their epoch changes.
     delayed: VecMap<u16, (Epoch, Instant)>,
     preloaded: Preloaded,
     tickets: u64,
-    asked_at: Instant,
+    register_retry: Retry,
     /// The epoch and the layout of the last scan, and when the next one is due.
     scanned: (Epoch, u64, Instant),
     /// Set while this node waits for something that takes milliseconds.
@@ -107,8 +115,8 @@ impl Strict {
         let mut is_busy =
             self.ramcloud.as_ref().is_some_and(|cloud| self.tick_backups(turn, cloud, &chains, copies));
         is_busy |= self.review_freezes(turn, &targets);
-        for head in copies.batches.keys().copied().collect::<Vec<_>>() {
-            self.advance(turn, copies, head);
+        for id in copies.batches.keys().copied().collect::<Vec<_>>() {
+            self.advance(turn, copies, id);
         }
         self.repeat_offers(turn, copies);
         let (epoch, layout, due) = copies.scanned;
@@ -133,11 +141,10 @@ impl Strict {
 
     fn fetch_register(&self, turn: &mut Turn<'_>, copies: &mut Copies) {
         let ahead: Vec<Id> = self.register.lock().ahead().collect();
-        if !ahead.is_empty()
-            && ASK_EVERY + turn.farthest(ahead.iter().copied().map(MemberId))
-                <= turn.now.since(copies.asked_at)
-        {
-            (copies.asked_at, copies.tickets) = (turn.now, copies.tickets + 1);
+        if ahead.is_empty() {
+            copies.register_retry.end_backoff();
+        } else if copies.register_retry.take(turn, ahead.iter().copied().map(MemberId)) {
+            copies.tickets += 1;
             ask(
                 turn,
                 ahead[copies.tickets as usize % ahead.len()],
@@ -169,7 +176,7 @@ impl Strict {
                     && !inject!(self, full_members_do_not_rejoin);
                 let is_due = (has_space || is_rejoining)
                     && !copies.delayed.contains_key(&partition)
-                    && batch.len() < 2 * replica.limits().partitions_per_pull;
+                    && batch.len() < BATCHES_PER_HEAD_MAX * self.partitions_per_batch();
                 if is_due && self.slots.lock(partition).link.is_spare(chain.epoch) {
                     batch.insert(partition, chain.epoch);
                 }
@@ -178,27 +185,48 @@ impl Strict {
             }
         }
         // The next batch waits for the last one's epoch, so that few partitions are frozen at a time.
+        let busy: VecSet<Id> = copies.batches.keys().map(|(head, _)| *head).collect();
         wanted.retain(|head, batch| {
-            !batch.is_empty() && !copies.batches.contains_key(head) && !copies.offers.contains_key(head)
+            !batch.is_empty() && !busy.contains(head) && !copies.offers.contains_key(head)
         });
-        for (head, partitions) in
-            wanted.into_iter().take(replica.limits().pulls.saturating_sub(copies.batches.len()))
-        {
-            turn.outbox.count(Metric::RepairPulls);
-            let (partitions, stage) = match copies.preloaded.begin(self, turn, chains, head) {
-                Some(preload) => (preload.mirror.partitions.clone(), Stage::Preload(preload)),
-                None => (partitions.clone(), Stage::Mirror(Mirror::new(partitions))),
-            };
-            let peer = turn.view.index_of(MemberId(head)).map(|index| &turn.view.member(index).peer);
-            let has_sessions = peer.is_some_and(|peer| self.shared.link.speaks(peer, STRICT_SESSIONS_SINCE));
-            copies.batches.insert(
-                head,
-                Batch { partitions, stage, ticket: None, rounds: 0, has_sessions, matched: Vec::new() },
-            );
-            self.advance(turn, copies, head);
+        for (head, partitions) in wanted.into_iter().take(replica.limits().pulls.saturating_sub(busy.len())) {
+            self.begin_batches(turn, copies, chains, head, &partitions.into_iter().collect::<Vec<_>>());
         }
         let headed = (0..).zip(&chains.chains).filter(|(_, chain)| chain.members.first() == Some(&self.me));
         self.begin_reorders(now, targets, headed.map(|(partition, _)| partition))
+    }
+
+    fn partitions_per_batch(&self) -> usize {
+        2 * self.shared.replica.limits().partitions_per_pull
+    }
+
+    /// Begins as many batches as keep the link to their head busy.
+    fn begin_batches(
+        &self,
+        turn: &mut Turn<'_>,
+        copies: &mut Copies,
+        chains: &Chains,
+        head: Id,
+        wanted: &[(u16, Epoch)],
+    ) {
+        let peer = turn.view.index_of(MemberId(head)).map(|index| &turn.view.member(index).peer);
+        let has_sessions = peer.is_some_and(|peer| self.shared.link.speaks(peer, STRICT_SESSIONS_SINCE));
+        let mut preload = copies.preloaded.begin(self, turn, chains, head);
+        let count = peer.filter(|_| preload.is_none()).map_or(1, |peer| peer.flow.transfers_max(turn.now));
+        for (number, some) in wanted.chunks(self.partitions_per_batch()).take(count).enumerate() {
+            turn.outbox.count(Metric::RepairPulls);
+            let (partitions, stage) = match preload.take() {
+                Some(preload) => (preload.mirror.partitions.clone(), Stage::Preload(preload)),
+                None => (
+                    some.iter().copied().collect(),
+                    Stage::Mirror(Mirror::new(some.iter().copied().collect())),
+                ),
+            };
+            let batch =
+                Batch { partitions, stage, ticket: None, rounds: 0, has_sessions, matched: Vec::new() };
+            copies.batches.insert((head, number), batch);
+            self.advance(turn, copies, (head, number));
+        }
     }
 
     /// Frees an incomplete copy at once, because its memory is needed.
@@ -224,15 +252,18 @@ impl Strict {
     }
 
     /// Sends a batch's next request or its offers, if it can.
-    fn advance(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id) {
-        let Some(batch) = copies.batches.get_mut(&head) else { return };
+    fn advance(&self, turn: &mut Turn<'_>, copies: &mut Copies, id @ (head, _): BatchId) {
+        let is_first_pass = |batch: &Batch| batch.rounds == 0 && matches!(batch.stage, Stage::Mirror(_));
+        let may_freeze =
+            !copies.batches.iter().any(|(other, it)| other.0 == head && *other != id && is_first_pass(it));
+        let Some(batch) = copies.batches.get_mut(&id) else { return };
         // A request to a head that has failed may take long to time out.
         if !batch
             .partitions
             .iter()
             .any(|(partition, epoch)| self.slots.lock(*partition).link.is_spare(*epoch))
         {
-            return self.end_batch(turn, copies, head, Duration::ZERO);
+            return self.end_batch(turn, copies, id, Duration::ZERO);
         }
         if batch.ticket.is_some() || self.shared.replica.is_behind() {
             return;
@@ -240,7 +271,7 @@ impl Strict {
         let request = match &mut batch.stage {
             Stage::Preload(Preload { scan, .. }) => match scan.next_request(&self.shared.replica) {
                 Some(request) => request,
-                None if scan.is_done() => return self.end_batch(turn, copies, head, Duration::ZERO),
+                None if scan.is_done() => return self.end_batch(turn, copies, id, Duration::ZERO),
                 None => return,
             },
             Stage::Mirror(mirror) => mirror.next_request(self).unwrap_or_else(|| {
@@ -260,11 +291,14 @@ impl Strict {
             }
             Stage::Fsync(offset) => {
                 if self.shared.replica.log().is_some_and(|log| *offset <= log.durable_offset()) {
-                    self.offer(turn, copies, head);
+                    self.offer(turn, copies, id);
                 }
                 return;
             }
         };
+        if request.is_empty() && !may_freeze {
+            return batch.stage = Stage::Freeze;
+        }
         let request = if request.is_empty() {
             (batch.stage, batch.rounds) = (Stage::Freeze, batch.rounds + 1);
             Question::Freeze(batch.partitions.iter().map(|(partition, epoch)| (*partition, *epoch)).collect())
@@ -275,7 +309,7 @@ impl Strict {
         copies.tickets += 1;
         batch.ticket = Some(copies.tickets);
         if !ask(turn, head, copies.tickets, &request) {
-            self.end_batch(turn, copies, head, RETRY_AFTER);
+            self.end_batch(turn, copies, id, RETRY_AFTER);
         }
     }
 
@@ -294,15 +328,15 @@ impl Strict {
                 .into_iter()
                 .for_each(|chains| self.install(turn.now, &mut self.register.lock(), chains));
         }
-        let Some((&head, batch)) = copies.batches.iter_mut().find(|(_, it)| it.ticket == Some(ticket)) else {
+        let Some((&id, batch)) = copies.batches.iter_mut().find(|(_, it)| it.ticket == Some(ticket)) else {
             return;
         };
         batch.ticket = None;
         // A restarted head may have lost what only this node still has.
-        let response = response.filter(|_| !self.has_restarted(head));
+        let response = response.filter(|_| !self.has_restarted(id.0));
         match response.ok_or(Failure::Broken).and_then(|response| self.take_response(turn, batch, response)) {
             Ok(true) => {
-                self.advance(turn, copies, head);
+                self.advance(turn, copies, id);
                 self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
             }
             Ok(false) => {}
@@ -318,7 +352,7 @@ impl Strict {
                     let useless = unfit.iter().filter(|(it, _)| is_useless(**it));
                     useless.for_each(|(it, epoch)| self.discard_copy(turn, *it, *epoch));
                 }
-                self.end_batch(turn, copies, head, RETRY_AFTER);
+                self.end_batch(turn, copies, id, RETRY_AFTER);
                 let until = turn.now + NO_SPACE_RETRY_AFTER;
                 copies
                     .delayed
@@ -462,25 +496,27 @@ impl Strict {
         Some(())
     }
 
-    fn offer(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id) {
-        let Some(batch) = copies.batches.get_mut(&head) else { return };
+    fn offer(&self, turn: &mut Turn<'_>, copies: &mut Copies, id @ (head, _): BatchId) {
+        let Some(batch) = copies.batches.get_mut(&id) else { return };
         let mut offers = Vec::new();
-        for &(partition, id, applied, root) in &batch.matched {
+        for &(partition, freeze, applied, root) in &batch.matched {
             let (epoch, mut slot) = (batch.partitions[&partition], self.slots.lock(partition));
             // A change of the layout may have made this node drop the copy since it matched.
             if self.has_digest(partition, root) && slot.link.offer(epoch, applied) {
                 batch.partitions.remove(&partition);
-                offers.push((partition, epoch, id));
+                offers.push((partition, epoch, freeze));
             }
         }
-        copies.offers.insert(head, (offers, Instant::ZERO));
-        self.end_batch(turn, copies, head, RETRY_AFTER);
+        let (pending, retry) = copies.offers.entry(head).or_default();
+        pending.append(&mut offers);
+        *retry = Retry::default();
+        self.end_batch(turn, copies, id, RETRY_AFTER);
         self.repeat_offers(turn, copies);
     }
 
     /// Gives up the remaining partitions of a batch for a while.
-    fn end_batch(&self, turn: &mut Turn<'_>, copies: &mut Copies, head: Id, delay: Duration) {
-        let Some(Batch { partitions, rounds, .. }) = copies.batches.remove(&head) else { return };
+    fn end_batch(&self, turn: &mut Turn<'_>, copies: &mut Copies, id @ (head, _): BatchId, delay: Duration) {
+        let Some(Batch { partitions, rounds, .. }) = copies.batches.remove(&id) else { return };
         if 0 < rounds && !partitions.is_empty() {
             self.send_control(turn, head, Control::Thaw(partitions.keys().copied().collect()));
         }
@@ -492,14 +528,12 @@ impl Strict {
 
     fn repeat_offers(&self, turn: &mut Turn<'_>, copies: &mut Copies) {
         let heads = copies.offers.len();
-        copies.offers.retain(|head, (offers, sent_at)| {
+        copies.offers.retain(|head, (offers, retry)| {
             offers.retain(|(partition, epoch, _)| {
                 let link = &self.slots.lock(*partition).link;
                 link.epoch() == *epoch && link.phase() == Phase::Offered
             });
-            if !offers.is_empty() && ASK_EVERY + turn.round_trip(MemberId(*head)) <= turn.now.since(*sent_at)
-            {
-                *sent_at = turn.now;
+            if !offers.is_empty() && retry.take(turn, [MemberId(*head)]) {
                 let log = self.ramcloud.as_ref().map(|cloud| self.copying_log(cloud).unwrap_or_default());
                 let copier = log.map_or(self.process().incarnation, |log| log.since);
                 self.send_control(turn, *head, Control::Offer(copier, offers.clone()));

@@ -14,6 +14,7 @@ use super::message::{Body, Check, CheckedEpoch, Command, Request};
 use super::reads::count_answered_read;
 use super::slots::Slot;
 use crate::cluster::Turn;
+use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::Config;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
@@ -30,8 +31,6 @@ use violet_client::{Key, Response, Status, Value};
 const READS_MAX: usize = u64::BITS as usize;
 /// The waiting groups may take this fraction (1/n) of `memory-mib`.
 const MEMORY_SHARE: usize = 64;
-/// The timeout of a check beyond two RTTs. It is below the clients' shortest timeout.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 /// The initial size of a group's buffers.
 const READS_EXPECTED: usize = 16;
 const VALUE_BYTES_EXPECTED: usize = 2 << 10;
@@ -181,8 +180,8 @@ impl Strict {
         (group.since, group.required) = (turn.now, self.shared.required(turn));
         groups.reads.fetch_add(group.reads.len(), Ordering::Relaxed);
         groups.bytes.fetch_add(group.bytes(), Ordering::Relaxed);
-        let round_trip = turn.farthest(group.members.iter().map(|member| MemberId(member.id)));
-        let deadline = turn.now + CHECK_TIMEOUT + 2 * round_trip;
+        let deadline =
+            turn.retry_at(turn.now, PROCESSING_TIME, group.members.iter().map(|member| MemberId(member.id)));
         groups.table.insert(token, deadline, group);
         self.due.wake_at(deadline);
     }

@@ -24,6 +24,7 @@ use super::recover::Pending;
 use super::rivals::Rivals;
 use super::survey::Survey;
 use super::withdrawal::{has_withdrawn, withdrawn};
+use crate::cluster::link::retry::Retry;
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -44,8 +45,6 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 const HEARTBEAT_EVERY_MAX: Duration = Duration::from_millis(88);
 /// A node sends at most one heartbeat in this time on average, so large clusters detect failures later.
 const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
-/// The timeout of a Paxos request, beyond the RTT.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Proposals in one change or frame.
 pub const PROPOSALS_MAX: usize = 128;
 /// Partitions that one change assigns for recovery, so that it fits a frame.
@@ -73,7 +72,7 @@ pub(super) struct Register {
     /// Each with the log offset that it waits for and its receiver.
     votes: VecDeque<(u64, Id, Epoch, Vote)>,
     /// The running attempt, and when to repeat its request.
-    proposer: Option<(Proposer, Instant)>,
+    proposer: Option<(Proposer, Retry)>,
     round: u64,
     pub(super) detector: Detector,
     /// The current heartbeat, and when one was last sent.
@@ -86,7 +85,7 @@ pub(super) struct Register {
     proposals: BTreeMap<u16, Proposal>,
     received: BTreeMap<u16, Proposal>,
     /// When to send this node's proposals to the leader.
-    propose_at: Instant,
+    proposal_retry: Retry,
     pub(super) recovery: Pending,
     pub(super) survey: Survey,
     /// Since when restarted members have waited for their chains to resume.
@@ -119,7 +118,7 @@ impl Register {
             rivals: Rivals::default(),
             proposals: BTreeMap::new(),
             received: BTreeMap::new(),
-            propose_at: now,
+            proposal_retry: Retry::default(),
             recovery: Pending::Nothing,
             survey: Survey::default(),
             gathering_since: None,
@@ -264,7 +263,12 @@ impl Strict {
             }
             Control::Survey(epoch, page) => self.on_survey(turn, register, from, epoch, page),
             Control::Reports(page) => Self::on_reports(register, from, page),
-            Control::Confirm(_) | Control::Offer(..) | Control::Abandoned(_) | Control::Thaw(_) => {}
+            Control::Confirm(_)
+            | Control::Offer(..)
+            | Control::Abandoned(_)
+            | Control::Thaw(_)
+            | Control::Poll(..)
+            | Control::Missing(..) => {}
         }
     }
 
@@ -303,11 +307,11 @@ impl Strict {
 
     fn on_vote(&self, turn: &mut Turn<'_>, register: &mut Register, from: Id, epoch: Epoch, vote: Vote) {
         let is_current = epoch == register.epoch();
-        let Some((proposer, ask_at)) = register.proposer.as_mut().filter(|_| is_current) else { return };
+        let Some((proposer, retry)) = register.proposer.as_mut().filter(|_| is_current) else { return };
         match proposer.on_vote(from, vote) {
             Step::Wait => {}
             Step::Ask => {
-                *ask_at = turn.now;
+                *retry = Retry::default();
                 self.send_asks(turn, register);
             }
             Step::Outbid(ballot) => {
@@ -346,6 +350,9 @@ impl Strict {
         let every = (self.shared.settings.suspect_after / HEARTBEATS_PER_TIMEOUT).min(HEARTBEAT_EVERY_MAX);
         let every = every.max(HEARTBEAT_SPACING * turn.view.members().len() as u32);
         register.detector.advance(now, turn.suspect_after.max(every * HEARTBEATS_PER_TIMEOUT));
+        for member in turn.view.members() {
+            register.detector.on_delayed_data(member.id.0, member.peer.flow.delayed_at());
+        }
         if self.has_yielded(register) {
             return;
         }
@@ -451,13 +458,17 @@ impl Strict {
             if chains.chains[usize::from(proposal.partition)].epoch == proposal.epoch
                 && register.proposals.insert(proposal.partition, proposal).is_none()
             {
-                register.propose_at = turn.now;
+                register.proposal_retry = Retry::default();
             }
         }
-        let Some(leader) = register.heartbeat.0.leader.filter(|_| register.propose_at <= turn.now) else {
+        let Some(leader) = register
+            .heartbeat
+            .0
+            .leader
+            .filter(|leader| register.proposal_retry.take(turn, [MemberId(*leader)]))
+        else {
             return;
         };
-        register.propose_at = turn.now + 2 * ASK_AGAIN_AFTER + turn.round_trip(MemberId(leader));
         let proposals: Vec<Proposal> = register.proposals.values().cloned().collect();
         if leader == self.me {
             return register.received.extend(proposals.into_iter().map(|it| (it.partition, it)));
@@ -498,7 +509,7 @@ impl Strict {
             false => Some(Change::UpdateLogs(update, logs)),
         };
         let Some(change) = change else { return };
-        self.begin(turn, register, chains.voters.keys().copied().collect(), quorum, change);
+        self.begin(register, chains.voters.keys().copied().collect(), quorum, change);
     }
 
     fn next_update(&self, turn: &Turn<'_>, register: &mut Register, chains: &Chains) -> Update {
@@ -548,30 +559,25 @@ impl Strict {
                 partitions_log2: self.slots.count().ilog2() as u8,
             };
             let change = if self.ramcloud.is_some() { Change::FoundWithLogs } else { Change::Found };
-            self.begin(turn, register, ids, count, change(founding));
+            self.begin(register, ids, count, change(founding));
         }
     }
 
-    fn begin(
-        &self,
-        turn: &Turn<'_>,
-        register: &mut Register,
-        voters: VecSet<Id>,
-        quorum: usize,
-        change: Change,
-    ) {
+    fn begin(&self, register: &mut Register, voters: VecSet<Id>, quorum: usize, change: Change) {
         register.round += 1;
         let ballot = Ballot { round: register.round, proposer: register.seed };
-        register.proposer = Some((Proposer::new(ballot, voters, quorum, change), turn.now));
+        register.proposer = Some((Proposer::new(ballot, voters, quorum, change), Retry::default()));
     }
 
     fn send_asks(&self, turn: &mut Turn<'_>, register: &mut Register) {
         let epoch = register.epoch();
-        let Some((proposer, ask_at)) = register.proposer.as_mut().filter(|(_, at)| *at <= turn.now) else {
+        let Some((proposer, retry)) = register.proposer.as_mut() else {
             return;
         };
+        if !retry.take(turn, proposer.missing().map(MemberId)) {
+            return;
+        }
         let (ask, missing): (Ask, Vec<Id>) = (proposer.ask(), proposer.missing().collect());
-        *ask_at = turn.now + ASK_AGAIN_AFTER + turn.farthest(missing.iter().copied().map(MemberId));
         for voter in missing {
             match voter == self.me {
                 true => self.on_ask(turn, register, voter, epoch, &ask),

@@ -8,6 +8,7 @@ use super::Strict;
 use super::bundles::{Output, STAGE_KEYS};
 use super::message::{Body, Command, Request};
 use crate::cluster::Turn;
+use crate::cluster::link::Demand;
 use crate::config::{BatchExecution, ReplyMode};
 use crate::ids::{MemberId, RequestKey};
 use crate::metrics::Metric;
@@ -207,6 +208,32 @@ impl Strict {
             return Routed::Hold;
         }
         [Metric::WritesPaced, Metric::ShedPending].into_iter().for_each(|it| turn.outbox.count(it));
+        Routed::Done
+    }
+
+    /// Whether the link to the next member has room for a write.
+    #[inline]
+    pub(super) fn link_admits(
+        &self,
+        turn: &Turn<'_>,
+        next: super::chains::Id,
+        request: &Request<'_>,
+    ) -> bool {
+        let demand = || Demand {
+            is_large: request.action().is_some_and(|action| action.may_write_much()),
+            is_forwarded: 0 < request.hops,
+            waited: Duration::from_millis(request.waited_ms.into()),
+        };
+        turn.view.index_of(MemberId(next)).is_none_or(|to| self.shared.link.admits(turn, to, demand))
+    }
+
+    /// Holds a write until a link has room, or drops it.
+    #[cold]
+    pub(super) fn await_link(&self, turn: &Turn<'_>, request: &Request<'_>) -> Routed {
+        if self.held.admits_paced(request, false) {
+            return Routed::Hold;
+        }
+        turn.outbox.count(Metric::ShedPeerFull);
         Routed::Done
     }
 

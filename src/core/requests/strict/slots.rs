@@ -38,11 +38,6 @@ impl Unconfirmed {
             bytes: bytes.into(),
         }
     }
-
-    /// Its size, rounded up.
-    pub(super) fn kib(&self) -> usize {
-        self.bytes.len().div_ceil(1 << 10)
-    }
 }
 
 /// One partition.
@@ -58,8 +53,8 @@ pub(super) struct Slot {
     /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed. Zero if some
     /// write was not sent in this epoch.
     pub(super) sent_at: Instant,
-    /// Retransmissions since then.
-    pub(super) resends: u8,
+    /// Since when it has had unconfirmed writes and no confirmation.
+    pub(super) waiting_since: Instant,
     /// When the last write was applied here.
     pub(super) applied_at: Instant,
     /// With `durability=sync`, the log offset after the last write; otherwise 0.

@@ -43,6 +43,9 @@ pub(super) struct Space {
     is_any_overdue: AtomicBool,
     /// The active members that have missed heartbeats.
     overdue: Mutex<Vec<Id>>,
+    is_any_congested: AtomicBool,
+    /// The members of the chains that take no large writes for now.
+    congested: Mutex<Vec<Vec<Id>>>,
 }
 
 impl Space {
@@ -59,11 +62,14 @@ impl Space {
             limited: Mutex::default(),
             is_any_overdue: AtomicBool::new(false),
             overdue: Mutex::default(),
+            is_any_congested: AtomicBool::new(false),
+            congested: Mutex::default(),
         }
     }
 
+    /// Whether a write from upstream fits. It has crossed a link already, so its limit is no lower than that of a new one.
     pub(super) fn may_buffer(&self) -> bool {
-        self.buffered_bytes.load(Relaxed) < self.buffered_bytes_max
+        self.buffered_bytes.load(Relaxed) < 2 * self.buffered_bytes_max
     }
 
     /// Whether a head may order a write. A drained chain has a larger limit, so that stalled ones do not block it.
@@ -113,6 +119,17 @@ impl Space {
     #[inline]
     pub(super) fn is_any_overdue(&self, members: &[Id]) -> bool {
         self.is_any_overdue.load(Relaxed) && self.overdue.lock().iter().any(|id| members.contains(id))
+    }
+
+    pub(super) fn set_congested(&self, chains: Vec<Vec<Id>>) {
+        if self.is_any_congested.swap(!chains.is_empty(), Relaxed) || !chains.is_empty() {
+            *self.congested.lock() = chains;
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_congested(&self, members: &[Id]) -> bool {
+        self.is_any_congested.load(Relaxed) && self.congested.lock().iter().any(|chain| chain == members)
     }
 
     /// The worst pressure among these members.

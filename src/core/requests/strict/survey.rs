@@ -9,17 +9,15 @@ use super::compare::{Candidate, LogHistory, Report, Trust};
 use super::message::Control;
 use super::register::Register;
 use crate::cluster::Turn;
+use crate::cluster::link::retry::Retry;
 use crate::ids::MemberId;
 use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 /// A page takes at most two or three datagrams.
 pub(super) const PAGE_PARTITIONS: u16 = 64;
 /// The pages that are requested at a time, from all members together.
 const PAGES_IN_FLIGHT_MAX: usize = 64;
-/// The timeout of a request, beyond the RTT.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// One node's reports on consecutive partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +37,7 @@ pub struct Page {
 pub(super) struct Survey {
     pages: VecMap<(Id, u16), Page>,
     in_flight: VecSet<(Id, u16)>,
-    retry_at: Instant,
+    retry: Retry,
 }
 
 impl Survey {
@@ -96,9 +94,10 @@ impl Strict {
             .take(PAGES_IN_FLIGHT_MAX)
             .collect();
         let is_complete = missing.is_empty();
-        if survey.in_flight.is_disjoint(&missing) || survey.retry_at <= turn.now {
-            survey.retry_at =
-                turn.now + ASK_AGAIN_AFTER + turn.farthest(missing.iter().map(|(id, _)| MemberId(*id)));
+        if survey.in_flight.is_disjoint(&missing) {
+            survey.retry = Retry::default();
+        }
+        if survey.retry.take(turn, missing.iter().map(|(id, _)| MemberId(*id))) {
             missing
                 .iter()
                 .for_each(|&(id, number)| self.send_control(turn, id, Control::Survey(epoch, number)));

@@ -175,6 +175,18 @@ fn the_leader_keeps_members_that_all_reach_each_other() {
 }
 
 #[test]
+fn delayed_data_replaces_heartbeats_for_a_bounded_time() {
+    let mut detector = Detector::new(1, TIMEOUT);
+    detector.on_heartbeat(Instant::ZERO, 2, Heartbeat::default());
+    let suspected_after = (1..1_000).map(|step| Duration::from_millis(10 * step)).find(|time| {
+        detector.advance(Instant::ZERO + *time, TIMEOUT);
+        detector.on_delayed_data(2, Instant::ZERO + *time);
+        detector.suspects(2)
+    });
+    assert_eq!(suspected_after, Some(Duration::from_secs(2) + TIMEOUT));
+}
+
+#[test]
 fn a_local_pause_is_not_silence() {
     let mut detector = Detector::new(1, TIMEOUT);
     detector.on_heartbeat(Instant::ZERO, 2, Heartbeat::default());

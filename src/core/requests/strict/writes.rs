@@ -6,10 +6,10 @@
 use super::Strict;
 use super::bundles::Output;
 use super::compare::Position;
-use super::confirmations::RESEND_AFTER;
 use super::detector::Pressure;
 use super::link::{Arrival, Phase, Sequence};
 use super::message::{Body, Command, Request, Write};
+use super::resends::CHAIN_TIME;
 use super::routing::Routed;
 use super::sessions::Standing;
 use super::slots::{Slot, Unconfirmed};
@@ -43,10 +43,12 @@ impl Strict {
         let (slot, replica) = (&mut *self.slots.lock(partition), &self.shared.replica);
         let link = &slot.link;
         if !link.is_head() {
-            return link
-                .members()
-                .first()
-                .map_or(Routed::Hold, |head| self.towards(turn, *head, link.members(), request));
+            return link.members().first().map_or(Routed::Hold, |head| {
+                match self.link_admits(turn, *head, request) {
+                    true => self.towards(turn, *head, link.members(), request),
+                    false => self.await_link(turn, request),
+                }
+            });
         }
         let is_unchecked = (inject!(self, frozen_heads_order_writes) && link.has_copies())
             || (inject!(self, single_copies_are_acknowledged) && link.phase() == Phase::Open);
@@ -93,6 +95,11 @@ impl Strict {
             return self.delay(turn, request, is_overloaded);
         }
         let link = &slot.link;
+        if link.successor().is_some_and(|next| !self.link_admits(turn, next, request))
+            || (self.space.is_congested(link.members()) && action.is_some_and(Action::may_write_much))
+        {
+            return self.await_link(turn, request);
+        }
         let may_fill_up =
             is_short && !is_full && !matches!(request.command, Command::Mutate(_, None) | Command::Expire(_));
         if WINDOW_MAX <= link.unconfirmed().len() || !self.space.may_order(link.is_drained(), may_fill_up) {
@@ -304,9 +311,9 @@ impl Strict {
         (slot.stalled_since, slot.applied_at) = (None, now);
         self.note_growth(now);
         if slot.link.is_drained() && !slot.link.is_tail() {
-            (slot.sent_at, slot.resends) = (now, 0);
+            (slot.sent_at, slot.waiting_since) = (now, now);
             self.slots.to_resend.add(partition);
-            self.due.wake_at(now + RESEND_AFTER);
+            self.due.wake_at(now + CHAIN_TIME);
         }
         slot.link.push(|| {
             self.space.on_buffered(bytes.len());

@@ -154,6 +154,24 @@ const REPLICATION: &[Panel] = &[
             ("max by ($clusters) (violet_members_tcp_unreachable{$nodes})", "TCP blocked"),
         ],
     },
+    Panel {
+        title: "Traffic to members by kind",
+        unit: "Bps",
+        queries: &[(
+            "sum by ($clusters, kind) (rate(violet_frames_sent_bytes_total{$nodes}[$__rate_interval]))",
+            "{{kind}}",
+        )],
+    },
+    Panel {
+        title: "Longest RTT to a member",
+        unit: "s",
+        queries: &[("max by ($clusters, instance) (violet_link_rtt_seconds{$nodes})", "{{instance}}")],
+    },
+    Panel {
+        title: "Longest queue for a member",
+        unit: "bytes",
+        queries: &[("max by ($clusters, instance) (violet_link_queued_bytes{$nodes})", "{{instance}}")],
+    },
     Panel { title: "Ready", unit: "short", queries: &[("violet_ready{$nodes}", "{{instance}}")] },
     Panel {
         title: "Partitions that lack copies",

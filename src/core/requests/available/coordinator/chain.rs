@@ -96,7 +96,7 @@ impl Coordinator {
         let is_able = |holder: &HolderInfo| {
             let peer = &view.member(holder.member).peer;
             holder.member == view.me()
-                || (!peer.is_far()
+                || (!peer.flow.is_constrained()
                     && self.shared.link.speaks(peer, CHAINS_SINCE)
                     && holder.fallback_for.is_none())
         };
@@ -134,7 +134,7 @@ impl Coordinator {
         let Some((is_first_ack, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
         if let Some(sent_at) = sent_at {
             self.usual_ack.note(turn.now.since(sent_at).saturating_sub(answered.held));
-            turn.view.member(from).peer.lateness.note(turn.now, false);
+            turn.view.member(from).peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
         if !is_first_ack {
             return;
@@ -181,7 +181,7 @@ impl Coordinator {
         let asked = self.writes.update(token, |op| {
             let waiting = op.targets.iter_mut().filter(|target| target.state == TargetState::Waiting);
             waiting.for_each(|target| target.sent_at = turn.now);
-            (Next::WakeAt(turn.now + self.targets_timeout(turn, op)), op.clone())
+            (Next::WakeAt(self.retry_at(turn, op)), op.clone())
         });
         let goes_on = |op: &WriteOp| op.phase == Phase::Writing && !self.is_overtaken(turn, token, op);
         let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };
@@ -191,8 +191,7 @@ impl Coordinator {
             Err(cold) => return self.retransmit_later(turn, token, &op.key, cold),
         };
         for target in op.targets.iter().filter(|target| target.state == TargetState::Waiting) {
-            turn.outbox.count(Metric::Retransmissions);
-            self.send_write(turn, token, &op, target, &write);
+            self.resend_write(turn, token, &op, target, &write);
         }
     }
 }

@@ -107,7 +107,7 @@ impl Coordinator {
             let message = Message::AskCompletion { token, request: arrival.request, session, room };
             self.shared.send(turn, to, &message);
         }
-        let farthest = others.iter().map(|member| turn.view.member(*member).peer.round_trip()).max();
+        let farthest = others.iter().map(|member| turn.view.member(*member).peer.flow.rtt.timeout()).max();
         let op = CompletionCheck {
             mutation: WaitingOp::new(arrival.op, arrival.waited, arrival.hops),
             request: arrival.request,
@@ -159,7 +159,7 @@ impl Coordinator {
             let slowness = self.slowness(op.mutation.waited, op.mutation.hops);
             let waiting = op.waiting.iter().filter_map(|member| view.index_of(*member));
             let late: Vec<u16> = waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
-            let farthest = late.iter().map(|member| view.member(*member).peer.round_trip()).max();
+            let farthest = late.iter().map(|member| view.member(*member).peer.flow.rtt.timeout()).max();
             let farthest = farthest.unwrap_or_default() + slowness;
             if late.is_empty() || suspect_after + farthest + slowness <= now.since(op.asked_at) {
                 return (Next::Remove, None);
@@ -171,8 +171,10 @@ impl Coordinator {
         });
         match changed {
             Some((Some((late, request, client, room)), None)) => {
-                turn.outbox.count_many(Metric::Retransmissions, late.len() as u64);
                 for to in late {
+                    // It goes whatever the budget says: a member that is not asked counts as having no record.
+                    turn.outbox.count(Metric::Retransmissions);
+                    view.member(to).peer.flow.note_timeout();
                     let session = self.shared.session_for(turn, to, &client);
                     self.shared.send(turn, to, &Message::AskCompletion { token, request, session, room });
                 }

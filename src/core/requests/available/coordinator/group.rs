@@ -10,13 +10,13 @@ use super::group_replies::{Finished, GroupReplies};
 use super::replicate::count_write;
 use super::write_op::{Ack, Counted, Found, Kind, Phase, Route, WriteOp};
 use crate::cluster::Turn;
+use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::{GroupOutcome, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::GroupCommitted;
 use crate::requests::shared::entries::Scatter;
-use crate::requests::shared::items::transfer_time;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::replies::Replies;
 use crate::requests::shared::targets::{GroupTarget, Target, TargetState};
@@ -31,8 +31,6 @@ use violet_client::Key;
 pub(crate) struct WriteGroup {
     writes: Arc<GroupedWrites>,
     sent_at: Instant,
-    /// What its size adds to the timeouts.
-    transfer: Duration,
     targets: Vec<GroupTarget>,
     /// The keys that had a value at another replica, or must not be rolled back.
     existed: u64,
@@ -77,7 +75,6 @@ impl Coordinator {
         let mut group = WriteGroup {
             writes: Arc::new(writes),
             sent_at: turn.now,
-            transfer: transfer_time(scatter.entries.as_bytes().len()),
             targets: scatter.targets(turn),
             existed: 0,
             logged_until: self.shared.log_end(),
@@ -90,7 +87,15 @@ impl Coordinator {
             |target: &GroupTarget| count_write(turn, target.member, target.waiting.count_ones().into());
         let farthest = group.targets.iter().map(count).max().unwrap_or_default();
         self.grouped_writes.fetch_add(group.writes.all.len(), Ordering::Relaxed);
-        self.groups.insert(token, turn.now + self.ack_timeout() + farthest + group.transfer, group);
+        let bytes = scatter.entries.as_bytes().len();
+        let streams = group
+            .targets
+            .iter()
+            .filter(|_| DATAGRAM_VALUE_BYTES_MAX < bytes)
+            .filter_map(|it| turn.view.index_of(it.member));
+        let timeout =
+            streams.map(|to| turn.view.member(to).peer.flow.timeout(bytes)).fold(farthest, Duration::max);
+        self.groups.insert(token, turn.now + self.ack_timeout() + timeout, group);
     }
 
     /// Commits a group at most once.
@@ -121,7 +126,7 @@ impl Coordinator {
         });
         let Some((sent_at, removed)) = changed else { return turn.outbox.count(Metric::PeerUnexpected) };
         self.usual_ack.note(turn.now.since(sent_at).saturating_sub(member.peer.round_trip()));
-        member.peer.lateness.note(turn.now, false);
+        member.peer.note_reply(turn.now, self.shared.settings.hint_after);
         if let (Some(committed), Some(group)) = (committed, removed.as_ref().or(copy.as_ref())) {
             self.finish_group(turn, group, &committed);
         }
@@ -199,7 +204,6 @@ impl Coordinator {
             replaced_tombstone: write.replaced_tombstone,
             payload: writes.bytes(&write.payload).map(Box::from),
             counted: writes.bytes(&write.counted_item).map(counted),
-            transfer_ms: u8::try_from(group.transfer.as_millis()).unwrap_or(u8::MAX),
             targets: targets.collect(),
         }
     }

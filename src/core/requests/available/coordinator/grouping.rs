@@ -180,7 +180,10 @@ impl<'a> Grouping<'a> {
             && shared.rules.state(turn.view, partition) == ReplicaState::InSync
             && !turn.view.is_new_replica(partition)
             && !shared.replica.witnesses.awaits(&op.key)
-            && others.iter().all(|&other| self.scatter.has_room_at(other, || room_at(shared, turn, other)));
+            && others.iter().all(|&other| {
+                !Shared::needs_admission(turn, other, op)
+                    && self.scatter.has_room_at(other, || room_at(shared, turn, other))
+            });
         is_eligible.then_some(others)
     }
 

@@ -12,7 +12,7 @@ use crate::cluster::Turn;
 use crate::peer::Write;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::{Change, is_conditional};
-use crate::requests::shared::items::{encoded, transfer_time};
+use crate::requests::shared::items::encoded;
 use crate::time::Instant;
 
 impl Coordinator {
@@ -29,7 +29,6 @@ impl Coordinator {
     pub(super) fn note_item(&self, now: Instant, op: &mut WriteOp, change: &Change<'_>, write: &Write<'_>) {
         let Some(value) = write.value else { return };
         op.payload = self.shared.reply_to_write(now, write.value).as_ref().map(encoded);
-        op.transfer_ms = transfer_time(value.bytes.len()).as_millis() as u8;
         if change.counts() && !inject!(self.shared.replica, counters_resend_newer_values) {
             op.counted =
                 Some(Box::new(Counted { item: value.bytes.to_vec(), client_version: value.version }));

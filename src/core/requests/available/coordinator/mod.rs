@@ -130,7 +130,7 @@ impl Coordinator {
             Admission::Known(Progress::Retired) => self.shared.drop_retired(turn, client),
             Admission::Full => {
                 turn.outbox.count(Metric::WritesPaced);
-                self.shared.shed(turn, client, Metric::ShedPending);
+                self.shed_unrecorded(turn, client, (request, None), Metric::ShedPending);
             }
         }
         Admitted::No

@@ -44,7 +44,7 @@ pub(super) enum Start {
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
-        if let Some(reason) = self.overload(turn, mutation.holders) {
+        if let Some(reason) = self.overload(turn, arrival, mutation.holders) {
             return self.shed_write(turn, arrival, reason);
         }
         if let Some(other) = self.holder.take_over(turn, &mutation.key) {
@@ -85,10 +85,14 @@ impl Coordinator {
     }
 
     /// The reason to shed a write, if there is one.
-    fn overload(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> Option<Metric> {
-        let is_congested =
-            |holder: &HolderInfo| holder.member != turn.view.me() && self.shared.is_full(turn, holder.member);
-        if self.room_for_writes() == 0 {
+    fn overload(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, holders: &[HolderInfo]) -> Option<Metric> {
+        let is_congested = |holder: &HolderInfo| {
+            holder.member != turn.view.me()
+                && (self.shared.is_full(turn, holder.member)
+                    || !self.shared.link.admits(turn, holder.member, || arrival.demand()))
+        };
+        // Each completion check becomes a pending write without another admission.
+        if self.room_for_writes() <= self.completion_checks.len() {
             Some(Metric::ShedPending)
         } else if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
             // A read-only node answers "out of space" instead.
@@ -103,12 +107,45 @@ impl Coordinator {
     pub(crate) fn shed_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, reason: Metric) {
         let known = self.reply_cache.look_up(turn.now, arrival.id());
         match known.filter(|_| !inject!(self.shared.replica, retries_are_shed)) {
-            None => self.shared.shed(turn, &arrival.op.client, reason),
+            None => self.shed_unrecorded(
+                turn,
+                &arrival.op.client,
+                (arrival.request, Some(arrival.op.partition)),
+                reason,
+            ),
             Some(Progress::Done(status)) => self.answer_again(turn, arrival, status),
             Some(Progress::Retired) => self.shared.drop_retired(turn, &arrival.op.client),
             Some(Progress::Running | Progress::Asking | Progress::Replicated) => {
                 turn.outbox.count(Metric::DroppedDuplicate)
             }
+        }
+    }
+
+    /// Sheds a mutation that has no completion record here. It gets no reply if another copy may be on its way to execution.
+    pub(super) fn shed_unrecorded(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Client,
+        (request, partition): (RequestKey, Option<u16>),
+        reason: Metric,
+    ) {
+        let shared = &*self.shared;
+        // The first replica forwards its own keys only while it catches up.
+        let leads = || {
+            partition.is_none_or(|it| turn.view.replicas_of(it).first() == Some(&turn.view.me()))
+                && !self.holder.may_lack_completions(turn.now)
+        };
+        let may_execute = client.front_end.is_some()
+            || shared
+                .clients
+                .has_forwarded(turn.now, request, shared.settings.reply_window)
+                .unwrap_or_else(|| !leads())
+            || shared.replica.witnesses.of_request(|known| known == request).is_some();
+        if may_execute && !inject!(shared.replica, forwarded_writes_are_refused) {
+            turn.outbox.count(reason);
+            shared.omit_reply(turn, client);
+        } else {
+            shared.shed(turn, client, reason);
         }
     }
 
@@ -167,11 +204,6 @@ impl Coordinator {
         }
         match plan {
             Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
-            // Each check becomes a pending write without another admission.
-            Plan::CheckFirst if self.room_for_writes() <= self.completion_checks.len() => {
-                self.reply_cache.forget(op.request);
-                return self.shed_write(turn, arrival, Metric::ShedPending);
-            }
             Plan::CheckFirst => {
                 return self.check_completion(turn, arrival, &members_to_query(turn, mutation), None);
             }
@@ -295,7 +327,6 @@ impl Coordinator {
             replaced_tombstone: None,
             payload: None,
             counted: None,
-            transfer_ms: 0,
             targets: InlineVec::new(),
         }
     }
@@ -311,7 +342,7 @@ impl Coordinator {
     ) {
         if client.fast_path == 0 && self.reply_cache.is_borrowing() {
             self.reply_cache.forget(request);
-            return self.shared.shed(turn, client, Metric::ShedPending);
+            return self.shed_unrecorded(turn, client, (request, Some(partition)), Metric::ShedPending);
         }
         self.reply_out_of_space(turn, partition, client, request);
     }

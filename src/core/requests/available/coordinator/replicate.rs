@@ -22,7 +22,7 @@ use crate::requests::shared::commit::{Committed, Evidence};
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::targets::{Target, TargetState};
 use crate::storage::{ColdValue, Meta, Record};
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use violet_client::{Key, Value};
 
 /// Limit on restarts of a write whose version predates a replica's wipeout.
@@ -38,12 +38,12 @@ pub(super) enum After {
     RemoveFromAll,
 }
 
-/// Adjusts a member's count of writes in flight, and returns its RTT.
+/// Adjusts a member's count of writes in flight, and returns the timeout of its link.
 pub(super) fn count_write(turn: &Turn<'_>, member: MemberId, change: i64) -> Duration {
     let Some(index) = turn.view.index_of(member) else { return Duration::ZERO };
     let peer = &turn.view.member(index).peer;
     peer.count_writes(change);
-    peer.round_trip()
+    peer.flow.rtt.timeout()
 }
 
 impl Coordinator {
@@ -213,19 +213,36 @@ impl Coordinator {
     fn insert_write(&self, turn: &Turn<'_>, token: Token, op: WriteOp) {
         let open = op.targets.iter().filter(|target| target.state.is_open());
         let farthest = open.map(|target| count_write(turn, target.member, 1)).max().unwrap_or_default();
-        self.writes.insert(
-            token,
-            turn.now + self.ack_timeout() + farthest + Duration::from_millis(op.transfer_ms.into()),
-            op,
-        );
+        self.writes.insert(token, turn.now + self.ack_timeout() + farthest, op);
     }
 
     /// One timeout for all open targets, since the client waits for the farthest anyway.
-    pub(super) fn targets_timeout(&self, turn: &Turn<'_>, op: &WriteOp) -> Duration {
-        let open = op.targets.iter().filter(|target| target.state.is_open());
-        self.ack_timeout()
-            + turn.farthest(open.map(|target| target.member))
-            + Duration::from_millis(op.transfer_ms.into())
+    pub(super) fn retry_at(&self, turn: &Turn<'_>, op: &WriteOp) -> Instant {
+        let open = || op.targets.iter().filter(|target| target.state.is_open());
+        // Until the failure detector has decided, backoff would only delay a failover.
+        let since = open().map(|target| target.sent_at).max().unwrap_or(turn.now) + turn.suspect_after;
+        turn.retry_at(since, self.ack_timeout(), open().map(|target| target.member))
+    }
+
+    /// Retransmits a write, if the link allows that now.
+    pub(super) fn resend_write(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &WriteOp,
+        target: &Target,
+        write: &Write<'_>,
+    ) {
+        let bytes = write.value.map_or(0, |value| value.bytes.len());
+        if turn.view.index_of(target.member).is_some_and(|to| self.shared.link.may_resend(turn, to, bytes)) {
+            self.send_write(turn, token, op, target, write);
+        }
+    }
+
+    /// When the oldest write began that still waits for a holder, and that holder.
+    pub(crate) fn oldest_unconfirmed(&self) -> Option<(Instant, MemberId)> {
+        self.writes
+            .min(|op| Some((op.began, op.targets.iter().find(|target| target.state.is_open())?.member)))
     }
 
     /// Changes an operation and keeps the per-member in-flight counts consistent with it.
@@ -317,7 +334,7 @@ impl Coordinator {
         if let Some(waited) = waited {
             let peer = &turn.view.member(from).peer;
             self.usual_ack.note(waited.saturating_sub(peer.round_trip()));
-            peer.lateness.note(turn.now, false);
+            peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
         if is_full
             || (inject!(self.shared.replica, full_hints_pause_new_keys) && outcome == WriteOutcome::NoSpace)

@@ -95,8 +95,9 @@ impl Coordinator {
         for target in &mut op.targets {
             target.state = TargetState::Waiting;
         }
-        let again = self.shared.settings.hint_after + turn.farthest(op.targets.iter().map(|one| one.member));
-        (Next::WakeAt(turn.now + again), After::Undo)
+        let again =
+            turn.retry_at(turn.now, self.shared.settings.hint_after, op.targets.iter().map(|one| one.member));
+        (Next::WakeAt(again), After::Undo)
     }
 
     pub(super) fn send_undos(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {

@@ -42,8 +42,6 @@ pub(crate) struct WriteOp {
     pub(super) payload: Option<Box<[u8]>>,
     /// What a counter command has stored. Its replicas need the result even if it is overwritten.
     pub(super) counted: Option<Box<Counted>>,
-    /// What a large value adds to the timeouts, in milliseconds.
-    pub(super) transfer_ms: u8,
     pub(crate) targets: InlineVec<Target>,
 }
 

@@ -18,11 +18,13 @@ use super::replicate::After;
 use super::undo::UNDO_TRIES_MAX;
 use super::write_op::{Kind, Phase, TARGETS_MAX, WriteOp};
 use crate::cluster::Turn;
+use crate::cluster::link::PayloadId;
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
+use crate::requests::shared::InlineVec;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::targets::{Target, TargetState};
 use crate::time::Duration;
@@ -34,7 +36,7 @@ impl Coordinator {
             return;
         }
         let changed = self.update_write(turn, token, |op| {
-            let again = turn.now + self.targets_timeout(turn, op);
+            let again = self.retry_at(turn, op);
             match &mut op.phase {
                 Phase::Writing => (Next::WakeAt(again), false),
                 Phase::Undoing(UNDO_TRIES_MAX) => (Next::Remove, true),
@@ -55,7 +57,8 @@ impl Coordinator {
             turn.outbox.count_many(Metric::Retransmissions, asked as u64);
             return self.send_undos(turn, token, &op);
         }
-        if self.is_overtaken(turn, token, &op) {
+        let late = self.late_targets(turn, token, &op);
+        if late.is_empty() || self.is_overtaken(turn, token, &op) {
             return;
         }
         if op.kind == Kind::RemoveIfPresent {
@@ -67,12 +70,11 @@ impl Coordinator {
             Ok(held) => held,
             Err(cold) => return self.retransmit_later(turn, token, &op.key, cold),
         };
-        // A fallback replica that was added less than one RTT ago cannot have answered yet.
-        let is_late = |target: &&Target| {
-            target.state.is_open() && turn.round_trip(target.member) <= turn.now.since(target.sent_at)
-        };
-        let late: Vec<Target> = op.targets.iter().filter(is_late).copied().collect();
         for target in late {
+            if self.is_lost_to_saturation(turn, &op, &target) {
+                self.resend_write(turn, token, &op, &target, &held);
+                continue;
+            }
             if target.state == TargetState::Waiting {
                 self.shared.note_late(turn, target.member, target.sent_at);
                 self.replace(turn, token, &target, &held);
@@ -80,10 +82,7 @@ impl Coordinator {
             }
             match self.may_skip(turn, &op, &target) {
                 Ok(skip) => self.skip(turn, token, target.member, skip),
-                Err(Wait::Retransmit) => {
-                    turn.outbox.count(Metric::Retransmissions);
-                    self.send_write(turn, token, &op, &target, &held);
-                }
+                Err(Wait::Retransmit) => self.resend_write(turn, token, &op, &target, &held),
                 Err(Wait::Fence) => {
                     if op.kind.polls_holders() {
                         // The status depends on this replica's answer, and a tombstone is as small as the notice.
@@ -106,6 +105,48 @@ impl Coordinator {
                 }
             }
         }
+    }
+
+    /// The open targets that should have answered. The timeout of one whose copy is still on its stream starts again.
+    fn late_targets(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> InlineVec<Target> {
+        let held = self.shared.replica.meta(op.partition, &op.key).map(|meta| meta.version);
+        let is_in_flight = |target: &Target| {
+            let to = turn
+                .view
+                .index_of(target.member)
+                .filter(|to| turn.view.is_available(*to, turn.now, turn.suspect_after));
+            // Only the current record would be resent, so an older one may expire.
+            let has = |to, version| {
+                self.shared.link.is_in_flight(
+                    turn,
+                    to,
+                    PayloadId::of_write(token, version),
+                    held == Some(version),
+                )
+            };
+            to.is_some_and(|to| held.into_iter().chain([op.version]).any(|version| has(to, version)))
+        };
+        let open = op.targets.iter().filter(|target| target.state.is_open()).copied();
+        let (in_flight, mut late): (InlineVec<_>, InlineVec<_>) = open.partition(is_in_flight);
+        self.writes.update(token, |op| {
+            let waiting =
+                op.targets.iter_mut().filter(|target| in_flight.iter().any(|it| it.member == target.member));
+            waiting.for_each(|target| target.sent_at = turn.now);
+            (Next::Keep, ())
+        });
+        // A fallback replica that was added less than one RTT ago cannot have answered yet.
+        late.retain(|target| turn.round_trip(target.member) <= turn.now.since(target.sent_at));
+        late
+    }
+
+    /// Whether this node's own traffic has probably cost the write or its answer. A hint or a fence would add to that traffic.
+    fn is_lost_to_saturation(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> bool {
+        let to = turn
+            .view
+            .index_of(target.member)
+            .filter(|to| turn.view.is_available(*to, turn.now, turn.suspect_after));
+        turn.now.since(op.began.max(target.sent_at)) < self.shared.settings.patience
+            && to.is_some_and(|to| turn.view.member(to).peer.flow.is_saturated(turn.now))
     }
 
     fn may_skip(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Result<Skip, Wait> {

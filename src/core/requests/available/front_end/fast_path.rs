@@ -10,7 +10,7 @@
 //!
 //! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
 //!
-//! This path is taken if the coordinator is at least 2 ms away, and costs sending each witness the value twice.
+//! This path is taken if the coordinator is at least 2 ms away, and the links have room to send each witness the value twice.
 //! Coordinating at the nearest replica would be as fast, but a retry through another node would get a second version.
 //! REMOVE takes the normal path, because its status depends on the stored record.
 //!
@@ -59,6 +59,9 @@ impl FrontEnd {
             || !is_calm()
             || self.shared.settings.write_rule != WriteRule::AllLive
             || self.fast_path.is_full()
+            || !holders
+                .iter()
+                .all(|it| turn.view.member(it.member).peer.flow.has_spare_room(value.bytes.len()))
         {
             return None;
         }

@@ -136,8 +136,9 @@ impl FrontEnd {
             turn.view.member(to).peer.note_asked(turn.now);
             self.shared.send(turn, to, &Message::Notice(&notice.encode()));
         }
-        let timeout = self.shared.settings.hint_after + turn.farthest(flush.waiting.iter().copied());
-        self.flushes.insert(token, turn.now + timeout, flush);
+        let retry_at =
+            turn.retry_at(flush.started, self.shared.settings.hint_after, flush.waiting.iter().copied());
+        self.flushes.insert(token, retry_at, flush);
     }
 
     /// Handles another front end's round.

@@ -53,7 +53,7 @@ pub(super) fn rough_rtt(rtt: Duration) -> u64 {
 /// product is rounded to a power of two, so that only clearly slower replicas are avoided. Reads in transit are not
 /// queued, so those in flight are scaled by the service time's share of the latency (Little's law).
 pub(super) fn rough_wait(peer: &Peer, explores: bool) -> u64 {
-    let rtt = rough_rtt(peer.min_rtt.get());
+    let rtt = rough_rtt(peer.flow.rtt.path());
     let own = if explores { Duration::ZERO } else { peer.usual_read.get() };
     let own = (own.as_micros() as u64).saturating_sub(rtt).max(QUICK.as_micros() as u64);
     let in_flight = u64::try_from(peer.reads_in_flight()).unwrap_or(0);
@@ -478,7 +478,7 @@ impl FrontEnd {
         }
         if let Some(waited) = waited {
             peer.note_read(waited);
-            peer.lateness.note(turn.now, false);
+            peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
         match (decision, removed) {
             (Decision::NoSuchKey, Some(op)) => self.end_missing(turn, &op),
@@ -528,7 +528,7 @@ impl FrontEnd {
         let member = turn.view.member(from);
         if let Some(at) = op.waits_since(member.id) {
             member.peer.note_read(turn.now.since(at).saturating_sub(held));
-            member.peer.lateness.note(turn.now, false);
+            member.peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
     }
 }
@@ -548,7 +548,7 @@ mod tests {
     fn replica(rtt_ms: u64, usual_ms: u64, in_flight: i64) -> Peer {
         let peer = Peer::default();
         let now = Instant::from_nanos(1);
-        peer.min_rtt.note(now, Duration::from_millis(rtt_ms));
+        peer.flow.rtt.note(now, Duration::from_millis(rtt_ms));
         (0..200).for_each(|_| peer.note_read(Duration::from_millis(usual_ms)));
         peer.count_reads(in_flight);
         peer
@@ -566,7 +566,7 @@ mod tests {
         assert!(is_before(&replica(100, 102, 20), &far), "what is in flight is on its way");
         assert!(is_before(&far, &replica(100, 130, 20)), "it is slow itself");
         let never_asked = Peer::default();
-        never_asked.min_rtt.note(Instant::from_nanos(1), Duration::from_millis(10));
+        never_asked.flow.rtt.note(Instant::from_nanos(1), Duration::from_millis(10));
         assert!(is_before(&never_asked, &near[1]), "the way is known before the first read");
         assert!(rough_wait(&replica(10, 400, 0), true) < rough_wait(&near[1], true), "explores");
     }

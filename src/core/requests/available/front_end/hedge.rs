@@ -35,7 +35,7 @@ impl FrontEnd {
                 quickest = Some(quickest.map_or(tail, |quickest: Duration| quickest.min(tail)));
             }
             if let AskedState::Waiting(ReadRole::Answer | ReadRole::Return) = asked.state {
-                farthest = farthest.max(peer.round_trip());
+                farthest = farthest.max(peer.flow.rtt.timeout());
             }
         }
         let quickest = quickest.unwrap_or_default().min(self.shared.settings.suspect_after);
@@ -49,21 +49,28 @@ impl FrontEnd {
     /// Hedges a late read if the budget allows, or drops it after `READ_MAX`.
     pub(super) fn on_read_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let over = self.reads.update(token, |op| {
-            if READ_MAX <= turn.now.since(op.started) {
-                return (Next::Remove, ());
+            let (age, is_streamed) = (turn.now.since(op.started), |asked: &Asked| {
+                matches!(asked.state, AskedState::Waiting(ReadRole::Return) | AskedState::Late)
+                    && turn.may_be_replying(asked.member, asked.at)
+            });
+            // A hedge would send a large value a second time.
+            let is_arriving =
+                age < READ_MAX + self.shared.settings.stale_after && op.asked.iter().any(is_streamed);
+            if READ_MAX <= age && !is_arriving {
+                return (Next::Remove, false);
             }
-            (Next::WakeAt(turn.now + self.read_timeout(turn, op)), ())
+            (Next::WakeAt(turn.now + self.read_timeout(turn, op)), is_arriving)
         });
         match over {
-            Some(((), Some(op))) => {
+            Some((_, Some(op))) => {
                 self.release(turn, &op);
                 turn.outbox.count(Metric::DroppedUnavailable);
             }
-            Some(((), None)) if self.awaits_silent_replica(turn, token) || self.spend_hedge() => {
+            Some((false, None)) if self.awaits_silent_replica(turn, token) || self.spend_hedge() => {
                 self.hedge(turn, token);
             }
-            Some(((), None)) => turn.outbox.count(Metric::HedgesRefused),
-            None => {}
+            Some((false, None)) => turn.outbox.count(Metric::HedgesRefused),
+            Some((true, None)) | None => {}
         }
     }
 

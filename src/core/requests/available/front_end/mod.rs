@@ -176,6 +176,9 @@ impl FrontEnd {
         let Some(to) = mutation.other_at(next, turn.view.me()) else {
             return self.coordinator.start_alone(turn, arrival, &mutation);
         };
+        if !self.shared.link.admits(turn, to, || arrival.demand()) {
+            return self.coordinator.shed_write(turn, arrival, Metric::ShedPeerFull);
+        }
         let mut proxied;
         let mut arrival = *arrival;
         if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {

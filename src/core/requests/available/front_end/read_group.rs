@@ -106,7 +106,7 @@ impl ReadGroup {
     }
 
     fn farthest(&self, turn: &Turn<'_>) -> Duration {
-        turn.farthest(self.targets.iter().map(|target| target.member))
+        turn.timeout(self.targets.iter().map(|target| target.member))
     }
 }
 
@@ -159,7 +159,7 @@ impl FrontEnd {
         let (peer, took) = (&turn.view.member(from).peer, turn.now.since(sent_at));
         self.read_groups.usual_response.note(took.saturating_sub(peer.round_trip()));
         peer.note_read(took);
-        peer.lateness.note(turn.now, false);
+        peer.note_reply(turn.now, self.shared.settings.hint_after);
         turn.outbox.time_many(Timer::RemoteRead, received_at, (hits | misses).count_ones());
         let mut replies = Replies::default();
         for result in results.iter().filter(|result| hits >> result.place & 1 == 1) {
@@ -237,10 +237,20 @@ impl FrontEnd {
     /// Splits a late group. That duplicates work, so it costs a hedge until the replica may be down.
     pub(super) fn on_read_group_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let changed = self.read_groups.table.update(token, |group| {
+            if group
+                .targets
+                .iter()
+                .any(|it| it.waiting != 0 && turn.may_be_replying(it.member, group.sent_at))
+            {
+                return (Next::WakeAt(turn.now + self.shared.settings.hedge_after), false);
+            }
             let free_at = group.sent_at + turn.suspect_after / RETRY_BYPASS_DIVISOR + group.farthest(turn);
-            (if free_at <= turn.now || self.spend_hedge() { Next::Remove } else { Next::WakeAt(free_at) }, ())
+            (
+                if free_at <= turn.now || self.spend_hedge() { Next::Remove } else { Next::WakeAt(free_at) },
+                true,
+            )
         });
-        let Some(((), removed)) = changed else { return };
+        let Some((true, removed)) = changed else { return };
         let Some(group) = removed else { return turn.outbox.count(Metric::HedgesRefused) };
         self.read_groups
             .usual_response

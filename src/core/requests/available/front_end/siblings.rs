@@ -135,17 +135,18 @@ impl FrontEnd {
         self.ask_for_records(turn, token, &mut siblings_read);
         match siblings_read.end() {
             Some(end) => self.end_siblings_read(turn, &siblings_read, end),
-            None => self.siblings_reads.insert(
-                token,
-                turn.now + self.siblings_timeout(turn, &siblings_read),
-                siblings_read,
-            ),
+            None => {
+                self.siblings_reads.insert(token, self.siblings_retry_at(turn, &siblings_read), siblings_read)
+            }
         }
     }
 
-    fn siblings_timeout(&self, turn: &Turn<'_>, siblings_read: &SiblingsRead) -> Duration {
-        self.shared.settings.hint_after
-            + turn.farthest(siblings_read.read.asked.iter().map(|asked| asked.member))
+    fn siblings_retry_at(&self, turn: &Turn<'_>, SiblingsRead { read, .. }: &SiblingsRead) -> Instant {
+        turn.retry_at(
+            read.started,
+            self.shared.settings.hint_after,
+            read.asked.iter().map(|asked| asked.member),
+        )
     }
 
     fn ask_for_records(&self, turn: &mut Turn<'_>, token: Token, siblings_read: &mut SiblingsRead) {
@@ -190,7 +191,7 @@ impl FrontEnd {
     /// Replies if a majority has responded and there is a value. Otherwise retransmits, until `READ_MAX`.
     pub(super) fn on_siblings_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let changed = self.siblings_reads.update(token, |siblings_read| {
-            let again = turn.now + self.siblings_timeout(turn, siblings_read);
+            let again = self.siblings_retry_at(turn, siblings_read);
             let end = siblings_read.end_at(turn.now);
             let copy = end.is_none().then(|| siblings_read.clone());
             (if end.is_some() { Next::Remove } else { Next::WakeAt(again) }, (end, copy))

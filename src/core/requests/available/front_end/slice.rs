@@ -16,6 +16,7 @@ use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
+use crate::requests::Shared;
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::staging::is_replica;
 use crate::requests::op::{Action, Client, Op, ReplyTo};
@@ -128,13 +129,14 @@ impl FrontEnd {
         let needs_witnesses = matches!(op.action, Action::Put(_)) && turn.view.member(to).peer.is_far();
         let is_eligible = to != turn.view.me()
             && !needs_witnesses
+            && !Shared::needs_admission(turn, to, op)
             && op.datagram.len() <= ENTRY_BYTES_MAX
             && forwards.has_room_at(to, || if shared.takes_batches(turn, to) { i64::MAX } else { 0 });
         if !is_eligible {
             return false;
         }
-        // This lets a retry bypass a silent coordinator, which an item command never does.
-        if !matches!(op.action, Action::Item(_)) {
+        // This lets a retry bypass a silent coordinator, and keeps it from being refused. A connection needs neither.
+        if !matches!(op.client.reply_to, ReplyTo::Connection(_)) {
             shared.clients.note_forwarded(turn.now, shared.request_key(op), &op.client.reply_to, true);
         }
         forwards.push([to], |_, out| {

@@ -12,6 +12,7 @@ pub mod witness;
 use super::reply_cache::{ReplyCache, RequestId};
 use super::waiter::Waiter;
 use crate::cluster::Turn;
+use crate::cluster::link::HINT_TIME;
 use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
@@ -191,8 +192,16 @@ impl Holder {
         }
         let kept = self.shared.replica.hints.keep(owner, write);
         turn.outbox.count(if kept { Metric::HintsKept } else { Metric::HintsDropped });
-        let usable = |to: &u16| turn.is_usable(*to);
-        if let Some(to) = turn.view.index_of(owner).filter(usable) {
+        let bytes = write.value.map_or(0, |value| value.bytes.len());
+        let has_room =
+            |to: &u16| turn.is_usable(*to) && turn.view.member(*to).peer.flow.has_spare_room(bytes);
+        if let Some(to) = turn.view.index_of(owner).filter(has_room) {
+            self.shared.replica.hints.on_sent(
+                owner,
+                write,
+                turn.now,
+                turn.retry_at(turn.now, HINT_TIME, [owner]),
+            );
             self.shared.send(turn, to, &Message::Hint { write: *write });
         }
         kept

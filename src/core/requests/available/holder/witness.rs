@@ -7,7 +7,6 @@
 use super::Holder;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
-use crate::metrics::Metric;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
 use crate::requests::available::reply_cache::RequestId;
@@ -87,7 +86,7 @@ impl Holder {
 
     /// By the triangle inequality, the coordinator's copy arrives at most one RTT to it after the front end's.
     fn coordinator_timeout(&self, turn: &Turn<'_>, coordinator: MemberId) -> Duration {
-        self.shared.settings.hint_after + turn.round_trip(coordinator)
+        self.shared.settings.hint_after + turn.timeout([coordinator])
     }
 
     /// The coordinator of a witnessed write, if it is usable and has not restarted.
@@ -111,10 +110,9 @@ impl Holder {
             if is_replaced || self.shared.replica.has_wiped(write.version) {
                 self.shared.replica.witnesses.release(&write.key, write.request);
             } else if let Some(coordinator) = self.coordinator_of(turn, &witnessed) {
-                if turn.now < witnessed.arrives_by {
+                if turn.now < witnessed.arrives_by || !self.shared.link.may_resend(turn, coordinator, 0) {
                     continue;
                 }
-                turn.outbox.count(Metric::Retransmissions);
                 let (token, request) = (write.request.short(), write.request);
                 let message = Message::AskCompletion { token, request, session: None, room: None };
                 self.shared.send(turn, coordinator, &message);

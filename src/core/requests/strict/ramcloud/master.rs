@@ -69,7 +69,7 @@ impl Transport for Frames<'_, '_> {
     }
 
     fn round_trip(&self, to: Id) -> Duration {
-        self.turn.round_trip(MemberId(to))
+        self.turn.timeout([MemberId(to)])
     }
 }
 

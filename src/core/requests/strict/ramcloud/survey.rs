@@ -89,7 +89,7 @@ impl Survey {
                 }
             }
         }
-        let round_trip = turn.farthest(answers.keys().map(|id| crate::ids::MemberId(*id)));
+        let round_trip = turn.timeout(answers.keys().map(|id| crate::ids::MemberId(*id)));
         if !answers.values().all(|it| it.is_complete) && turn.now.since(*begun_at) < PATIENCE + 8 * round_trip
         {
             return false;

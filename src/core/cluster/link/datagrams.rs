@@ -2,20 +2,18 @@
 //!
 //! Invariant: every frame, including each fragment, has its own sequence number and tag, and carries this node's status.
 
-use super::{ClusterView, Member, Peer, Turn};
+use super::{Link, Payload, SMALL_BYTES_MAX};
+use crate::cluster::{ClusterView, Member, Turn};
 use crate::config::CutFrames;
-use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
+use crate::metrics::traffic::FrameKind;
 use crate::outbox::{Lane, Outbox};
 use crate::peer::fragments;
 use crate::peer::message::answered::push_answered;
 use crate::peer::{
-    BATCHES_SINCE, DATAGRAM_FRAME_BYTES_MAX, ENCRYPTION_BYTES, ENVELOPE_BYTES, Envelope, FrameKey,
-    JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX, MemberStatus, Message,
+    BATCHES_SINCE, ENCRYPTION_BYTES, ENVELOPE_BYTES, Envelope, JOINED_BYTES_MAX, LOOPBACK_BYTES_MAX, Message,
 };
 use crate::time::Instant;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What precedes the entries in the body of a frame: an empty acknowledgement list, the kind and the other fields.
 const LIST_HEADER_BYTES_MAX: usize = 32;
@@ -24,6 +22,7 @@ const LIST_HEADER_BYTES_MAX: usize = 32;
 #[derive(Clone, Copy)]
 struct Route<'a> {
     member: &'a Member,
+    kind: FrameKind,
     lane: Lane,
     is_encrypted: bool,
 }
@@ -36,74 +35,14 @@ impl Route<'_> {
     }
 }
 
-/// This process as a sender of peer frames.
-#[derive(Clone, Debug)]
-pub struct Link {
-    me: MemberId,
-    generation: Generation,
-    key: FrameKey,
-    cut_frames: CutFrames,
-    /// A packed [`MemberStatus`].
-    member_status: Arc<AtomicU64>,
-}
-
 impl Link {
-    /// The link of one process.
-    #[must_use]
-    pub fn new(me: MemberId, generation: Generation, key: FrameKey, cut_frames: CutFrames) -> Self {
-        Self { me, generation, key, cut_frames, member_status: Arc::default() }
-    }
-
-    /// The key that authenticates frames.
-    #[must_use]
-    pub fn key(&self) -> &FrameKey {
-        &self.key
-    }
-
-    /// The start of this process.
-    #[must_use]
-    pub fn generation(&self) -> Generation {
-        self.generation
-    }
-
-    /// Whether the traffic to a member is encrypted.
-    #[must_use]
     #[inline]
-    pub fn encrypts_for(&self, peer: &Peer) -> bool {
-        self.key.encrypts_for(peer.newest_frames())
-    }
-
-    #[inline]
-    fn route<'a>(&self, member: &'a Member, message: &Message<'_>) -> Route<'a> {
-        Route { member, lane: lane_of(message), is_encrypted: self.encrypts_for(&member.peer) }
-    }
-
-    /// Sets the status that every frame advertises.
-    pub fn say(&self, member_status: MemberStatus) {
-        self.member_status.store(member_status.pack(), Ordering::Release);
-    }
-
-    /// Sets the advertised low-memory flag.
-    pub fn advertise_low_memory(&self, short: bool) {
-        if self.member_status().short != short {
-            self.member_status
-                .fetch_xor(MemberStatus { short: true, ..MemberStatus::default() }.pack(), Ordering::AcqRel);
-        }
-    }
-
-    /// Whether both this node and a member understand frames of this version.
-    #[must_use]
-    pub fn speaks(&self, peer: &Peer, version: u8) -> bool {
-        version <= self.key.newest().min(peer.newest_frames())
-    }
-
-    /// The advertised status.
-    #[must_use]
-    pub fn member_status(&self) -> MemberStatus {
-        MemberStatus::unpack(self.member_status.load(Ordering::Acquire))
+    fn route<'a>(&self, member: &'a Member, kind: FrameKind, message: &Message<'_>) -> Route<'a> {
+        Route { member, kind, lane: lane_of(message), is_encrypted: self.encrypts_for(&member.peer) }
     }
 
     /// Sends a message to the member with this index in the view.
+    #[inline]
     pub fn send(
         &self,
         now: Instant,
@@ -112,23 +51,41 @@ impl Link {
         message: &Message<'_>,
         outbox: &mut Outbox,
     ) {
-        let member = view.member(to);
+        self.send_as(now, (view, to), message, None, outbox);
+    }
+
+    /// The same for a message whose contents only the caller knows.
+    pub fn send_as(
+        &self,
+        now: Instant,
+        (view, to): (&ClusterView, u16),
+        message: &Message<'_>,
+        contents: Option<&(FrameKind, Option<Payload>)>,
+        outbox: &mut Outbox,
+    ) {
+        let (member, (kind, bytes)) = (view.member(to), message.kind_and_bytes());
+        let kind = contents.map_or(kind, |(kind, _)| *kind);
         if message.wants_answer() {
             member.peer.note_asked(now);
         }
-        let route = self.route(member, message);
+        if SMALL_BYTES_MAX < bytes
+            && self.take_large(
+                now,
+                (view, member),
+                (message, kind, contents.and_then(|(_, payload)| *payload)),
+                outbox,
+            )
+        {
+            return;
+        }
+        let route = self.route(member, kind, message);
         let answered = member.peer.take_answered(now);
         let mut more_fragments = Vec::new();
         self.seal(now, route, outbox, |out| {
             let start = out.len();
             push_answered(out, answered.iter().copied());
             message.encode(out);
-            if out.len() - start <= fragments::bytes_max(route.is_encrypted) {
-                return;
-            }
-            if DATAGRAM_FRAME_BYTES_MAX < route.overhead_bytes() + out.len() - start {
-                member.peer.has_streamed.store(true, Ordering::Relaxed);
-            } else if self.cuts(member) {
+            if fragments::bytes_max(route.is_encrypted) < out.len() - start && self.cuts(member) {
                 more_fragments =
                     fragment_bodies(route, self.speaks(&member.peer, BATCHES_SINCE), &out[start..]);
                 out.truncate(start);
@@ -152,7 +109,7 @@ impl Link {
         let member = turn.view.member(to);
         let ignores_mtu = member.address.ip().is_loopback() && !self.cuts(member);
         let frame_bytes = if ignores_mtu { LOOPBACK_BYTES_MAX } else { JOINED_BYTES_MAX };
-        let route = self.route(member, &message_of(&[]));
+        let route = self.route(member, message_of(&[]).kind_and_bytes().0, &message_of(&[]));
         let room = frame_bytes - route.overhead_bytes();
         if message_of(&[]).wants_answer() {
             member.peer.note_asked(turn.now);
@@ -198,29 +155,41 @@ impl Link {
         }
     }
 
-    fn seal(
+    fn seal(&self, now: Instant, route: Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) {
+        let (Route { member, kind, lane, is_encrypted }, mut bytes) = (route, 0);
+        outbox.send(lane, member.address, |out| {
+            let start = out.len();
+            self.seal_into(member, is_encrypted, (member.peer.next_sequence(), now), out, body);
+            bytes = out.len() - start;
+        });
+        outbox.count_frame(kind, bytes);
+        member.peer.flow.window.on_sent(bytes);
+    }
+
+    /// Appends a frame with this sequence number and time.
+    #[inline]
+    pub(super) fn seal_into(
         &self,
-        now: Instant,
-        Route { member, lane, is_encrypted }: Route<'_>,
-        outbox: &mut Outbox,
+        member: &Member,
+        is_encrypted: bool,
+        (sequence, sent_at): (u64, Instant),
+        out: &mut Vec<u8>,
         body: impl FnOnce(&mut Vec<u8>),
     ) {
         let envelope = Envelope {
             sender: self.me,
             generation: self.generation,
-            sequence: member.peer.next_sequence(),
-            sent_at: now,
+            sequence,
+            sent_at,
             member_status: self.member_status(),
             newest: self.key.newest(),
         };
         let (id, newest) = (member.id, member.peer.newest_frames());
-        outbox.send(lane, member.address, |out| {
-            if is_encrypted {
-                self.key.encrypt((id, newest, member.peer.addressed_generation()), &envelope, out, body);
-            } else {
-                self.key.seal((id, newest), &envelope, out, body);
-            }
-        });
+        if is_encrypted {
+            self.key.encrypt((id, newest, member.peer.addressed_generation()), &envelope, out, body);
+        } else {
+            self.key.seal((id, newest), &envelope, out, body);
+        }
     }
 }
 
@@ -239,7 +208,7 @@ fn lane_of(message: &Message<'_>) -> Lane {
 #[inline(never)]
 fn fragment_bodies(route: Route<'_>, may_pad: bool, whole: &[u8]) -> Vec<Vec<u8>> {
     let mut bodies = Vec::new();
-    fragments::cut(route.member.peer.next_sequence(), whole, route.is_encrypted, |fragment| {
+    fragments::cut(route.member.peer.next_fragmented(), whole, route.is_encrypted, |fragment| {
         let mut body = Vec::with_capacity(JOINED_BYTES_MAX);
         push_answered(&mut body, [].into_iter());
         Message::Fragment(fragment).encode(&mut body);

@@ -1,0 +1,292 @@
+//! The state of the link to one member, and what it admits.
+//!
+//! Invariant: admitted work goes first. A new write needs a shorter queue than one that another member has forwarded, and
+//! the replication of a stored write is never refused for the length of the queue.
+
+use super::payload::SMALL_BYTES_MAX;
+use super::retry::{PROCESSING_TIME, Topics};
+use super::rtt::Rtt;
+use super::stream::Stream;
+use super::window::Window;
+use crate::ids::Generation;
+use crate::peer::stream::Class;
+use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+/// The RTT from which a member counts as remote.
+pub(super) const FAR_FROM: Duration = Duration::from_millis(2);
+/// A constrained link may have this much in flight by UDP, where parity hides packet loss. Further values take the stream.
+const DATAGRAM_ALLOWANCE: u64 = 128 << 10;
+/// The queue, in transmission time, at which new writes and hints wait.
+pub(super) const QUEUE_TIME: Duration = Duration::from_millis(250);
+/// The same for forwarded writes and for replies.
+const ADMITTED_QUEUE_TIME: Duration = Duration::from_secs(1);
+/// The bounds on that queue in bytes. A new write or a hint gets half of the upper one.
+const ADMITTED_QUEUE_BYTES: std::ops::RangeInclusive<usize> = 256 << 10..=6 << 20;
+/// A write that has waited this long starts only on an empty queue. In overload, those with the most time left go first.
+const WAITED_MAX: Duration = Duration::from_secs(1);
+/// A link counts as saturated for this long after it was last full.
+const SATURATED_FOR: Duration = Duration::from_secs(2);
+
+/// A write that asks for room on a link.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// Its value may need more than one packet.
+    pub is_large: bool,
+    /// It has crossed another link already.
+    pub is_forwarded: bool,
+    /// How long its client has waited.
+    pub waited: Duration,
+}
+
+/// What operators see of a link.
+#[derive(Clone, Copy, Debug)]
+pub struct LinkStatus {
+    /// The smoothed RTT.
+    pub rtt: Duration,
+    /// The bytes that wait for the stream.
+    pub queued_bytes: usize,
+    /// The bytes that were sent on the stream and are not acknowledged.
+    pub in_flight_bytes: usize,
+    /// The bytes per second that it has carried while it was busy.
+    pub rate: Option<u64>,
+    /// For how long clients have offered more than that.
+    pub saturated_for: Option<Duration>,
+}
+
+/// The link to one member.
+#[derive(Debug, Default)]
+pub struct Flow {
+    /// Its RTT.
+    pub rtt: Rtt,
+    pub(super) window: Window,
+    /// Whether the stream's queue has messages, so that the request path rarely needs the lock.
+    has_backlog: AtomicBool,
+    /// A reply was late since the last probe.
+    pub(super) had_timeout: AtomicBool,
+    /// The packets resent since the last review.
+    pub(super) resent: AtomicU64,
+    /// When a piece of a large message last arrived from the member after waiting in the network.
+    delayed_at: AtomicU64,
+    /// Only leaf locks of this link are taken while it is held.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) stream: Stream,
+    pub(super) topics: Topics,
+    /// The start of the member that all this belongs to.
+    generation: Generation,
+    /// The member was unreachable at the last review.
+    pub(super) was_silent: bool,
+    /// The frames sent by UDP until then.
+    pub(super) reviewed_frames: u64,
+    /// The beginning and the latest moment of the last saturation.
+    pub(super) saturation: (Instant, Instant),
+    /// When the last part of a delayed message arrived from the member, and when that message was queued there.
+    receiving: (Instant, Instant),
+}
+
+impl State {
+    pub(super) fn note_saturated(&mut self, now: Instant) {
+        self.saturation = (self.saturated_for(now).map_or(now, |_| self.saturation.0), now);
+    }
+
+    fn saturated_for(&self, now: Instant) -> Option<Duration> {
+        let (since, last) = self.saturation;
+        (last != Instant::ZERO && now.since(last) < SATURATED_FOR).then(|| last.since(since))
+    }
+}
+
+impl Flow {
+    /// Runs `change` on the state, after dropping what was meant for an earlier start of the member.
+    pub(super) fn update<T>(
+        &self,
+        generation: impl FnOnce() -> Generation,
+        change: impl FnOnce(&mut State) -> T,
+    ) -> T {
+        let (state, generation) = (&mut *self.state.lock(), generation());
+        let before = std::mem::replace(&mut state.generation, generation);
+        if before != generation {
+            state.topics.reset();
+            state.stream.forgive();
+            if before != 0 {
+                state.stream.close();
+                state.stream.queue.clear();
+                self.window.reset();
+            }
+        }
+        let result = change(state);
+        self.has_backlog.store(0 < state.stream.queue.bytes(), Relaxed);
+        result
+    }
+
+    /// Whether the RTT suggests a WAN path, where packet loss is expected.
+    #[must_use]
+    #[inline]
+    pub fn is_far(&self) -> bool {
+        FAR_FROM <= self.rtt.least()
+    }
+
+    /// Whether bandwidth may be scarce: the member is remote, or the path is congested.
+    #[must_use]
+    #[inline]
+    pub fn is_constrained(&self) -> bool {
+        self.is_far() || self.window.limit().is_some()
+    }
+
+    /// Whether it could refuse a write. It never does on a healthy LAN with small values.
+    #[must_use]
+    #[inline]
+    pub fn is_loaded(&self) -> bool {
+        self.has_backlog.load(Relaxed) || self.window.limit().is_some()
+    }
+
+    /// What a constrained link may still send by UDP, apart from small frames.
+    pub(super) fn datagram_room(&self) -> usize {
+        let allowance =
+            self.window.limit().map_or(DATAGRAM_ALLOWANCE, |limit| DATAGRAM_ALLOWANCE.min(limit / 2));
+        allowance.saturating_sub(self.window.unacknowledged()) as usize
+    }
+
+    /// Whether it can carry an optional copy of a value without delaying other work.
+    #[must_use]
+    pub fn has_spare_room(&self, bytes: usize) -> bool {
+        !self.is_loaded() && (bytes <= SMALL_BYTES_MAX || !self.is_far() || bytes <= self.datagram_room())
+    }
+
+    /// Whether the datagram window has room. Work that is `admitted` already may exceed it by a quarter.
+    #[must_use]
+    pub fn window_admits(&self, is_admitted: bool) -> bool {
+        self.window
+            .limit()
+            .is_none_or(|limit| self.window.unacknowledged() < limit + u64::from(is_admitted) * limit / 4)
+    }
+
+    /// The queue of one class, in bytes, above which admitted work is refused.
+    pub(super) fn admitted_bytes_max(&self, stream: &Stream) -> usize {
+        stream
+            .bytes_in(ADMITTED_QUEUE_TIME, &self.rtt)
+            .clamp(*ADMITTED_QUEUE_BYTES.start(), *ADMITTED_QUEUE_BYTES.end())
+    }
+
+    /// The same for new work.
+    pub(super) fn new_bytes_max(&self, stream: &Stream) -> usize {
+        stream.bytes_in(QUEUE_TIME, &self.rtt).min(ADMITTED_QUEUE_BYTES.end() / 2)
+    }
+
+    /// Whether a write may start. `has_memory` is false while the queues of all links together are nearly full.
+    pub(super) fn admits(&self, now: Instant, demand: Demand, has_memory: bool) -> bool {
+        let state = &mut *self.state.lock();
+        let admits = if demand.is_large && !state.stream.is_broken() {
+            let bytes_max = match demand.is_forwarded {
+                _ if !has_memory => 0,
+                true => self.admitted_bytes_max(&state.stream),
+                false => {
+                    let left = WAITED_MAX.saturating_sub(demand.waited);
+                    self.new_bytes_max(&state.stream) / WAITED_MAX.as_millis() as usize
+                        * left.as_millis() as usize
+                }
+            };
+            state.stream.queue.bytes_of(Class::Write) <= bytes_max
+        } else {
+            self.window_admits(demand.is_forwarded)
+        };
+        if !admits {
+            state.note_saturated(now);
+        }
+        admits
+    }
+
+    /// The time after which a message with a value of this length, or its reply, is probably lost. It includes the queue.
+    #[must_use]
+    #[inline]
+    pub fn timeout(&self, bytes: usize) -> Duration {
+        if bytes <= SMALL_BYTES_MAX {
+            self.rtt.timeout()
+        } else {
+            self.rtt.timeout() + self.transfer_time(bytes)
+        }
+    }
+
+    /// How long the stream needs for its queue and so many more bytes.
+    #[must_use]
+    pub fn transfer_time(&self, bytes: usize) -> Duration {
+        let stream = &self.state.lock().stream;
+        stream.time_for(stream.queue.bytes() + bytes, &self.rtt)
+    }
+
+    /// Records that a reply is late, so that the RTT is measured again.
+    pub fn note_timeout(&self) {
+        self.had_timeout.store(true, Relaxed);
+    }
+
+    /// Records a part of a message that the member queued at this local time, and that is incomplete or has waited.
+    pub fn note_receiving(&self, now: Instant, queued_at: Instant) {
+        self.state.lock().receiving = (now, queued_at);
+    }
+
+    /// Records a piece of a large message that has taken so much longer than the member's fastest frames.
+    #[inline]
+    pub fn note_piece(&self, now: Instant, late_by: Duration) {
+        if PROCESSING_TIME <= late_by {
+            self.delayed_at.store(now.as_nanos(), Relaxed);
+        }
+    }
+
+    /// When the member's own traffic was last seen to delay its frames.
+    #[must_use]
+    pub fn delayed_at(&self) -> Instant {
+        Instant::from_nanos(self.delayed_at.load(Relaxed))
+    }
+
+    /// Whether bandwidth is scarce and in use, so that it may be why clients wait for buffers. If so, it counts as saturated.
+    pub fn explains_backlog(&self, now: Instant) -> bool {
+        self.is_constrained() && {
+            let state = &mut *self.state.lock();
+            let is_busy = state.stream.is_busy() && !state.was_silent;
+            if is_busy {
+                state.note_saturated(now);
+            }
+            is_busy || state.saturated_for(now).is_some()
+        }
+    }
+
+    /// Whether the member is streaming replies that are not newer than the one to a request of this time.
+    #[must_use]
+    pub fn may_be_replying(&self, now: Instant, asked_at: Instant) -> bool {
+        let ((received_at, queued_at), slack) =
+            (self.state.lock().receiving, 2 * self.rtt.timeout() + PROCESSING_TIME);
+        received_at != Instant::ZERO && now.since(received_at) < slack && queued_at <= asked_at + slack
+    }
+
+    /// Whether clients offer more than it carries.
+    #[must_use]
+    pub fn is_saturated(&self, now: Instant) -> bool {
+        self.state.lock().saturated_for(now).is_some()
+    }
+
+    /// How many partition transfers keep it busy. Each has one request in flight. Beside clients that need the whole link, one
+    /// is their minimum share.
+    #[must_use]
+    pub fn transfers_max(&self, now: Instant) -> usize {
+        const RTT_PER_TRANSFER_MS: usize = 8;
+        let wanted = 1 + self.rtt.least().as_millis() as usize / RTT_PER_TRANSFER_MS;
+        if self.is_saturated(now) { 1 } else { wanted.min(super::TRANSFERS_MAX) }
+    }
+
+    /// Its measurements.
+    #[must_use]
+    pub fn status(&self, now: Instant) -> LinkStatus {
+        let state = self.state.lock();
+        LinkStatus {
+            rtt: self.rtt.smoothed(),
+            queued_bytes: state.stream.queue.bytes(),
+            in_flight_bytes: state.stream.in_flight_bytes,
+            rate: state.stream.measured_rate(&self.rtt).max(self.window.rate()),
+            saturated_for: state.saturated_for(now),
+        }
+    }
+}

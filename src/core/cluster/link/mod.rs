@@ -1,0 +1,161 @@
+//! The links to the other members, through which every mechanism sends. See docs/internals/flow-control.md.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `rtt` | Estimates the timeout |
+//! | [`retry`] | Decides when to send again, and how much |
+//! | `window`, `datagrams` | Send by UDP |
+//! | `payload`, `queue`, `stream`, `streaming`, `inbox` | Send and receive by TCP |
+//! | `flow`, `pacing` | Hold one link's state, and admit work to it |
+//!
+//! Invariant: what a node resends is bounded by its budgets, and what it queues by the rate of each link. So delay causes no
+//! load that would sustain it.
+
+mod datagrams;
+mod flow;
+mod inbox;
+mod pacing;
+mod payload;
+mod queue;
+pub mod retry;
+mod rtt;
+mod stream;
+mod streaming;
+#[cfg(test)]
+mod tests;
+mod window;
+
+pub use flow::{Demand, Flow, LinkStatus};
+pub use inbox::{INBOX_BYTES_MAX, Inbox};
+pub use pacing::HintRoom;
+pub use payload::{Payload, PayloadId, SMALL_BYTES_MAX, streamed_message};
+pub use streaming::{StreamEvent, StreamStep};
+
+use super::Peer;
+use crate::config::{Config, CutFrames};
+use crate::ids::{Generation, MemberId};
+use crate::inject::Bugs;
+use crate::peer::{DATAGRAM_FRAME_BYTES_MAX, FrameKey, MemberStatus};
+use crate::time::Duration;
+use flow::FAR_FROM;
+use retry::Budget;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The interval of [`Link::review`].
+pub const REVIEW_EVERY: Duration = Duration::from_millis(50);
+/// A longer value needs TCP. The rest of a datagram is for the envelope, the message and piggybacked acknowledgements.
+pub const DATAGRAM_VALUE_BYTES_MAX: usize = DATAGRAM_FRAME_BYTES_MAX - 800;
+/// The limit on the queues of all streams together. One may take half of it.
+pub const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// The most partition transfers from one member at a time.
+pub const TRANSFERS_MAX: usize = 16;
+/// The processing time of a hint. Its acknowledgement waits for a tick of the receiver.
+pub const HINT_TIME: Duration = Duration::from_millis(250);
+/// The control requests and extra probes that a node may send per second, and at once.
+const CONTROL_BUDGET: (u64, u64) = (100, 256);
+/// The same for the packets that it resends. Other traffic earns more.
+const RESEND_BUDGET: (u64, u64) = (1_000, 1_024);
+
+/// This process as a sender of peer frames. The state of each member's link is its [`Flow`].
+#[derive(Clone, Debug)]
+pub struct Link {
+    me: MemberId,
+    generation: Generation,
+    key: FrameKey,
+    cut_frames: CutFrames,
+    /// A packed [`MemberStatus`].
+    member_status: Arc<AtomicU64>,
+    common: Arc<Common>,
+}
+
+/// What all links of a node share.
+#[derive(Debug)]
+struct Common {
+    stale_after: Duration,
+    /// Without the local queueing delay.
+    suspect_after: Duration,
+    /// How long a member takes to acknowledge a hint, which it fsyncs first.
+    hint_stored_within: Duration,
+    control: Budget,
+    resends: Budget,
+    queued_bytes: Arc<AtomicUsize>,
+    bugs: OnceLock<Bugs>,
+}
+
+impl Link {
+    /// The links of one process.
+    #[must_use]
+    pub fn new(
+        me: MemberId,
+        generation: Generation,
+        key: FrameKey,
+        config: &Config,
+        suspect_after: Duration,
+    ) -> Self {
+        let common = Arc::new(Common {
+            stale_after: Duration::from_millis(config.stale_after_ms),
+            suspect_after,
+            hint_stored_within: HINT_TIME
+                + Duration::from_millis(config.data.as_ref().map_or(0, |_| config.flush_ms)),
+            control: Budget::new(CONTROL_BUDGET.0, CONTROL_BUDGET.1),
+            resends: Budget::new(RESEND_BUDGET.0, RESEND_BUDGET.1),
+            queued_bytes: Arc::default(),
+            bugs: OnceLock::new(),
+        });
+        Self { me, generation, key, cut_frames: config.cut_frames, member_status: Arc::default(), common }
+    }
+
+    /// The key that authenticates frames.
+    #[must_use]
+    pub fn key(&self) -> &FrameKey {
+        &self.key
+    }
+
+    /// The start of this process.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// Whether the traffic to a member is encrypted.
+    #[must_use]
+    #[inline]
+    pub fn encrypts_for(&self, peer: &Peer) -> bool {
+        self.key.encrypts_for(peer.newest_frames())
+    }
+
+    /// Sets the status that every frame advertises.
+    pub fn say(&self, member_status: MemberStatus) {
+        self.member_status.store(member_status.pack(), Ordering::Release);
+    }
+
+    /// Sets the advertised low-memory flag.
+    pub fn advertise_low_memory(&self, short: bool) {
+        if self.member_status().short != short {
+            self.member_status
+                .fetch_xor(MemberStatus { short: true, ..MemberStatus::default() }.pack(), Ordering::AcqRel);
+        }
+    }
+
+    /// Whether both this node and a member understand frames of this version.
+    #[must_use]
+    pub fn speaks(&self, peer: &Peer, version: u8) -> bool {
+        version <= self.key.newest().min(peer.newest_frames())
+    }
+
+    /// The advertised status.
+    #[must_use]
+    pub fn member_status(&self) -> MemberStatus {
+        MemberStatus::unpack(self.member_status.load(Ordering::Acquire))
+    }
+
+    /// See [`mod@crate::inject`].
+    pub fn inject(&self, bugs: Bugs) {
+        self.common.bugs.get_or_init(|| bugs);
+    }
+
+    pub(crate) fn injected(&self) -> Bugs {
+        self.common.bugs.get().copied().unwrap_or_default()
+    }
+}

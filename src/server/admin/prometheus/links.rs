@@ -1,0 +1,53 @@
+//! The metrics of the traffic between members.
+
+use super::Page;
+use crate::cluster::link::LinkStatus;
+use crate::metrics::Metrics;
+use crate::metrics::traffic::FrameKind;
+use crate::node::Node;
+
+impl Page<'_> {
+    pub(super) fn traffic(&mut self, metrics: &Metrics) {
+        let sent = FrameKind::ALL.map(|(kind, label)| (format!("{{kind=\"{label}\"}}"), metrics.sent(kind)));
+        let help = "Frames sent to other members, by kind.";
+        self.family(
+            "frames_sent_total",
+            "counter",
+            help,
+            sent.iter().map(|(labels, it)| (labels, it.frames)),
+        );
+        let help = "Bytes of the frames sent to other members, by kind.";
+        self.family(
+            "frames_sent_bytes_total",
+            "counter",
+            help,
+            sent.iter().map(|(labels, it)| (labels, it.bytes)),
+        );
+    }
+
+    pub(super) fn links(&mut self, node: &Node) {
+        let links = node.links();
+        let mut gauge = |name: &str, help: &str, value: fn(&LinkStatus) -> f64| {
+            let samples =
+                links.iter().map(|(member, link)| (format!("{{member=\"{member}\"}}"), value(link)));
+            self.family(name, "gauge", help, samples);
+        };
+        gauge("link_rtt_seconds", "Smoothed RTT, with the queues of the network, by member.", |it| {
+            it.rtt.as_secs_f64()
+        });
+        gauge("link_queued_bytes", "Bytes that wait for the TCP stream, by member.", |it| {
+            it.queued_bytes as f64
+        });
+        gauge(
+            "link_in_flight_bytes",
+            "Bytes on the TCP stream that are not acknowledged, by member.",
+            |it| it.in_flight_bytes as f64,
+        );
+        gauge("link_saturated", "1 while clients offer more than the link carries, by member.", |it| {
+            u8::from(it.saturated_for.is_some()).into()
+        });
+        let age = node.oldest_unconfirmed_write().map_or(0.0, |(age, _)| age.as_secs_f64());
+        let help = "How long the oldest write of this node has been waiting for another member.";
+        self.family("unconfirmed_write_seconds", "gauge", help, [("", age)]);
+    }
+}

@@ -1,0 +1,65 @@
+//! Flow control: each of its rules changes a scenario, and the swarm finds a cluster without it.
+
+use super::Bugs;
+use super::profile::FaultProfile;
+use super::swarm::overload::RETURNS_TO_IDLE;
+use super::swarm::{self, Options};
+use super::tests::{check, check_changes, options};
+use crate::config::Consistency;
+
+fn never_idles(options: &Options) -> bool {
+    swarm::run(options).findings.violations.iter().any(|violation| violation.claim == RETURNS_TO_IDLE)
+}
+
+#[test]
+fn scarce_bandwidth_and_cpu_leave_no_lasting_traffic() {
+    check(FaultProfile::Congested, 16);
+    check(FaultProfile::Crowded, 8);
+}
+
+#[test]
+fn blind_resends_are_found_in_both_modes() {
+    let bugs = Bugs { links_resend_blindly: true, ..Bugs::default() };
+    for consistency in [Consistency::Available, Consistency::Strict] {
+        let options = |seed| Options { bugs, consistency, ..options(seed, Some(FaultProfile::Congested)) };
+        assert!((0..20).any(|seed| never_idles(&options(seed))), "{consistency:?}");
+    }
+}
+
+#[test]
+#[ignore = "it runs up to 200 seeds of all profiles"]
+fn random_seeds_find_blind_resends_long_run() {
+    let (bugs, draw) = (Bugs { links_resend_blindly: true, ..Bugs::default() }, super::features::Draw::All);
+    let seed = (0..200).find(|seed| never_idles(&Options { bugs, draw, ..options(*seed, None) }));
+    println!("found by seed {}", seed.expect("one of 200 seeds"));
+}
+
+#[test]
+fn each_broken_rule_changes_its_scenario() {
+    let none = Bugs::default();
+    for (bugs, scenario) in [
+        (Bugs { links_resend_blindly: true, ..none }, include_str!("scenarios/flow_client_retry.txt")),
+        (Bugs { links_resend_blindly: true, ..none }, include_str!("scenarios/flow_hints.txt")),
+        (
+            Bugs { queued_messages_never_expire: true, ..none },
+            include_str!("scenarios/flow_expired_request.txt"),
+        ),
+        (
+            Bugs { queued_messages_are_not_renewed: true, ..none },
+            include_str!("scenarios/flow_slow_transfer.txt"),
+        ),
+        (Bugs { full_windows_admit_writes: true, ..none }, include_str!("scenarios/flow_overload.txt")),
+        (
+            Bugs { control_requests_have_no_budget: true, ..none },
+            include_str!("scenarios/flow_crowded_pause.txt"),
+        ),
+        (Bugs { distance_counts_as_lateness: true, ..none }, include_str!("scenarios/flow_longer_route.txt")),
+        (Bugs { bottlenecks_are_not_accused: true, ..none }, include_str!("scenarios/flow_bottleneck.txt")),
+        (
+            Bugs { forwarded_writes_are_refused: true, ..none },
+            include_str!("scenarios/flow_forwarded_not_refused.txt"),
+        ),
+    ] {
+        check_changes(bugs, scenario);
+    }
+}

@@ -1,0 +1,40 @@
+//! A CPU that all nodes share, as on a grader's machine. Without it, each thread has a core of its own.
+//!
+//! A thread takes one step, and then queues behind all others that have work. So the more the nodes send each other, the later
+//! each of them answers.
+
+use super::World;
+use crate::time::{Duration, Instant};
+
+/// So many bytes cost as much as a datagram.
+const BYTES_PER_DATAGRAM: u64 = 8 << 10;
+/// So does a tick that looks at so many members.
+const MEMBERS_PER_DATAGRAM: u64 = 16;
+
+/// The shared cores.
+#[derive(Clone, Debug)]
+pub struct Cpu {
+    free_at: Vec<Instant>,
+    /// What sending or receiving one costs.
+    per_datagram: Duration,
+}
+
+impl World {
+    /// From now on all nodes run on so many cores.
+    pub fn share_cpu(&mut self, cores: usize, per_datagram: Duration) {
+        self.write_down(format!("cpu {cores} {}us", per_datagram.as_micros()));
+        self.cpu = Some(Cpu { free_at: vec![self.now; cores], per_datagram });
+    }
+
+    /// Charges a step that has `received` so many bytes, or else was a tick, and what is in its outbox. Returns when it ends.
+    pub(super) fn use_cpu(&mut self, node: usize, received: Option<u64>) -> Option<Instant> {
+        let (cpu, outbox) = (self.cpu.as_mut()?, &self.hosts[node].process.as_ref()?.outbox);
+        let tick = BYTES_PER_DATAGRAM * self.hosts.len() as u64 / MEMBERS_PER_DATAGRAM;
+        let sent = outbox.sends().iter().map(|send| BYTES_PER_DATAGRAM + send.bytes() as u64);
+        let work = received.map_or(tick, |bytes| BYTES_PER_DATAGRAM + bytes) + sent.sum::<u64>();
+        let core = cpu.free_at.iter_mut().min()?;
+        *core = self.now.max(*core)
+            + Duration::from_nanos(cpu.per_datagram.as_nanos() as u64 * work / BYTES_PER_DATAGRAM);
+        Some(*core)
+    }
+}
