@@ -109,7 +109,10 @@ fn the_command_renders_a_raw_profile_with_the_same_build_only() {
     let node = Node::start();
     node.under_load(|| node.run(node.command("--node NODE --seconds 2 --hz 999 --system --format raw")));
     let (svg, _) = node.run(node.command("--input flamegraph.raw"));
-    assert!(svg.contains("<svg") && svg.contains(LISTENER), "{svg}");
+    assert!(
+        svg.contains("<svg") && svg.contains(">Listener::run (") && !svg.contains("catch_unwind"),
+        "{svg}"
+    );
     for (flags, expected) in [
         ("--input flamegraph.raw --binary /bin/sh", "/bin/sh is not the profiled build"),
         ("--input flamegraph.svg", "not a raw profile"),
@@ -171,4 +174,26 @@ fn the_hot_path_opens_no_socket_and_neither_formats_nor_allocates() {
 fn a_fault_planted_on_the_hot_path_is_found() {
     let _alone = exclusive::lock();
     fixture::pass_testclient("flame check --seconds 4 --planted", FLAME_PORTS);
+}
+
+#[test]
+fn the_profiles_of_several_nodes_are_merged() {
+    let _alone = exclusive::lock();
+    let (idle, busy) = (Node::start(), Node::start());
+    let list = |text: String| fs::write(idle.directory.path().join("admins.txt"), text).expect("written");
+    let command = || idle.command("--nodes admins.txt --seconds 2 --hz 999 --format folded");
+    list(format!("# both\r\n{0}\r\n\r\n{1}\r\n{0}", idle.admin, busy.admin));
+    let (stacks, stderr) = busy.under_load(|| idle.run(command()));
+    assert!(stacks.contains("recvmmsg") || stacks.contains("run_batch"), "{stacks}");
+    assert!(stderr.contains("2 nodes, ") && stderr.contains("wakeups"), "{stderr}");
+    let stopped = busy.admin.clone();
+    drop(busy);
+    assert!(refusal_of(&mut command()).contains(&stopped));
+    let too_many = (1..=513).map(|port| format!("127.0.0.1:{port}\n")).collect();
+    for (text, expected) in
+        [(String::new(), "list 1 to 512"), (too_many, "list 1 to 512"), ("\nnode".into(), "line 2")]
+    {
+        list(text);
+        assert!(refusal_of(&mut command()).contains(expected), "{expected}");
+    }
 }

@@ -42,6 +42,10 @@ pub(crate) enum Failure {
     Render(#[from] RenderError),
     #[error("--binary: {0} is not a readable ELF file with a build ID")]
     NoBuildId(PathBuf),
+    #[error("--nodes: {reason}")]
+    NodeList { reason: String },
+    #[error("{0}; only profiles of one build can be merged, so select its nodes and pass it as --binary")]
+    MixedBuilds(String),
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]

@@ -1,20 +1,25 @@
-//! `violet profile`: takes a CPU profile of a node, and resolves its symbols here if the same build is at hand.
+//! `violet profile`: takes a CPU profile of a node or a cluster, and resolves its symbols here if the same build is at hand.
 
 use super::failure::Failure;
 use super::home;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 use violet::admin::access;
 use violet::admin::profile::{
-    self, CHILD_FLAG, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, TlsFiles,
+    self, CHILD_FLAG, Costs, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, TlsFiles,
 };
 use violet_cli_support::text;
 
+/// Each node takes a thread and a connection.
+const NODES_MAX: usize = 512;
+const LIST_BYTES_MAX: usize = 1 << 20;
 /// The flags that need a running node.
-const NODE_FLAGS: [&str; 6] = ["node", "seconds", "hz", "system", "admin-token-file", "tls-ca-file"];
+const NODE_FLAGS: [&str; 7] = ["node", "nodes", "seconds", "hz", "system", "admin-token-file", "tls-ca-file"];
 
 pub fn command() -> Command {
     let flag = |name: &'static str, unit: &'static str, help: &str| {
@@ -23,15 +28,18 @@ pub fn command() -> Command {
     let file = |name, help| flag(name, "file", help).value_parser(home::path());
     let seconds = format!("How long to sample, {} to {}.", SECONDS.start(), SECONDS.end());
     let hz = format!("Samples per second of CPU time, {} to {}.", HZ.start(), HZ.end());
-    Command::new("profile").about("Fetch a CPU flame graph (SVG) from a running node").args([
-        flag("node", "address", "Admin address of the node (its setting 'admin').")
-            .required_unless_present("input")
+    Command::new("profile").about("Fetch a CPU flame graph (SVG) from a running node or cluster").args([
+        flag("node", "address", "Admin address of the node (its setting 'admin'). The profiles of several, separated by commas, are merged.")
+            .required_unless_present_any(["input", "nodes"])
+            .value_delimiter(',')
+            .action(ArgAction::Append)
             .value_parser(value_parser!(SocketAddr)),
+        file("nodes", "File with one admin address per line, such as the admins.txt of 'violet cluster --admin-port'."),
         flag("seconds", "s", &seconds).default_value("10").value_parser(value_parser!(u64).range(SECONDS)),
         flag("hz", "rate", &hz).default_value("99").value_parser(value_parser!(u64).range(HZ)),
         Arg::new("system")
             .long("system")
-            .help("Include time in shared libraries, and so in system calls. A static binary always includes libc.")
+            .help("Has no effect: time in system calls and shared libraries is always included.")
             .action(ArgAction::SetTrue),
         flag("format", "format", "A flame graph, folded stacks, or addresses for a later --input.")
             .default_value("svg")
@@ -58,6 +66,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let path = |name| matches.get_one::<PathBuf>(name).map(PathBuf::as_path);
     let format = matches.get_one::<String>("format").and_then(|name| Format::named(name));
     let format = format.expect("clap allows only the names of formats");
+    let mut costs = None;
     let profile = match (path("input"), matches.get_one::<u64>(CHILD_FLAG)) {
         (Some(input), Some(debug_bytes)) => {
             let (answer, mut stdout) =
@@ -66,7 +75,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             return Ok(ExitCode::SUCCESS);
         }
         (Some(input), None) => render(&read(input)?, format, path("binary"))?,
-        (None, _) => take(&endpoint(matches)?, &query(matches, format), path("binary"))?,
+        (None, _) => {
+            let endpoints = addresses(matches)?.into_iter().map(|admin| endpoint(matches, admin));
+            take(
+                &endpoints.collect::<Result<Vec<_>, _>>()?,
+                &query(matches, format),
+                path("binary"),
+                &mut costs,
+            )?
+        }
     };
     let output =
         path("output").map_or_else(|| Path::new("flamegraph").with_extension(format.name()), Path::to_owned);
@@ -74,20 +91,39 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if let Some(warning) = profile.warning {
         eprintln!("violet: warning: {warning}");
     }
+    costs.iter().for_each(|costs| eprint!("{}", costs.table()));
     println!("{}", output.display());
     Ok(ExitCode::SUCCESS)
 }
 
 fn query(matches: &ArgMatches, format: Format) -> Query {
     let number = |name| *matches.get_one::<u64>(name).expect("the flag has a default");
-    let with_system = matches.get_flag("system");
-    Query { seconds: number("seconds"), hz: number("hz"), format, with_system, build: None }
+    Query { seconds: number("seconds"), hz: number("hz"), format, with_system: true, build: None }
 }
 
-fn endpoint(matches: &ArgMatches) -> Result<Endpoint, Failure> {
+fn addresses(matches: &ArgMatches) -> Result<BTreeSet<SocketAddr>, Failure> {
+    let mut all: BTreeSet<SocketAddr> = matches.get_many("node").into_iter().flatten().copied().collect();
+    let Some(path) = matches.get_one::<PathBuf>("nodes") else { return Ok(all) };
+    let list = text::read(path, LIST_BYTES_MAX).map_err(|reason| Failure::NodeList { reason })?;
+    let invalid = |why: String| Failure::NodeList { reason: format!("{}: {why}", path.display()) };
+    for (number, line) in (1..).zip(list.lines()) {
+        let line = line.split('#').next().unwrap_or_default().trim();
+        if !line.is_empty() {
+            all.insert(
+                line.parse().map_err(|_| invalid(format!("line {number} is not an IP address and port")))?,
+            );
+        }
+    }
+    (1..=NODES_MAX)
+        .contains(&all.len())
+        .then_some(all)
+        .ok_or_else(|| invalid(format!("list 1 to {NODES_MAX} addresses")))
+}
+
+fn endpoint(matches: &ArgMatches, admin: SocketAddr) -> Result<Endpoint, Failure> {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
     let token = path("admin-token-file").map(|file| access::word("admin-token-file", &file)).transpose()?;
-    let endpoint = Endpoint::new(*matches.get_one("node").expect("it is required without --input"), token);
+    let endpoint = Endpoint::new(admin, token);
     let Some(cas) = path("tls-ca-file") else { return Ok(endpoint) };
     let identity = path("tls-cert-file").zip(path("tls-key-file"));
     Ok(endpoint.with_tls(&TlsFiles {
@@ -97,21 +133,69 @@ fn endpoint(matches: &ArgMatches) -> Result<Endpoint, Failure> {
     })?)
 }
 
-/// Asks for addresses first. A node of another build or an earlier release refuses that at once, and is then asked to
+/// Asks for addresses first. A node of another build or an earlier release refuses that at once. A single one is then asked to
 /// resolve the symbols itself.
-fn take(endpoint: &Endpoint, query: &Query, binary: Option<&Path>) -> Result<Profile, Failure> {
+fn take(
+    endpoints: &[Endpoint],
+    query: &Query,
+    binary: Option<&Path>,
+    costs: &mut Option<Costs>,
+) -> Result<Profile, Failure> {
     let build = match binary {
         Some(binary) => Some(profile::build_id(binary).ok_or_else(|| Failure::NoBuildId(binary.into()))?),
         None => profile::build_id(&profile::own_program()),
     };
-    if query.format == Format::Raw || build.is_none() {
-        return Ok(endpoint.fetch(query)?);
+    let (is_alone, build) = (endpoints.len() == 1, build.filter(|_| query.format != Format::Raw));
+    if is_alone && build.is_none() {
+        return Ok(sample(endpoints, query, costs)?.remove(0));
     }
-    match endpoint.fetch(&Query { format: Format::Raw, build, ..query.clone() }) {
-        Ok(raw) => render(&Raw::parse(&String::from_utf8_lossy(&raw.body))?, query.format, binary),
-        Err(FetchError::BadQuery { .. }) if binary.is_none() => Ok(endpoint.fetch(query)?),
-        Err(error) => Err(error.into()),
+    let profiles = match sample(endpoints, &Query { format: Format::Raw, build, ..query.clone() }, costs) {
+        Err(FetchError::BadQuery { .. }) if is_alone && binary.is_none() => {
+            return Ok(sample(endpoints, query, costs)?.remove(0));
+        }
+        Err(error @ FetchError::BadQuery { .. }) if !is_alone => {
+            return Err(Failure::MixedBuilds(error.to_string()));
+        }
+        profiles => profiles?,
+    };
+    let mut raws = profiles.iter().map(|raw| Raw::parse(&String::from_utf8_lossy(&raw.body)));
+    let mut merged = raws.next().expect("there is a node")?;
+    for raw in raws {
+        let raw = raw?;
+        if raw.build_id() != merged.build_id() {
+            return Err(Failure::MixedBuilds("the nodes run different builds".into()));
+        }
+        merged.merge(&raw);
     }
+    render(&merged, query.format, binary)
+}
+
+/// Profiles all nodes at once, between two readings of their counters. The first reading finds an unreachable node early.
+fn sample(
+    endpoints: &[Endpoint],
+    query: &Query,
+    costs: &mut Option<Costs>,
+) -> Result<Vec<Profile>, FetchError> {
+    let read_all = || {
+        endpoints.iter().map(|it| Ok((it.metrics()?, Instant::now()))).collect::<Result<Vec<_>, FetchError>>()
+    };
+    // A proxy may pass only `/profile`.
+    let before = match read_all() {
+        Err(FetchError::Refused { .. }) => Vec::new(),
+        before => before?,
+    };
+    let profiles = std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            endpoints.iter().map(|endpoint| scope.spawn(|| endpoint.fetch(query))).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a fetch does not panic"))
+            .collect::<Result<_, _>>()
+    })?;
+    for ((before, began), (after, ended)) in before.iter().zip(read_all().unwrap_or_default()) {
+        costs.get_or_insert_default().add(before, &after, ended - *began);
+    }
+    Ok(profiles)
 }
 
 fn read(input: &Path) -> Result<Raw, Failure> {

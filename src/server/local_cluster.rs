@@ -11,7 +11,7 @@
 //! On another address than loopback other machines reach it. Where they know that by another name, `clients.txt` has the
 //! list for them.
 //!
-//! Files, all in one directory: `servers.txt`, `cluster.key`, `pids.txt`, and `node-I.log` per node. With data that is
+//! Files, all in one directory: `servers.txt`, `cluster.key`, `pids.txt`, `admins.txt`, and `node-I.log` per node. With data that is
 //! to stay there is `data/` beside them: a directory `node-I` per node, and the key that the cluster keeps.
 //! `cluster.lock` is empty; it is locked as long as a cluster uses the directory, so that a second one
 //! cannot write over the files of the first.
@@ -37,8 +37,11 @@ use violet_client::{Client, Format, RetryPolicy};
 
 /// Most nodes of a local cluster.
 pub const NODES_MAX: usize = 256;
-/// How long the nodes may take to find each other.
-const JOIN_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long so many nodes may take to find each other.
+fn join_time_max(nodes: usize) -> Duration {
+    Duration::from_secs(30.max(nodes as u64))
+}
+
 /// How long a node may take to answer one question, and so the pace of asking.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a command may take to end after SIGTERM, and a node that keeps no data.
@@ -84,6 +87,7 @@ pub struct Plan {
 pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     let config = node_config(plan)?;
     let addresses = addresses(plan)?;
+    let plan = &with_share_of_cores(plan, &config, super::cores());
     check_ports(&addresses)?;
     let ports = addresses[0].port()..=addresses[plan.nodes - 1].port();
     violet_cli_support::ports::notice(&ports).iter().for_each(|notice| eprintln!("violet: {notice}"));
@@ -153,6 +157,17 @@ fn node_config(plan: &Plan) -> Result<Config, ClusterError> {
         return Err(StrictConflict::TooFewNodes(config.backups).into());
     }
     Ok(config)
+}
+
+/// Each node would otherwise start a worker for every core of the machine.
+fn with_share_of_cores(plan: &Plan, config: &Config, cores: usize) -> Plan {
+    let mut plan = plan.clone();
+    if config.workers == 0 {
+        let workers = crate::node::memory::default_workers(config, cores / plan.nodes);
+        plan.settings.retain(|(name, _)| name != "workers");
+        plan.settings.push(("workers".into(), workers.to_string()));
+    }
+    plan
 }
 
 /// The layout that the nodes understand. Asking in the other one would not do: a raw node would run whatever command the
@@ -235,6 +250,16 @@ impl Files {
             write_file(clients, lines.join("\n").as_bytes())?;
         }
         write_file(&files.key, &files.cluster_key()?)?;
+        let admins = files.directory.join("admins.txt");
+        if let Some(port) = plan.admin_port {
+            let line = |index| {
+                nth_address(Ipv4Addr::LOCALHOST.into(), port, index).map(|address| format!("{address}\n"))
+            };
+            write_file(&admins, (0..plan.nodes).map(line).collect::<Result<String, _>>()?.as_bytes())?;
+        } else {
+            // An earlier cluster may have left one.
+            let _ = fs::remove_file(admins);
+        }
         Ok(files)
     }
 
@@ -388,13 +413,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Waits until every node counts all members and has compared what it holds with the others.
+    /// Waits until all nodes in a row count all members, have compared what they hold and know their links.
     fn wait_for_members(
         &mut self,
         mut client: Client,
         interrupted: &AtomicBool,
     ) -> Result<Joined, ClusterError> {
-        let deadline = Instant::now() + JOIN_TIME_MAX;
+        let deadline = Instant::now() + join_time_max(self.nodes.len());
         let mut waiting: VecDeque<usize> = (0..self.nodes.len()).collect();
         while let Some(index) = waiting.front().copied() {
             if interrupted.load(Ordering::Acquire) {
@@ -407,15 +432,20 @@ impl Cluster {
                 }
             }
             let counted = count_of(&mut client, self.nodes[index].address);
-            if counted.is_some_and(|count| count.members == self.nodes.len() && count.settled) {
+            let is_ready = |count: Count| count.members == self.nodes.len() && count.settled;
+            if counted.is_some_and(is_ready) {
                 waiting.pop_front();
                 continue;
             }
             if deadline <= Instant::now() {
+                waiting.retain(|other| {
+                    *other == index
+                        || !count_of(&mut client, self.nodes[*other].address).is_some_and(is_ready)
+                });
                 return Err(self.late(&waiting, counted));
             }
-            // A node that has answered with too few members is asked again after the others.
-            waiting.rotate_left(1);
+            // Its work may yet make the others fall behind, so they are asked again after it.
+            waiting = (index..self.nodes.len()).chain(0..index).collect();
             if counted.is_some() {
                 std::thread::sleep(WATCH_INTERVAL);
             }
@@ -565,6 +595,35 @@ fn count_of(client: &mut Client, node: SocketAddr) -> Option<Count> {
     let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
     // Lost partitions wait for `violet-client recover`, which may be the command to run.
     let needs_operator = stats["strict"]["lost_partitions"].as_u64().is_some_and(|lost| 0 < lost);
-    let settled = needs_operator || (stats["catching_up"] == false && stats["repair"]["unsettled"] == 0);
+    let settled = needs_operator
+        || (stats["catching_up"] == false
+            && stats["repair"]["unsettled"] == 0
+            && stats["unmeasured_links"].as_u64().unwrap_or(0) == 0);
     Some(Count { members, settled })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cores_are_divided_unless_workers_are_set() {
+        let settings = |nodes, workers| {
+            let plan = Plan {
+                program: PathBuf::new(),
+                nodes,
+                host: Ipv4Addr::LOCALHOST.into(),
+                public: None,
+                port: 1,
+                directory: PathBuf::new(),
+                admin_port: None,
+                settings: Vec::new(),
+                keeps_data: false,
+                command: Vec::new(),
+            };
+            let shared = with_share_of_cores(&plan, &Config { workers, ..Config::default() }, 8);
+            shared.settings.iter().map(|(name, value)| format!("{name}={value}")).collect::<String>()
+        };
+        assert_eq!([settings(2, 0), settings(15, 0), settings(2, 5)], ["workers=3", "workers=1", ""]);
+    }
 }

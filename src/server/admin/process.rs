@@ -2,6 +2,7 @@
 
 use rustix::process::{Resource, getrlimit};
 use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The unit of the times in `/proc`, which Linux fixes for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -19,6 +20,12 @@ pub(super) fn text() -> String {
     let limit = open.and(getrlimit(Resource::Nofile).current).map(|limit| limit as f64);
     [
         ("cpu_seconds_total", "counter", "User and system CPU time.", cpu),
+        (
+            "wakeups_total",
+            "counter",
+            "Times that a thread has slept and woken (voluntary context switches).",
+            wakeups(),
+        ),
         ("resident_memory_bytes", "gauge", "Resident set size.", bytes("VmRSS:")),
         ("virtual_memory_bytes", "gauge", "Size of the address space.", bytes("VmSize:")),
         ("open_fds", "gauge", "Open file descriptors.", open),
@@ -34,6 +41,16 @@ pub(super) fn text() -> String {
         ))
     })
     .collect()
+}
+
+/// `/proc` loses the count of a thread that ends, but a counter must not fall.
+fn wakeups() -> Option<f64> {
+    static HIGHEST: AtomicU64 = AtomicU64::new(0);
+    let statuses = fs::read_dir("/proc/self/task")
+        .ok()?
+        .filter_map(|task| fs::read_to_string(task.ok()?.path().join("status")).ok());
+    let sum = statuses.filter_map(|status| named(&status, "voluntary_ctxt_switches:")).sum::<f64>() as u64;
+    Some(HIGHEST.fetch_max(sum, Ordering::Relaxed).max(sum) as f64)
 }
 
 /// A field by its number in proc_pid_stat(5). The second is the program's name, which may contain anything.

@@ -1,6 +1,6 @@
 //! The errors of `violet cluster`. Each is printed as one line.
 
-use super::{JOIN_TIME_MAX, NODES_MAX};
+use super::{NODES_MAX, join_time_max};
 use crate::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
 use rand::rngs::SysError;
 use std::io;
@@ -41,7 +41,7 @@ pub enum ClusterError {
     #[error("cluster startup failed: {0}")]
     NodeDied(#[from] NodeDied),
     #[error("startup timed out after {} s: node {index} {source} (expected {nodes} members); \
-         {others} other nodes are not ready either", JOIN_TIME_MAX.as_secs())]
+         {others} other nodes are not ready either", join_time_max(*nodes).as_secs())]
     Timeout { index: usize, source: NotReady, nodes: usize, others: usize },
     #[error("cannot read the system's random number generator: {0}")]
     Random(#[source] SysError),

@@ -16,6 +16,7 @@ use violet_cli_support::text;
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// A busy node may take this much longer than the profile itself. It may start two child processes in turn.
 const HAND_OVER_TIME_MAX: Duration = CHILD_TIME_MAX.saturating_mul(3);
+const METRICS_TIME_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// As for the node's own PEM files.
 const PEM_BYTES_MAX: usize = 256 << 10;
@@ -24,7 +25,7 @@ const PEM_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum FetchError {
-    #[error("{0}: {1}")]
+    #[error("{0}: {1}{hint}", hint = if .1.kind() == ErrorKind::ConnectionReset { "; is this the admin port?" } else { "" })]
     Io(SocketAddr, #[source] io::Error),
     #[error("{0}: not a Violet admin server")]
     NotHttp(SocketAddr),
@@ -101,20 +102,28 @@ impl Endpoint {
     /// # Errors
     /// [`FetchError`] if the node is unreachable or refuses the request.
     pub fn fetch(&self, query: &Query) -> Result<Profile, FetchError> {
-        let response = self.request(query).map_err(|error| FetchError::Io(self.admin, error))?;
-        self.parse(&response, query.format)
+        let timeout = Duration::from_secs(query.seconds) + HAND_OVER_TIME_MAX;
+        let response = self.request(&format!("/profile?{}", query.text()), timeout);
+        self.parse(&response.map_err(|error| FetchError::Io(self.admin, error))?, query.format)
     }
 
-    fn request(&self, query: &Query) -> io::Result<Vec<u8>> {
+    /// The text of `/metrics`.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub fn metrics(&self) -> Result<String, FetchError> {
+        let response =
+            self.request("/metrics", METRICS_TIME_MAX).map_err(|error| FetchError::Io(self.admin, error))?;
+        Ok(String::from_utf8_lossy(&self.parse(&response, Format::Raw)?.body).into_owned())
+    }
+
+    fn request(&self, target: &str, timeout: Duration) -> io::Result<Vec<u8>> {
         let token =
             self.token.as_ref().map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
-        let request = format!(
-            "GET /profile?{} HTTP/1.1\r\nHost: {}\r\n{token}Connection: close\r\n\r\n",
-            query.text(),
-            self.admin
-        );
+        let request =
+            format!("GET {target} HTTP/1.1\r\nHost: {}\r\n{token}Connection: close\r\n\r\n", self.admin);
         let stream = TcpStream::connect_timeout(&self.admin, CONNECT_TIME_MAX)?;
-        stream.set_read_timeout(Some(Duration::from_secs(query.seconds) + HAND_OVER_TIME_MAX))?;
+        stream.set_read_timeout(Some(timeout))?;
         let Some((config, name)) = &self.tls else { return exchange(stream, &request) };
         let connection = ClientConnection::new(Arc::clone(config), name.clone()).map_err(io::Error::other)?;
         exchange(StreamOwned::new(connection, stream), &request).map_err(|error| match error.kind() {

@@ -13,7 +13,9 @@
 //! with `_Unwind_FindEnclosingFunction`, even with the `frame-pointer` feature, and that takes the unwinder's and the
 //! loader's locks. Its collector also needs over 100 MB and a temporary file, which a read-only container lacks.
 
+mod costs;
 mod fetch;
+mod names;
 mod objects;
 mod query;
 mod raw;
@@ -25,6 +27,7 @@ mod symbolizer;
 mod symbols;
 mod tree;
 
+pub use costs::Costs;
 pub use fetch::{Endpoint, FetchError, TlsFiles};
 pub use objects::{build_id, own_program};
 pub use query::{Format, HZ, Query, SECONDS};

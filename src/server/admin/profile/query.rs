@@ -80,7 +80,7 @@ pub(in crate::admin) enum QueryError {
 
 impl Default for Query {
     fn default() -> Self {
-        Self { seconds: 10, hz: HZ_DEFAULT, format: Format::Svg, with_system: false, build: None }
+        Self { seconds: 10, hz: HZ_DEFAULT, format: Format::Svg, with_system: true, build: None }
     }
 }
 
@@ -126,10 +126,10 @@ mod tests {
     #[test]
     fn queries_are_read_or_refused_with_what_is_allowed() {
         let parse = |query: &str| Query::parse(query).map_err(|error| error.to_string());
-        let usual = Query { seconds: 10, hz: 99, format: Format::Svg, with_system: false, build: None };
+        let usual = Query { seconds: 10, hz: 99, format: Format::Svg, with_system: true, build: None };
         assert_eq!(parse(""), Ok(usual));
-        let wanted = Query { seconds: 60, hz: 1, format: Format::Folded, with_system: true, build: None };
-        assert_eq!(parse("seconds=60&hz=1&format=folded&system=on").as_ref(), Ok(&wanted));
+        let wanted = Query { seconds: 60, hz: 1, format: Format::Folded, with_system: false, build: None };
+        assert_eq!(parse("seconds=60&hz=1&format=folded&system=off").as_ref(), Ok(&wanted));
         let raw = Query { format: Format::Raw, build: Some("ab".into()), ..wanted };
         assert_eq!(parse(&raw.text()), Ok(raw));
         assert_eq!(parse("seconds=61"), Err("seconds: '61' is not allowed; allowed: 1 to 60".into()));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! violet-profile 1                      the version of this text format
-//! omitted SAMPLES                       those in shared libraries, without system=on
+//! omitted SAMPLES                       those in shared libraries, with system=off
 //! object BUILD_ID PATH                  the first is the program; "-" is an unknown build ID
 //! thread SAMPLES NAME
 //! frame SAMPLES CALLER OBJECT OFFSET    CALLER counts thread and frame lines from 0, and OBJECT object lines
@@ -11,6 +11,7 @@
 use super::objects::{Map, Object, PROGRAM};
 use super::stack::DEPTH_MAX;
 use super::tree::{NODES_MAX, NONE, ThreadName, Tree};
+use std::collections::HashMap;
 use std::fmt;
 
 const FIRST_LINE: &str = "violet-profile 1";
@@ -35,7 +36,7 @@ pub(super) struct Node {
     pub(super) place: Place,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Place {
     Thread(String),
     Frame { caller: usize, object: usize, offset: u64 },
@@ -121,6 +122,39 @@ impl Raw {
         (depth <= DEPTH_MAX && self.nodes.len() <= NODES_MAX).then_some(())
     }
 
+    /// Adds the samples of another process of the same build. Beyond the sampler's limits, they count for their caller.
+    pub fn merge(&mut self, other: &Self) {
+        let mut place_of = |(index, object): (usize, &Object)| {
+            let is_same = |known: &Object| (&known.build_id, &known.path) == (&object.build_id, &object.path);
+            let known = if index == PROGRAM { Some(PROGRAM) } else { self.objects.iter().position(is_same) };
+            known.unwrap_or_else(|| {
+                self.objects.push(Object { build_id: object.build_id.clone(), path: object.path.clone() });
+                self.objects.len() - 1
+            })
+        };
+        let objects: Vec<usize> = other.objects.iter().enumerate().map(&mut place_of).collect();
+        let mut known: HashMap<Place, usize> =
+            self.nodes.iter().map(|node| node.place.clone()).zip(0..).collect();
+        let mut indexes = Vec::with_capacity(other.nodes.len());
+        for node in &other.nodes {
+            let (place, caller) = match node.place {
+                Place::Thread(_) => (node.place.clone(), 0),
+                Place::Frame { caller, object, offset } => (
+                    Place::Frame { caller: indexes[caller], object: objects[object], offset },
+                    indexes[caller],
+                ),
+            };
+            if !known.contains_key(&place) && self.nodes.len() < NODES_MAX {
+                known.insert(place.clone(), self.nodes.len());
+                self.nodes.push(Node { samples: 0, place: place.clone() });
+            }
+            let index = known.get(&place).copied().unwrap_or(caller);
+            self.nodes[index].samples = self.nodes[index].samples.saturating_add(node.samples);
+            indexes.push(index);
+        }
+        self.omitted += other.omitted;
+    }
+
     /// The build ID of the profiled program.
     #[must_use]
     pub fn build_id(&self) -> Option<&str> {
@@ -136,7 +170,7 @@ impl Raw {
         let samples = self.samples();
         let system = match self.omitted {
             0 => String::new(),
-            omitted => format!(", or keep the {omitted} in system libraries with --system (system=on)"),
+            omitted => format!(", or keep the {omitted} in system libraries with system=on"),
         };
         (samples < SAMPLES_MIN).then(|| {
             format!("Too few samples: {samples} of the {SAMPLES_MIN} needed. Raise the load, seconds or hz{system}.")
@@ -204,7 +238,7 @@ mod tests {
 
     #[test]
     fn too_few_samples_give_a_warning_with_the_remedy() {
-        expect!["Too few samples: 2 of the 200 needed. Raise the load, seconds or hz, or keep the 1 in system libraries with --system (system=on)."]
+        expect!["Too few samples: 2 of the 200 needed. Raise the load, seconds or hz, or keep the 1 in system libraries with system=on."]
             .assert_eq(&sampled(false).warning().unwrap());
         let mut raw = sampled(true);
         raw.nodes[0].samples = 196;
@@ -229,5 +263,15 @@ mod tests {
             [Raw::parse("<svg"), Raw::parse(FIRST_LINE)],
             [Err(RawError::Unknown), Err(RawError::Unknown)]
         );
+    }
+
+    #[test]
+    fn merging_adds_up_equal_stacks_whatever_the_order_of_the_libraries() {
+        let parse =
+            |lines: &str| Raw::parse(&format!("{FIRST_LINE}\n{}", lines.replace("; ", "\n"))).unwrap();
+        let mut raw = parse("object a /v; object c /libc; thread 0 t; frame 2 0 1 f");
+        raw.merge(&parse("object a /w; object m /libm; object c /libc; thread 1 u; thread 0 t; frame 3 1 2 f; frame 4 2 1 f"));
+        let expected = "object a /v; object c /libc; object m /libm; thread 0 t; frame 5 0 1 f; thread 1 u; frame 4 1 2 f";
+        assert_eq!(raw.to_string(), parse(expected).to_string());
     }
 }

@@ -128,13 +128,19 @@ fn flame_graph(stacks: &Stacks<'_>, title: String, warning: Option<String>) -> R
         )
         .into());
     }
-    let frames = |stack: &[&str]| Frames {
+    let mut simple = BTreeMap::<Vec<String>, u64>::new();
+    stacks.iter().for_each(|(stack, samples)| {
+        *simple
+            .entry([vec![stack[0].to_owned()], super::names::simplify(&stack[1..])].concat())
+            .or_default() += samples
+    });
+    let frames = |stack: &[String]| Frames {
         frames: vec![stack[1..].iter().rev().map(|name| symbol(name.as_bytes())).collect()],
-        thread_name: stack[0].to_owned(),
+        thread_name: stack[0].clone(),
         thread_id: 0,
         sample_timestamp: SystemTime::UNIX_EPOCH,
     };
-    let data = stacks.iter().map(|(stack, samples)| (frames(stack), *samples as isize)).collect();
+    let data = simple.iter().map(|(stack, samples)| (frames(stack), *samples as isize)).collect();
     let mut options = flamegraph::Options::default();
     (options.title, options.subtitle) = (title, warning);
     let mut svg = Vec::new();
