@@ -151,8 +151,8 @@ bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (2
 bench-quick: build ## Run a 3-minute version of `make bench`, too short to resolve small differences
 	$(BENCH) --quick
 
-bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
-	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
+bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=scale, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
+	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) $(if $(OTHER),--other $(OTHER)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md
 	$(TEST) bench --cluster --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cluster.json --markdown $(DIR)/bench-cluster.md $(BENCH_OPTIONS)

@@ -12,6 +12,7 @@ mod disk_damage;
 mod growth;
 mod halves;
 mod held_back;
+mod hundred;
 mod kept;
 #[cfg(target_os = "linux")]
 mod locked_down;
@@ -228,6 +229,15 @@ const SCENARIOS: &[Scenario] = &[
         settings: &[],
         layout: Layout::Loopback,
         run: rounds::second_round,
+    },
+    Scenario {
+        name: "hundred",
+        about: "a pause of all, 10 nodes suspended, 1,024 clients, then 5 kills: full service within 60 s of each",
+        nodes: 100,
+        keys: 3_072,
+        settings: &[],
+        layout: Layout::Loopback,
+        run: hundred::run,
     },
     Scenario {
         name: "halves",

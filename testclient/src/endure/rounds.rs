@@ -20,7 +20,9 @@ use crate::judge::{Judge, OperationKind};
 use crate::servers::health::Holders;
 
 /// So many die at once in each of the two rounds.
-const KILLED_PER_ROUND: usize = 5;
+pub const KILLED_PER_ROUND: usize = 5;
+/// The most nodes through which all keys are read after a fault.
+pub const READERS_MAX: usize = 15;
 /// Load before each kill.
 const LOAD_BEFORE: Duration = Duration::from_secs(2);
 /// How long healed nodes may take to agree that each key has its replicas and no other holder.
@@ -54,7 +56,12 @@ pub fn second_round(trial: &mut Trial) -> StageResult {
 }
 
 /// Kills `victims` and judges what the survivors say; when they were killed.
-fn round(trial: &mut Trial, when: &str, victims: &[usize], survivors: &[usize]) -> Result<Instant, Finding> {
+pub fn round(
+    trial: &mut Trial,
+    when: &str,
+    victims: &[usize],
+    survivors: &[usize],
+) -> Result<Instant, Finding> {
     let alive = [victims, survivors].concat();
     let traffic = trial.load(&alive)?;
     std::thread::sleep(LOAD_BEFORE);
@@ -73,7 +80,7 @@ fn round(trial: &mut Trial, when: &str, victims: &[usize], survivors: &[usize]) 
     trial.await_healed(when, survivors);
     trial.end_load(traffic)?;
     trial.judge_load(when);
-    let swept = trial.sweep(when, survivors, since, Tolerance::None)?;
+    let swept = trial.sweep(when, &survivors[..survivors.len().min(READERS_MAX)], since, Tolerance::None)?;
     trial.claim(swept.disagreed == 0, || format!("{when}: {} keys differ between nodes", swept.disagreed));
     let outcome = forecast.compare(&trial.judge, killed_at, &swept);
     report(trial, when, &forecast, &outcome, alive.len());

@@ -142,6 +142,9 @@ const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[
 #[cfg(target_os = "linux")]
 const PLAIN_BATCHES_ONLY: &str = "6b95f683";
 
+/// The last release that assumes that all pairs of members talk often.
+const SMALL_CLUSTERS_ONLY: &str = "7f48d710";
+
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
     Episode {
@@ -387,6 +390,34 @@ pub const EPISODES: &[Episode] = &[
         look_at: "Look at the search for victims, and at its cache misses in Slabs::key.",
         original: None,
     },
+    Episode {
+        name: "background-work",
+        title: "A member checks four neighbours and one digest instead of 31 members and every partition",
+        before: Side { config: "checks-all", settings: &[] },
+        after: Side { config: "checks-neighbours", settings: &[] },
+        before_commit: Some(SMALL_CLUSTERS_ONLY),
+        common: &[],
+        nodes: 40,
+        rate: 50,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        look_at: "The cluster is nearly idle. Look at the TLS handshakes of v-bulk, and at the ticks and pings \
+                  of v-control.",
+        original: None,
+    },
+    Episode {
+        name: "rare-pairs",
+        title: "Members that rarely talk sample their acknowledgements and pings",
+        before: Side { config: "acks-all", settings: &[] },
+        after: Side { config: "acks-sampled", settings: &[] },
+        before_commit: Some(SMALL_CLUSTERS_ONLY),
+        common: &[],
+        nodes: 40,
+        rate: 3_000,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        look_at: "Look at v-listener: its ticks, timer calls, sends and wakeups. The other threads show the \
+                  change of the episode before.",
+        original: None,
+    },
 ];
 
 /// The episode of a number, counted from 1, or of a name.
@@ -433,7 +464,7 @@ mod tests {
         );
         assert_eq!(find("lanes").unwrap().0, 11);
         let error = find("12x").expect_err("there is none").to_string();
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 17 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 19 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));

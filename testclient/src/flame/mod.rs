@@ -20,7 +20,7 @@ mod pipelines;
 mod record;
 mod sampler;
 mod stacks;
-mod take;
+pub mod take;
 
 use std::path::PathBuf;
 

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use violet_cli_support::process;
 
-use super::episodes::{self, Datagrams, Episode, Load, Side, Traffic};
+use super::episodes::{self, Datagrams, Episode, Load, Side};
 use super::record::{
     self, FLAME_FILE, LoadRecord, META_FILE, MachineRecord, Meta, ResultRecord, STACKS_FILE, SamplingRecord,
 };
@@ -280,7 +280,7 @@ fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
 }
 
 /// Puts every key once, so that every GET finds one.
-fn store_keys(servers: &[SocketAddr], Traffic { keys, format, .. }: Traffic) -> Result<()> {
+pub fn store_keys(servers: &[SocketAddr], keys: usize, format: violet_client::Format) -> Result<()> {
     let mut number = 0;
     let mut failed = 0;
     let next = |value: &mut Vec<u8>| {
@@ -306,7 +306,8 @@ fn measure(
     target: &Target<'_>,
 ) -> Result<(ResultRecord, Stacks)> {
     let cluster = OwnCluster::start(home, load.nodes, &Stop::default())?;
-    store_keys(&cluster.servers, traffic)?;
+    cluster.await_settled()?;
+    store_keys(&cluster.servers, traffic.keys, traffic.format)?;
     let target = &Target { pids: &cluster.pids(), ..*target };
     let (warm_up, window) = (Duration::from_secs(load.warm_up_seconds), Duration::from_secs(load.seconds));
     let steady = Steady {
@@ -320,6 +321,7 @@ fn measure(
         keys: load.keys,
         value_bytes: load.value_bytes,
         gets_percent: load.gets_percent,
+        timeout: Duration::from_secs(1),
         warm_up,
         window,
     };

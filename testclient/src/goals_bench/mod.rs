@@ -2,7 +2,7 @@
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
 //! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk,
-//! [`strict`] those of strict mode, [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
+//! [`scale`] those of large clusters, [`strict`] those of strict mode, [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
 //! See "Speed goals" in `docs/benchmarks.md`.
 
 mod clients;
@@ -11,6 +11,7 @@ mod report;
 mod rows;
 mod runner;
 mod sample;
+mod scale;
 mod steady;
 mod storage;
 mod strict;

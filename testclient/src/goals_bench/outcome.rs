@@ -1,5 +1,7 @@
 //! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
 
+use super::rows::Scale;
+use super::sample::RELEASE;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -108,10 +110,15 @@ impl Outcome {
         let figure = match row.method {
             Method::LoadCommand => Summary::of([unserved as f64 / (sum + unserved as f64)]),
             Method::SustainedBatches(IdKind::Session) => Summary::of(range.map(|range| mean / range.max)),
-            Method::SustainedBatches(IdKind::Course) | Method::SustainedOpen(_) | Method::Steady(_) => {
-                Summary::of(range.map(|range| range.min / mean))
+            Method::SustainedBatches(IdKind::Course)
+            | Method::SustainedOpen(_)
+            | Method::Steady(_)
+            | Method::Scale(_, Scale::Steadiness) => Summary::of(range.map(|range| range.min / mean)),
+            Method::Scale(_, Scale::Crash(_) | Scale::Pause | Scale::Start | Scale::Datagrams) => {
+                Summary::of(samples.iter().map(compared))
             }
             Method::Compare(_)
+            | Method::Scale(..)
             | Method::Overload(_)
             | Method::Memory
             | Method::Storage(Storage::GetRate)
@@ -160,9 +167,21 @@ pub fn skip(reason: impl Into<String>) -> anyhow::Error {
 
 /// The names of all series, in report order.
 pub fn series_names() -> impl Iterator<Item = &'static str> {
-    [VIOLET, PEAK, MEMCACHED, WITHOUT_IO, BARE_IO, WRITE_CALLS, RESTARTED, DEFAULT_MODE, BEST_CASE, ETCD]
-        .into_iter()
-        .chain(Peer::ALL.map(Peer::name))
+    [
+        VIOLET,
+        PEAK,
+        MEMCACHED,
+        WITHOUT_IO,
+        BARE_IO,
+        WRITE_CALLS,
+        RESTARTED,
+        DEFAULT_MODE,
+        BEST_CASE,
+        ETCD,
+        RELEASE,
+    ]
+    .into_iter()
+    .chain(Peer::ALL.map(Peer::name))
 }
 
 pub fn series<'a>(samples: &'a [Sample], name: &'a str) -> impl Iterator<Item = &'a Sample> {
@@ -298,7 +317,7 @@ mod tests {
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = select(&["clients".to_owned()]).unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (17, 16));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (17, 17));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Missed);
         // Its values exceed the MTU.

@@ -83,6 +83,10 @@ fn section(outcome: &Outcome) -> String {
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }
+        Method::Scale(_, scale) => match scale.quantity() {
+            Some(heading) => table(outcome, &[heading], quantity_cells),
+            None => table(outcome, &RATE_HEADINGS, rate_cells),
+        },
         Method::Storage(storage) => match storage.quantity() {
             Some(heading) => table(outcome, &[heading], quantity_cells),
             None => table(outcome, &RATE_HEADINGS, rate_cells),

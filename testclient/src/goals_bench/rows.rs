@@ -13,6 +13,8 @@ use crate::workload::KeyOrder;
 pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
 /// Selects every row with a [`Storage`] method.
 const STORAGE: &str = "storage";
+/// Selects every row with a [`Scale`] method.
+const SCALE: &str = "scale";
 /// Selects every row with a [`Steady`] method.
 const STEADY: &str = "steady";
 /// Selects every row with a [`ClientLoad`], and [`OTHER_CLIENT_ROWS`].
@@ -55,6 +57,37 @@ pub enum Method {
     Strict(Strict),
     Steady(Steady),
     Clients(ClientLoad, Baseline),
+    /// On so many nodes.
+    Scale(usize, Scale),
+}
+
+/// What is measured with course clients on a large cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scale {
+    Overload,
+    /// Of so many nodes.
+    Crash(usize),
+    Pause,
+    Start,
+    Rate,
+    Redis,
+    Datagrams,
+    IdleCpu,
+    IdleBytes,
+    Steadiness,
+}
+
+impl Scale {
+    /// The heading of its samples' `quantity`, if they have one.
+    pub fn quantity(self) -> Option<&'static str> {
+        match self {
+            Self::Overload | Self::Rate | Self::Redis | Self::Steadiness => None,
+            Self::Crash(_) | Self::Pause | Self::Start => Some("seconds"),
+            Self::Datagrams => Some("packets per request"),
+            Self::IdleCpu => Some("CPU µs per node and second"),
+            Self::IdleBytes => Some("bytes per node and second"),
+        }
+    }
 }
 
 /// What a [`ClientLoad`] is compared with.
@@ -122,6 +155,7 @@ impl Row {
         match self.method {
             Method::Storage(_) => Some(STORAGE),
             Method::Steady(_) => Some(STEADY),
+            Method::Scale(..) => Some(SCALE),
             Method::Clients(..) => Some(CLIENT_ROWS),
             _ => OTHER_CLIENT_ROWS.contains(&self.name).then_some(CLIENT_ROWS),
         }
@@ -337,7 +371,7 @@ pub const ROWS: &[Row] = &[
             ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED_LARGE_SETS },
             Baseline::Violet(&UNENCRYPTED_LARGE_SETS),
         ),
-        goal: None,
+        goal: Some(Goal::AtLeast(0.8)),
     },
     Row {
         name: "full-cache",
@@ -453,6 +487,72 @@ pub const ROWS: &[Row] = &[
         method: Method::Steady(Steady::StrictFull),
         goal: Some(Goal::AtLeast(0.6)),
     },
+    Row {
+        name: "overload-n15",
+        what: "15 nodes: replies within 600 ms at 4 x the peak load / peak",
+        method: Method::Scale(15, Scale::Overload),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "crash-n80",
+        what: "5 of 80 nodes crash: seconds in which over 20% of the writes fail",
+        method: Method::Scale(80, Scale::Crash(5)),
+        goal: Some(Goal::AtMost(2.0)),
+    },
+    Row {
+        name: "pause-n100",
+        what: "100 nodes pause for 1 s: seconds in which over 20% of the writes fail",
+        method: Method::Scale(100, Scale::Pause),
+        goal: Some(Goal::AtMost(5.0)),
+    },
+    Row {
+        name: "start-n150",
+        what: "seconds until 150 nodes have started and stored 10,000 keys",
+        method: Method::Scale(150, Scale::Start),
+        goal: Some(Goal::AtMost(150.0)),
+    },
+    Row {
+        name: "r64-n15",
+        what: "15 nodes, 64 clients of random nodes / Redis Cluster with WAIT 2",
+        method: Method::Scale(15, Scale::Redis),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "r64-n40",
+        what: "40 nodes, 64 clients of random nodes / 7f48d71",
+        method: Method::Scale(40, Scale::Rate),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "r64-n100",
+        what: "100 nodes, 64 clients of random nodes / 7f48d71",
+        method: Method::Scale(100, Scale::Rate),
+        goal: Some(Goal::AtLeast(2.2)),
+    },
+    Row {
+        name: "datagrams-n100",
+        what: "100 nodes, 64 clients of random nodes: packets per request",
+        method: Method::Scale(100, Scale::Datagrams),
+        goal: Some(Goal::AtMost(5.5)),
+    },
+    Row {
+        name: "idle-cpu-n60",
+        what: "60 idle nodes: CPU time / 7f48d71",
+        method: Method::Scale(60, Scale::IdleCpu),
+        goal: Some(Goal::AtMost(0.5)),
+    },
+    Row {
+        name: "idle-bytes-n60",
+        what: "60 idle nodes: bytes sent / 7f48d71",
+        method: Method::Scale(60, Scale::IdleBytes),
+        goal: Some(Goal::AtMost(0.25)),
+    },
+    Row {
+        name: "steady-n40",
+        what: "40 nodes, 1,024 clients of random nodes: worst second / mean",
+        method: Method::Scale(40, Scale::Steadiness),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
 ];
 
 /// The named rows, or all of them.
@@ -463,7 +563,7 @@ pub fn select(names: &[String]) -> Result<Vec<Row>> {
         if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
             bail!(
-                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {STEADY}, or {STORAGE}",
+                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {SCALE}, {STEADY}, or {STORAGE}",
                 known.join(", ")
             );
         }

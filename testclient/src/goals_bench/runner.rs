@@ -90,6 +90,9 @@ impl<'a> Runner<'a> {
             Method::Clients(load, baseline) => {
                 return Outcome::of_measured(row, clients::measure(self, load, baseline));
             }
+            Method::Scale(nodes, method) => {
+                return Outcome::of_measured(row, super::scale::measure(self, nodes, method));
+            }
             Method::Strict(method) => return strict::measure(self, row, method),
         };
         match samples {

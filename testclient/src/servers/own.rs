@@ -121,11 +121,25 @@ impl OwnCluster {
             if stop.is_set() {
                 bail!("interrupted while nodes were starting");
             }
-            if START_MAX < since.elapsed() {
+            if self.start_max() < since.elapsed() {
                 bail!("the cluster did not start: {why:#}");
             }
         }
         Ok(())
+    }
+
+    fn start_max(&self) -> Duration {
+        START_MAX.max(Duration::from_secs(self.servers.len() as u64))
+    }
+
+    /// Waits until no node is syncing.
+    ///
+    /// # Errors
+    /// What is left to do at the timeout.
+    pub fn await_settled(&self) -> Result<()> {
+        HealthPoller::new(&self.servers, Format::Protobuf)?
+            .await_healed(&self.servers, self.start_max())
+            .map(drop)
     }
 
     /// The processes of all nodes that run.

@@ -57,13 +57,16 @@ pub struct BenchArguments {
     /// Path to the violet binary. Default: next to this program.
     #[arg(long, value_name = "FILE")]
     pub violet: Option<PathBuf>,
+    /// The violet binary of release 7f48d71, with which some `scale` rows of --goals compare.
+    #[arg(long, requires = "goals", value_name = "FILE")]
+    pub other: Option<PathBuf>,
     /// A setting for every Violet node, NAME=VALUE; see `violet serve --help`.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
     pub settings: Vec<String>,
     /// Directory for server logs.
     #[arg(long, default_value = ".violet/bench", value_name = "DIR")]
     pub dir: PathBuf,
-    /// First server port. The next nine are also used; --goals uses 120 and --cluster 200.
+    /// First server port. The next nine are also used; --goals uses 150 and --cluster 200.
     #[arg(long, default_value_t = 28_410, value_parser = clap::value_parser!(u16).range(1..=65_530))]
     pub port: u16,
     /// CPUs for the server under test, comma separated. Default: chosen automatically and printed.

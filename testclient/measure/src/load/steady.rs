@@ -19,7 +19,6 @@ use crate::routes::Routes;
 use crate::tally::Tally;
 use crate::values::Random;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// Both sides of an episode get the same requests.
 const SEED: u64 = 1;
 
@@ -68,6 +67,8 @@ pub struct Steady {
     pub value_bytes: usize,
     /// The share of GETs; the rest are PUTs.
     pub gets_percent: usize,
+    /// A later reply does not count.
+    pub timeout: Duration,
     /// Requests that are due before this are not counted.
     pub warm_up: Duration,
     /// The measured time after the warm-up.
@@ -90,7 +91,7 @@ impl Steady {
             servers: self.servers.clone(),
             others: Vec::new(),
             format: self.format,
-            waits: vec![TIMEOUT],
+            waits: vec![self.timeout],
             pace: Pace::Open { schedule, in_flight_max: IN_FLIGHT_USUAL },
             warm_up: self.warm_up,
             window: Some(self.window),
@@ -175,6 +176,7 @@ mod tests {
         let load = Steady {
             servers: vec![server.local_addr().unwrap()],
             entry: Entry::Random,
+            timeout: Duration::from_secs(1),
             rate: 640,
             batch,
             format: Format::Raw,
