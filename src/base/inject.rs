@@ -534,4 +534,16 @@ pub struct Bugs {
     pub bottlenecks_are_not_accused: bool,
     /// A write that was forwarded is answered "overloaded".
     pub forwarded_writes_are_refused: bool,
+    /// Only `patience-ms` limits the queue of client requests.
+    pub standing_queues_are_ignored: bool,
+    /// A read asks for no acknowledgement although its replica has long been quiet.
+    pub quiet_replicas_are_trusted: bool,
+    /// A client's retry does not check a coordinator that the first attempt did not watch.
+    pub retries_do_not_check_coordinators: bool,
+    /// A silent neighbour does not make a node check the other members.
+    pub neighbours_raise_no_alarm: bool,
+    /// The summary of a comparison does not depend on the data.
+    pub summaries_always_match: bool,
+    /// A difference is repaired at first sight, although writes are in flight.
+    pub writes_in_flight_are_repaired: bool,
 }

@@ -32,6 +32,10 @@ pub struct Limits {
     pub discards_per_tick: usize,
     /// Records of handed-off partitions that are freed per controller tick.
     pub drops_per_tick: usize,
+    /// Members times partitions: the work that the controller does on a partition table without a break.
+    pub bids_per_slice: usize,
+    /// In a larger cluster, most pairs of members rarely talk. They sample acknowledgements and liveness checks.
+    pub small_cluster_max: usize,
     /// With `backups`, the length at which a segment is closed, unless the memory allows only shorter ones.
     pub segment_bytes_max: usize,
 }
@@ -50,6 +54,8 @@ impl Limits {
         claims_waiting: 16_384,
         discards_per_tick: 32_768,
         drops_per_tick: 32_768,
+        bids_per_slice: 32_768,
+        small_cluster_max: 16,
         segment_bytes_max: 8 << 20,
     };
 }

@@ -101,6 +101,7 @@ metrics! {
         RefusedUnverified "refused_unverified" "requests" "Batches and other extension commands that verify-source answered with a cookie."
         ShedFull "shed_full" "datagrams" "Datagrams shed because the job channel was full."
         ShedPending "shed_pending" "requests" "Requests shed because pending-max operations were in flight, or by the reply cache."
+        ShedDelay "shed_delay" "requests" "Requests shed because the queue delay stayed above 200 ms."
         ShedDisk "shed_disk" "requests" "Requests shed because the log write queue was full."
         ShedColdReads "shed_cold_reads" "requests" "Requests shed because too many were waiting for a value on disk."
         DroppedColdReads "dropped_cold_reads" "requests" "Requests whose value could not be read from the disk in time."

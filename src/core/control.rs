@@ -16,6 +16,7 @@ pub mod heartbeat;
 mod identity;
 mod layouts;
 mod loading;
+mod pace;
 mod replica_count;
 #[cfg(test)]
 mod tests;
@@ -30,17 +31,22 @@ use crate::cluster::isolation;
 use crate::cluster::layout::{Layout, Layouts};
 use crate::cluster::link::retry::Topic;
 use crate::cluster::membership::{Known, Membership, Name};
+use crate::cluster::tables::Tables;
 use crate::cluster::{Member, MemberState, Peer, Turn};
 use crate::config::{Config, Consistency};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
+use crate::node::ReceivedLayouts;
 use crate::node::identity::Identity;
 use crate::node::watchdog::Duty;
 use crate::node::{Boot, Node};
 use crate::outbox::Outbox;
+use crate::peer::FLOW_CONTROL_SINCE;
 use crate::peer::greeting::IdMode;
 use crate::peer::{FrameKey, MemberStatus, Message};
 use crate::replica::anti_entropy::Verdict;
+use crate::replica::state::Condition;
+use crate::replica::state::Network;
 use crate::replica::state::catch_up::Progress;
 use crate::replica::state::{Join, SyncReason};
 use crate::sorted::{VecMap, VecSet};
@@ -52,6 +58,7 @@ use event_log::EventLog;
 use founding::Founder;
 use layouts::{site_numbers, view_of};
 use loading::Loads;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 pub use tick::Tick;
@@ -62,6 +69,8 @@ use warnings::Warnings;
 const TICK_EVERY: Duration = crate::cluster::link::REVIEW_EVERY;
 /// How often members are asked for their status while the layout is not settled.
 const ASK_STATUS_EVERY: Duration = Duration::from_millis(500);
+/// In a large cluster, a member that has sent a frame within this time is not asked.
+const STATUS_KNOWN_FOR: Duration = Duration::from_secs(2);
 /// All members on one side of a network partition evict the other side within this time of each other.
 const EVICTED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node announces its departure after the handoff.
@@ -91,6 +100,9 @@ pub struct Control {
     peers: VecMap<MemberId, Arc<Peer>>,
     published: VecMap<MemberId, Known>,
     layouts: Layouts,
+    tables: Tables,
+    /// The members' layouts that wait for their tables.
+    received: VecDeque<ReceivedLayouts>,
     /// Members missing from the layouts learned after a start or pause. They stay unplaced until they send a frame.
     unplaced: VecSet<MemberId>,
     /// The known members that have sent heartbeats while replaying their logs.
@@ -101,6 +113,8 @@ pub struct Control {
     /// Until when this node advertises isolation, and in which fence round. The other side may evict this node later than the
     /// reverse, and until then this node must not appear to reach both sides.
     isolated_until: (Instant, u64),
+    /// Since when it checks all monitored members, and not only its neighbours.
+    watching_since: Instant,
     /// The last fence round in which the layouts were relearned.
     learned_after: u64,
     /// The replica count of layouts that name none: the founding count.
@@ -109,7 +123,12 @@ pub struct Control {
     stale_after: Duration,
     forget_after: Duration,
     reply_window: Duration,
-    ticked_at: Instant,
+    pace: pace::Pace,
+    /// The condition at the last full tick.
+    condition: Condition,
+    /// Some link carries enough to need a review in every tick.
+    has_busy_links: bool,
+    gathering: Option<layouts::Gathering>,
     /// The membership change count that the current layout reflects.
     followed: u64,
     /// The replica count change that it reflects.
@@ -186,19 +205,25 @@ impl Control {
             membership,
             peers,
             layouts,
+            tables: Tables::default(),
+            received: VecDeque::new(),
             unplaced: VecSet::new(),
             loads: VecMap::new(),
             founder: Founder::new(config),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),
             isolated_until: (Instant::ZERO, 0),
+            watching_since: boot.now,
             learned_after: 0,
             replicas: config.replicas,
             partitions_log2: config.partitions_log2,
             stale_after: Duration::from_millis(config.stale_after_ms),
             forget_after: Duration::from_millis(config.forget_after_ms),
             reply_window: Duration::from_millis(config.reply_window_ms),
-            ticked_at: Instant::ZERO,
+            pace: pace::Pace::default(),
+            condition: node.states().condition(),
+            has_busy_links: true,
+            gathering: None,
             followed: 0,
             followed_replicas: 0,
             held_data: Vec::new(),
@@ -241,13 +266,13 @@ impl Control {
     }
 
     /// Records which members are unreachable.
-    fn note_unreachable(&self, now: Instant, outbox: &mut Outbox) {
+    fn note_unreachable(&self, now: Instant, last_tick_at: Instant, outbox: &mut Outbox) {
         let (view, suspect_after) = (self.node.view(), self.node.suspect_after(now));
         for (index, member) in (0..).zip(view.members()) {
             if !view.is_usable(index, now, suspect_after) {
                 // Count a suspicion only when it begins.
-                let is_silent =
-                    member.state == MemberState::Alive && !member.peer.was_unreachable(now, TICK_EVERY * 2);
+                let is_silent = member.state == MemberState::Alive
+                    && !member.peer.was_unreachable(now, now.since(last_tick_at) + TICK_EVERY);
                 outbox.count_many(Metric::PeerSuspicions, u64::from(is_silent));
                 member.peer.note_unreachable(now);
             }
@@ -260,7 +285,21 @@ impl Control {
         if inject!(self.node.replica(), isolation_is_not_detected) {
             return;
         }
-        let review = isolation::review(&view, now, states.resumed_at(), self.node.suspect_after(now));
+        let (since, suspect_after, is_large) =
+            (states.resumed_at(), self.node.suspect_after(now), self.node.replica().is_large(&view));
+        let is_alarmed = || {
+            states.condition().network != Network::Connected
+                || (isolation::is_alarmed(&view, now, since, suspect_after)
+                    && !inject!(self.node.replica(), neighbours_raise_no_alarm))
+        };
+        let review = if is_large && !is_alarmed() {
+            self.watching_since = Instant::FAR;
+            isolation::review_neighbours(&view, now, since, suspect_after)
+        } else {
+            (self.watching_since, self.pace.is_calm) = (self.watching_since.min(now), false);
+            // The other members were not pinged before the alarm, so they get one suspicion timeout from then on.
+            isolation::review(&view, now, since.max(self.watching_since - 2 * suspect_after), suspect_after)
+        };
         let remembers = !inject!(self.node.replica(), evicted_majority_is_forgotten);
         let evicted = isolation::evicted_to_ping(&view, now).filter(|_| remembers);
         for to in review.ping.iter().copied().chain(isolation::clock_check_target(&view, now)).chain(evicted)
@@ -292,11 +331,15 @@ impl Control {
             if !inject!(self.node.replica(), bottlenecks_are_not_accused) {
                 ejection::note_bottlenecks(&view, now);
             }
+            if 1 < self.pace.stretch() {
+                // The members that share this node's machine are as starved as it is.
+                view.members().iter().for_each(|member| member.peer.lateness.forgive());
+            }
             for due in ejection::review(&view, now) {
                 turn.outbox.count(Metric::ProbesSent);
                 self.node.link().probe(turn, due.to, due.late);
             }
-            ejection::unmeasured(&view, now).for_each(|to| self.node.link().probe(turn, to, false));
+            self.node.link().measure(turn, self.node.replica().is_large(&view));
             let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
             let farthest = alive.map(|member| member.peer.round_trip()).max();
             self.membership.allow_for(farthest.unwrap_or_default());
@@ -328,7 +371,7 @@ impl Control {
             Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox: &mut *outbox };
         let verdict = node.repair(&mut turn);
         node.watch_bulk_asks(&turn);
-        node.send_reports(&mut turn);
+        node.send_reports(&mut turn, self.pace.stretch());
         node.notify_evicted(&mut turn);
         self.advance_join(now, verdict);
         if verdict.cluster_synced && !self.layouts.is_all_full() {
@@ -446,22 +489,40 @@ impl Control {
             let theirs = member.peer.member_status();
             let is_where_we_are = theirs.layout == member_status.layout && theirs.full && theirs.all_full;
             let turn = Turn { now, view: &view, suspect_after: self.node.suspect_after(now), outbox };
-            let is_due = || !is_where_we_are && self.node.link().may_ask(&turn, index, Topic::Status);
+            let is_known = self.node.replica().is_large(&view)
+                && now.since(member.peer.heard_at()) < STATUS_KNOWN_FOR * self.pace.stretch()
+                && (theirs.layout == member_status.layout || !resumed_recently || 1 < self.pace.stretch());
+            let is_due =
+                || !is_where_we_are && !is_known && self.node.link().may_ask(&turn, index, Topic::Status);
             if member.id != self.me.id && view.is_up(index) && (has_changed || is_due()) {
                 // Any frame of the member answers this, so the poll needs the budget but no backoff.
                 self.node.link().on_answer(&turn, index, Topic::Status);
                 // After a start or pause, peers may have evicted a member whose timeout has not expired here.
                 let may_know_better = asks && theirs.layout != member_status.layout && resumed_recently;
-                let message = if may_know_better { Message::CatchUp { round: 0 } } else { Message::Ping };
+                // Such a member announces its own changes.
+                let needs_no_reply = has_changed
+                    && self.node.replica().is_large(&view)
+                    && self.node.link().speaks(&member.peer, FLOW_CONTROL_SINCE);
+                let message = match needs_no_reply {
+                    _ if may_know_better => Message::CatchUp { round: 0 },
+                    true => Message::Status,
+                    false => Message::Ping,
+                };
                 self.node.link().send(now, &view, index, &message, outbox);
             }
         }
     }
 
+    fn is_connected(&self) -> bool {
+        self.node.states().condition().network == Network::Connected
+    }
+
     /// When [`Control::tick`] should be called next, at the latest.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        self.membership.next_deadline().min(self.ticked_at + TICK_EVERY).min(self.node.next_copy_deadline())
+        let tick_at = self.pace.next_tick_at(self.is_connected());
+        let slice_at = self.tables.next_slice_at().unwrap_or(Instant::FAR);
+        self.membership.next_deadline().min(tick_at).min(slice_at).min(self.node.next_copy_deadline())
     }
 
     /// Announces this node's departure. Call it a few times, about 50 ms apart, before exiting.
@@ -492,6 +553,9 @@ impl Control {
             Progress::Complete(round) => {
                 // Workers must see the members' layouts before they may coordinate again.
                 self.follow_members(now, outbox);
+                if self.tables.next_slice_at().is_some() {
+                    return;
+                }
                 let fenced_for = self.node.states().end_catch_up(now, round).unwrap_or_default();
                 outbox.count_many(Metric::FenceMillis, fenced_for.as_millis() as u64);
             }
@@ -504,10 +568,10 @@ impl Control {
     }
 
     /// Reviews the links, and gives their spare room to hints.
-    fn serve_links(&self, now: Instant, outbox: &mut Outbox) {
+    fn serve_links(&mut self, now: Instant, outbox: &mut Outbox) {
         let turn =
             &mut Turn { now, view: &self.node.view(), suspect_after: self.node.suspect_after(now), outbox };
-        self.node.link().review(turn);
+        self.has_busy_links = self.node.link().review(turn, self.node.replica().is_large(turn.view));
         self.node.deliver_hints(turn);
     }
 }

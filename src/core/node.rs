@@ -38,7 +38,6 @@ pub mod state;
 mod statistics;
 mod streams;
 mod sweep;
-mod tcp;
 mod timeouts;
 mod unreplicated;
 pub(crate) mod watchdog;
@@ -101,6 +100,8 @@ const TICK_EVERY: Duration = Duration::from_millis(100);
 /// A peer that is silent for this fraction (1/n) of `suspect-after-ms`, 11 ms by default, is pinged at the next tick. The
 /// ping then precedes a client's first retry, at 150 ms, which bypasses a peer whose ping is 30 ms overdue.
 const PING_SHARE: u32 = 32;
+/// The most pings per tick of a lagging node in a large cluster, to which many members seem silent.
+const LAGGING_PINGS_MAX: usize = 3;
 
 /// The startup inputs of a process.
 #[derive(Clone, Debug)]
@@ -423,6 +424,7 @@ impl Node {
         let view = self.view.load();
         let mut turn = Turn { now, view: &view, suspect_after: self.suspect_after(now), outbox };
         if self.link.key().claims(datagram.bytes) {
+            self.requests.shared.peer_queue.is_overdue(now, datagram.received_at);
             let mut one = *datagram;
             return frames(datagram.bytes).for_each(|frame| {
                 one.bytes = frame;
@@ -530,6 +532,7 @@ impl Node {
         }
         self.ticked_at.store(now.as_nanos(), Ordering::Relaxed);
         self.requests.protocol.review(&turn);
+        self.requests.shared.review_lag(&turn);
         self.note_synced();
         self.update_fence_timeout(view);
         self.ping_silent_peers(&mut turn);
@@ -551,8 +554,16 @@ impl Node {
 
     /// Silence alone proves nothing, because a peer answers a forwarded request directly to the client.
     fn ping_silent_peers(&self, turn: &mut Turn<'_>) {
-        for index in 0..turn.view.members().len() as u16 {
+        let count = turn.view.members().len() as u64;
+        let is_starved = self.replica.is_large(turn.view) && self.requests.shared.lags(turn);
+        let (first, mut pings_left) =
+            if is_starved { (turn.now.as_millis() % count, LAGGING_PINGS_MAX) } else { (0, usize::MAX) };
+        for index in (first..count).chain(0..first).map(|index| index as u16) {
             let peer = &turn.view.member(index).peer;
+            if pings_left == 0 {
+                peer.postpone_verdict(turn.now);
+                continue;
+            }
             let silent_for = peer.silent_for(turn.now);
             // Gossip probes the members that are marked down.
             let is_there = || turn.view.is_there(index, turn.now, turn.suspect_after);
@@ -566,6 +577,7 @@ impl Node {
                 && (may_be_deaf || may_be_silent || is_unknown)
                 && peer.take_ping(turn.now, self.ping_interval(turn))
             {
+                pings_left -= 1;
                 self.answer_peer(turn, index, &Message::Ping);
             }
         }

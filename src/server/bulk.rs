@@ -20,7 +20,6 @@ mod answering;
 mod asking;
 mod node_plane;
 mod pipe;
-mod probing;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -28,7 +27,6 @@ mod tests;
 use super::clock::Clock;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::{Metric, Sheet};
-use crate::node::Node;
 use crate::outbox::BulkAsk;
 use crate::peer::bulk::{BulkKey, NONCE_BYTES};
 use crate::time::{Duration, Instant};
@@ -37,7 +35,6 @@ use asking::Asking;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 pub(super) use node_plane::NodePlane;
-use probing::Probing;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -79,12 +76,6 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn on_refused(&self, _from: Option<SocketAddr>, _cause: &'static str) {}
     /// A member has answered a request of this node.
     fn on_response(&self, _from: MemberId) {}
-    /// The members whose TCP port is to be probed.
-    fn members_to_probe(&self) -> Vec<(MemberId, SocketAddr)> {
-        Vec::new()
-    }
-    /// Takes the members that do not answer their probes.
-    fn on_unreachable(&self, _members: Vec<MemberId>) {}
     /// Takes over a connection that has begun as a client stream.
     fn on_client_stream(&self, _stream: TcpStream) {}
     /// Takes over a member's connection that carries frames.
@@ -239,8 +230,6 @@ pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine
         answering: Answering::new(Arc::clone(&plane)),
         plane,
         asking: Asking::new(outcomes, controller),
-        probing: Probing::default(),
-        probe_at: Instant::ZERO,
         tools,
     };
     let thread = super::spawn("v-bulk".into(), move || thread.run())?;
@@ -388,8 +377,6 @@ struct BulkThread<P> {
     plane: Arc<P>,
     answering: Answering<P>,
     asking: Asking,
-    probing: Probing,
-    probe_at: Instant,
     tools: Tools,
 }
 
@@ -409,7 +396,6 @@ impl<P: BulkPlane> BulkThread<P> {
             self.drive_ready();
             self.answering.expire(&mut self.tools);
             self.asking.expire(&mut self.tools);
-            self.probe();
             self.asking.open_waiting(&|member| self.plane.encrypts_for(member), &mut self.tools);
         }
         Ok(())
@@ -419,12 +405,7 @@ impl<P: BulkPlane> BulkThread<P> {
         let now = self.tools.now();
         let has_asks = self.asking.takes_more() && !self.asks.is_empty();
         let has_work = has_asks || !self.tools.ready.is_empty();
-        let deadline = self
-            .answering
-            .next_deadline(now)
-            .min(self.asking.next_deadline())
-            .min(self.accept_at)
-            .min(self.probe_at);
+        let deadline = self.answering.next_deadline(now).min(self.asking.next_deadline()).min(self.accept_at);
         let time = if has_work { Duration::ZERO } else { deadline.since(now).min(SLEEP_MAX) };
         match self.poll.poll(events, Some(time)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -468,28 +449,12 @@ impl<P: BulkPlane> BulkThread<P> {
         }
     }
 
-    fn probe(&mut self) {
-        let now = self.tools.now();
-        if now < self.probe_at {
-            return;
-        }
-        self.probe_at = now + probing::STEP;
-        let members = self.plane.members_to_probe();
-        let next = self.probing.step(now, &members.iter().map(|(id, _)| *id).collect::<Vec<_>>());
-        if let Some(&(member, to)) = members.iter().find(|(id, _)| Some(*id) == next) {
-            let ask = BulkAsk { to, member, ticket: probing::TICKET, request: Node::TCP_PROBE.to_vec() };
-            self.asking.ask(ask, &mut self.tools);
-        }
-        self.plane.on_unreachable(self.probing.unreachable());
-    }
-
     /// Each connection that can go on gets one turn.
     fn drive_ready(&mut self) {
         for _ in 0..self.tools.ready.len() {
             let Some(token) = self.tools.ready.pop_front() else { break };
             self.answering.drive(token, &mut self.tools);
             if let Some(from) = self.asking.drive(token, &mut self.tools) {
-                self.probing.on_response(self.tools.now(), from);
                 self.plane.on_response(from);
             }
         }

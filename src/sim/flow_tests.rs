@@ -63,3 +63,24 @@ fn each_broken_rule_changes_its_scenario() {
         check_changes(bugs, scenario);
     }
 }
+
+#[test]
+fn each_broken_rule_of_large_clusters_changes_its_scenario() {
+    let none = Bugs::default();
+    for (bugs, scenario) in [
+        (Bugs { standing_queues_are_ignored: true, ..none }, include_str!("scenarios/scale_overload.txt")),
+        (Bugs { quiet_replicas_are_trusted: true, ..none }, include_str!("scenarios/scale_reads.txt")),
+        (
+            Bugs { retries_do_not_check_coordinators: true, ..none },
+            include_str!("scenarios/scale_failover.txt"),
+        ),
+        (Bugs { neighbours_raise_no_alarm: true, ..none }, include_str!("scenarios/scale_isolation.txt")),
+        (Bugs { summaries_always_match: true, ..none }, include_str!("scenarios/scale_summary.txt")),
+        (
+            Bugs { writes_in_flight_are_repaired: true, ..none },
+            include_str!("scenarios/scale_writes_in_flight.txt"),
+        ),
+    ] {
+        check_changes(bugs, scenario);
+    }
+}

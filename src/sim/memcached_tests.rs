@@ -220,10 +220,12 @@ fn the_command_after_a_timeout_has_its_own_deadline() {
 }
 
 #[test]
-fn slow_round_trips_add_up_to_the_deadline_and_prompt_ones_do_not() {
-    for (delay, reply, times) in
-        [("delay=20ms", "END", 4_000..20_000), ("delay=150ms", "SERVER_ERROR", 3_000..4_000)]
-    {
+fn retries_add_up_to_the_deadline_and_distance_does_not() {
+    for (delay, reply, times) in [
+        ("delay=20ms", "END", 4_000..20_000),
+        ("delay=150ms", "END", 30_000..60_000),
+        ("delay=20ms loss=20%", "SERVER_ERROR", 3_000..10_000),
+    ] {
         let mut links = quiet();
         links.apply(&Settings::parse_change(delay).unwrap());
         let (replies, ms) = run(&mut cluster_with_links("replicas=1", links), &key_line("get", 20_000));

@@ -28,7 +28,7 @@ const REQUESTS: usize = 24;
 const KEYS: usize = 6;
 const VALUE_BYTES: usize = 100;
 /// A front end that has not read for this long is idle, and asks all replicas.
-const IDLE: Duration = Duration::from_millis(30);
+const IDLE: Duration = Duration::from_millis(60);
 /// What follows a request is over after this long (acknowledgements, a second replica's word).
 const OVER_AFTER: Duration = Duration::from_millis(2);
 

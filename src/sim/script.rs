@@ -11,6 +11,7 @@ mod damage;
 mod flow;
 mod identity;
 mod items;
+mod offer;
 mod requests;
 mod scan;
 mod siblings;
@@ -115,6 +116,7 @@ impl Script {
     ///                                      'segment-bytes=256': with 'backups', short segments
     ///                                      'release=old' or 'release=COMMIT': an earlier release founds it
     ///                                      'geometry=small': log segments of 512 KiB, which roll over sooner
+    ///                                      'small-cluster=2': more members than that behave as a large cluster
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     ///                                      'discards-per-tick=1': outdated records are pruned slowly
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
@@ -189,6 +191,7 @@ impl Script {
     /// count METRIC                         summed over all nodes
     /// sent KIND                            the kilobytes of such frames that all nodes have sent
     /// flood SIZE at BYTES/s for TIME via NODES    sets at this rate; says how many were stored
+    /// offer gets|puts RATE/s for TIME via NODES    course requests for p0 to p250, without retries
     /// cpu CORES TIME                       all nodes share so many cores, and a datagram costs TIME
     /// idle                                 runs until traffic is at its idle rate, for at most 15 s
     /// run TIME
@@ -232,6 +235,7 @@ impl Script {
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
+            "offer" => self.offer(rest),
             "flood" => self.flood(rest),
             "idle" => self.await_idle(),
             "cpu" => self.share_cpu(rest),
@@ -321,6 +325,10 @@ impl Script {
                 }
                 "segment-bytes" => {
                     limits.segment_bytes_max = value.parse().map_err(|_| "expected segment-bytes=COUNT")?;
+                    continue;
+                }
+                "small-cluster" => {
+                    limits.small_cluster_max = value.parse().map_err(|_| "expected small-cluster=COUNT")?;
                     continue;
                 }
                 "drops-per-tick" => {

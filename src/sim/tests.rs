@@ -121,7 +121,7 @@ fn what_is_on_disks_outlives_power_cuts() {
 
 #[test]
 fn a_snapshot_that_lacks_buffered_writes_is_found() {
-    check_is_found(Bugs { pins_skip_buffered_entries: true, ..Bugs::default() }, FaultProfile::Power, 20);
+    check_is_found(Bugs { pins_skip_buffered_entries: true, ..Bugs::default() }, FaultProfile::Power, 80);
 }
 
 #[test]

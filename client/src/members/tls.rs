@@ -34,6 +34,10 @@ const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+/// Responders also accept P-384, which older releases offer, but it costs far more.
+static INITIATOR_PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    Arc::new(CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..CryptoProvider::clone(&PROVIDER) })
+});
 
 /// One end of a TLS connection. Its calls take the socket, which may be non-blocking.
 #[derive(Debug)]
@@ -50,7 +54,7 @@ impl Tls {
         let secret = secret_of(keys.own());
         let pair = key_pair(&secret);
         let pin = Arc::new(Pin { accepted: Vec::new(), chosen: (Arc::clone(&pair), false).into() });
-        let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .expect("ring has TLS 1.3")
             .dangerous()
@@ -364,7 +368,7 @@ mod tests {
     fn the_name_of_a_key_does_not_replace_the_key() {
         let (node, members) = (key(1).accepting_backups(&[3; 32]), secret_of(key(1).own()));
         let trusting = Arc::new(Pin { accepted: Vec::new(), chosen: (key_pair(&members), false).into() });
-        let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        let config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .dangerous()

@@ -30,10 +30,6 @@ const LATE_FOR: Duration = Duration::from_secs(2);
 const AVERAGE_TTL: Duration = Duration::from_secs(3);
 /// How often an accused member is probed.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// A new member is probed in every review until it has this many RTT samples.
-const MEASURED_MIN: u32 = 4;
-/// After that it is probed once in this many reviews: every ten seconds.
-const MEASURE_ONE_IN: u64 = 40;
 /// Consecutive timely replies that end an accusation.
 const ON_TIME_MIN: u32 = 20;
 /// An accusation expires unless it is renewed within this time.
@@ -167,12 +163,18 @@ pub fn note_bottlenecks(view: &ClusterView, now: Instant) {
                     .status(now)
                     .rate
                     .map_or(!other.peer.is_far(), |it| BOTTLENECK_FACTOR * rate <= it);
-                if is_fast && !other.peer.flow.is_saturated(now) { 1 } else { -1 }
+                if is_fast && !is_congested(&other.peer, now) { 1 } else { -1 }
             });
             0 < votes.sum::<i32>()
         });
         peer.lateness.is_bottleneck.store(is_bottleneck, Ordering::Relaxed);
     }
+}
+
+/// Whether frames to a member wait in a queue. If that holds for many, the queue is this node's own uplink.
+fn is_congested(peer: &Peer, now: Instant) -> bool {
+    const QUEUED_FROM: Duration = Duration::from_millis(20);
+    QUEUED_FROM <= peer.flow.rtt.detour() || peer.flow.is_saturated(now)
 }
 
 /// Starts and ends accusations, and returns the probes to send. Call it every [`PROBE_EVERY`].
@@ -181,8 +183,11 @@ pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
     let lateness = |member: u16| &view.member(member).peer.lateness;
     // A cause that all members share reaches one of them first, so the others count as soon as they begin to be late.
-    let wrong =
-        |member: &u16| lateness(*member).is_accused() || lateness(*member).is_late_for(now, Duration::ZERO);
+    let wrong = |member: &u16| {
+        lateness(*member).is_accused()
+            || lateness(*member).is_late_for(now, Duration::ZERO)
+            || (view.is_up(*member) && is_congested(&view.member(*member).peer, now))
+    };
     if others().filter(wrong).count() <= share_of(view, ACCUSED_SHARE) {
         for member in
             others().filter(|member| !lateness(*member).is_accused() && lateness(*member).is_late(now))
@@ -193,20 +198,6 @@ pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
     }
     let accused = others().filter(|member| lateness(*member).is_accused() && view.is_up(*member));
     accused.map(|to| probe(lateness(to), to, now, view.member(to).peer.round_trip())).collect()
-}
-
-/// The members that are due for an RTT probe. Accused members are excluded, because [`review`] probes them.
-pub fn unmeasured(view: &ClusterView, now: Instant) -> impl Iterator<Item = u16> + '_ {
-    let round = now.as_nanos() / PROBE_EVERY.as_nanos() as u64;
-    let is_due = move |to: &u16| {
-        let peer = &view.member(*to).peer;
-        let is_new = peer.flow.rtt.samples() < MEASURED_MIN;
-        *to != view.me()
-            && !peer.lateness.is_accused()
-            && view.is_up(*to)
-            && (is_new || (round + u64::from(*to)).is_multiple_of(MEASURE_ONE_IN))
-    };
-    (0..view.members().len() as u16).filter(is_due)
 }
 
 fn probe(lateness: &Lateness, to: u16, now: Instant, round_trip: Duration) -> DueProbe {
@@ -280,6 +271,18 @@ mod tests {
         for time in (from..to).step_by(10) {
             let lateness = |member: &u16| &view.member(*member).peer.lateness;
             members.iter().for_each(|member| lateness(member).note(at(time), (time / 10) % late_one_in == 0));
+        }
+    }
+
+    #[test]
+    fn a_node_whose_own_uplink_is_congested_accuses_no_member() {
+        for (other_rtt_ms, accused) in [(1, 1), (200, 0)] {
+            let view = view(3);
+            for millis in [1, other_rtt_ms, other_rtt_ms, other_rtt_ms] {
+                view.member(2).peer.flow.rtt.note(at(0), Duration::from_millis(millis));
+            }
+            answer(&view, &[1], 0, 2_500, 1);
+            assert_eq!(review(&view, at(2_500)).len(), accused);
         }
     }
 

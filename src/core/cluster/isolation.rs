@@ -8,6 +8,9 @@
 //! - It [marks](super::Peer::mark_lost) the silent members as lost and advertises `MemberStatus::cut_off`. A frame from a
 //!   lost member ends the isolation, as does one from a member that is not isolated and so reaches the majority.
 //!
+//! In a large cluster a node pings only its neighbours in that order, until it [is alarmed](is_alarmed). Every network partition
+//! separates some neighbours, and the nodes that find themselves isolated alarm the rest of their side.
+//!
 //! Invariant: before handling that frame, the node fences itself and abandons its reads and held requests, which clients
 //! retry. After the heal it therefore serves nothing older than what the majority has acknowledged.
 //!
@@ -23,6 +26,8 @@ use crate::time::{Duration, Instant};
 
 /// The most members that a node monitors. In a larger cluster they are a sample.
 const MONITORED_MAX: usize = 31;
+/// The neighbours on each side. Both ends of a pair count the same ping.
+const NEIGHBOURS: usize = 2;
 /// The ping interval for lost members that are not monitored.
 const LOST_EVERY: Duration = Duration::from_secs(1);
 /// A node that receives no frame for this long pings a member.
@@ -88,6 +93,42 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
     }
 }
 
+/// Whether a neighbour has missed a ping, or a member reports that it is isolated.
+#[must_use]
+pub fn is_alarmed(view: &ClusterView, now: Instant, since: Instant, suspect_after: Duration) -> bool {
+    let is_overdue = |member: u16| {
+        let peer = &view.member(member).peer;
+        suspect_after * 5 / 2 + peer.round_trip() < now.since(peer.heard_at().max(since))
+    };
+    let warns = |peer: &super::Peer| {
+        (peer.member_status().cut_off && now.since(peer.heard_at()) < 3 * suspect_after) || peer.is_lost()
+    };
+    neighbours(view).any(is_overdue)
+        || (0..).zip(view.members()).any(|(index, it)| warns(&it.peer) && view.is_up(index))
+}
+
+/// The review of a node that is not alarmed.
+#[must_use]
+pub fn review_neighbours(
+    view: &ClusterView,
+    now: Instant,
+    since: Instant,
+    suspect_after: Duration,
+) -> Review {
+    let is_due = |member: &u16| {
+        let peer = &view.member(*member).peer;
+        suspect_after * 3 / 2 < now.since(peer.heard_at().max(since))
+            && peer.take_ping(now, LOOK_EVERY + peer.round_trip())
+    };
+    Review { ping: neighbours(view).filter(is_due).collect(), ..Review::default() }
+}
+
+fn neighbours(view: &ClusterView) -> impl Iterator<Item = u16> {
+    // One that is marked down has raised its alarm long before.
+    let live = || ring(view).filter(|member| view.is_up(*member));
+    live().take(NEIGHBOURS).chain(live().rev().take(NEIGHBOURS))
+}
+
 /// The member to ping after a short time without frames. After a clock freeze the last contact seems recent, but peers have
 /// marked this node down and send nothing. The reply's timestamp reveals the freeze.
 #[must_use]
@@ -95,11 +136,15 @@ pub fn clock_check_target(view: &ClusterView, now: Instant) -> Option<u16> {
     let peer = |member: u16| &*view.member(member).peer;
     let was_heard = |member: &u16| Instant::ZERO < peer(*member).heard_at() && view.is_up(*member);
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me()).filter(was_heard);
-    let heard_at = others().map(|member| peer(member).heard_at()).max()?;
-    // Rotate, because the previous target may be down.
-    let turn = now.as_nanos() / LOOK_EVERY.as_nanos() as u64 % others().count() as u64;
+    if others().any(|member| now.since(peer(member).heard_at()) < IDLE_PING_AFTER) {
+        return None;
+    }
+    // Rotate, because the previous target may be down. The offset keeps nodes from all asking the same one.
+    let offset = if view.members().len() <= MONITORED_MAX { 0 } else { u64::from(view.me()) };
+    let turn =
+        (now.as_nanos() / LOOK_EVERY.as_nanos() as u64 + offset).checked_rem(others().count() as u64)?;
     let asked = others().nth(turn as usize)?;
-    (IDLE_PING_AFTER <= now.since(heard_at) && peer(asked).take_ping(now, IDLE_PING_AFTER)).then_some(asked)
+    peer(asked).take_ping(now, IDLE_PING_AFTER).then_some(asked)
 }
 
 /// The lost members to ping for a held request.
@@ -135,15 +180,17 @@ pub fn evicted_to_ping(view: &ClusterView, now: Instant) -> Option<u16> {
     evicted.nth(place)
 }
 
-/// This node's placed successors in id order, except those that never sent a frame.
 fn monitored(view: &ClusterView) -> Vec<u16> {
+    ring(view).take(MONITORED_MAX).collect()
+}
+
+/// This node's placed successors in id order, except those that never sent a frame.
+fn ring(view: &ClusterView) -> impl DoubleEndedIterator<Item = u16> {
     let (count, me) = (view.members().len() as u16, view.me());
-    let ring = (1..count).map(|step| (me + step) % count);
-    let can_be_monitored = |member: &u16| {
+    (1..count).map(move |step| (me + step) % count).filter(|member| {
         let member = view.member(*member);
         view.is_placed(member.id) && Instant::ZERO < member.peer.heard_at()
-    };
-    ring.filter(can_be_monitored).take(MONITORED_MAX).collect()
+    })
 }
 
 #[cfg(test)]

@@ -16,39 +16,17 @@
 
 use super::REPLICAS_MAX;
 use super::placement::PartitionTable;
+use super::tables::Inputs;
 use crate::ids::MemberId;
 use crate::peer::MemberStatus;
 use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
-use xxhash_rust::xxh3::xxh3_64;
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// The limit on previous layouts, and on retired ones. It is reached only if membership changes faster than partitions sync.
 /// Intermediate previous layouts, which never finished syncing, are then dropped.
 const PREVIOUS_MAX: usize = 16;
-
-thread_local! {
-    /// Caches the tables in use: a replaced layout may return, and one thread may simulate many nodes.
-    static KNOWN_TABLES: RefCell<KnownTables> = RefCell::default();
-}
-
-/// Tables by their inputs: replica count, partition count, members and sites.
-#[derive(Default)]
-struct KnownTables(BTreeMap<Vec<u8>, Weak<PartitionTable>>);
-
-impl KnownTables {
-    fn find(&mut self, origin: &[u8], compute: impl FnOnce() -> Arc<PartitionTable>) -> Arc<PartitionTable> {
-        if let Some(known) = self.0.get(origin).and_then(Weak::upgrade) {
-            return known;
-        }
-        let table = compute();
-        self.0.retain(|_, known| 0 < known.strong_count());
-        self.0.insert(origin.to_vec(), Arc::downgrade(&table));
-        table
-    }
-}
 
 /// Encodes a replica count as a reserved id that sorts last in a member list.
 #[must_use]
@@ -72,7 +50,12 @@ pub struct Layout {
     sites: Arc<[u64]>,
     hash: u64,
     table: Arc<PartitionTable>,
+    /// The last result of [`Layout::table_for`]. A leaf lock.
+    renamed: Arc<Mutex<Option<Renamed>>>,
 }
+
+/// The members' indexes in a view, and the table that uses them.
+type Renamed = (Vec<Option<u16>>, PartitionTable);
 
 impl Layout {
     /// The layout of these members.
@@ -90,23 +73,34 @@ impl Layout {
         partitions_log2: u8,
     ) -> Self {
         let list: Arc<[MemberId]> = ids.into_iter().collect();
-        let sites: Arc<[u64]> = Self::sites_of(&list, sites).collect();
-        let ids: Arc<[MemberId]> = Self::members_of(&list).into();
-        let replicas = replicas_in(&list).unwrap_or(replicas);
-        let numbers: Vec<u64> = ids.iter().map(|id| id.0).collect();
-        let mut bytes = vec![replicas as u8, partitions_log2];
-        bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
-        bytes.extend(sites.iter().flat_map(|site| site.to_le_bytes()));
-        let hash = xxh3_64(&bytes) & !MemberStatus::FLAGS;
-        let compute = || {
-            Arc::new(if sites.is_empty() {
-                PartitionTable::new(&numbers, replicas, partitions_log2)
-            } else {
-                PartitionTable::on_sites(&numbers, &sites, replicas, partitions_log2)
-            })
-        };
-        let table = KNOWN_TABLES.with_borrow_mut(|known| known.find(&bytes, compute));
-        Self { list, ids, sites, hash, table }
+        let inputs = Self::inputs(&list, sites, replicas, partitions_log2);
+        let (ids, hash, table) =
+            (Self::members_of(&list).into(), inputs.digest() & !MemberStatus::FLAGS, inputs.table());
+        Self { list, ids, sites: inputs.sites.into(), hash, table, renamed: Arc::default() }
+    }
+
+    /// What determines the table of this sorted list.
+    #[must_use]
+    pub fn inputs(
+        list: &[MemberId],
+        sites: &VecMap<MemberId, u64>,
+        replicas: usize,
+        partitions_log2: u8,
+    ) -> Inputs {
+        Inputs {
+            members: Self::members_of(list).iter().map(|id| id.0).collect(),
+            sites: Self::sites_of(list, sites).collect(),
+            replicas: replicas_in(list).unwrap_or(replicas),
+            partitions_log2,
+        }
+    }
+
+    /// The table for a view in which the members have these indexes. Most views have the same as the one before.
+    pub(super) fn table_for(&self, places: &[Option<u16>]) -> PartitionTable {
+        let mut renamed = self.renamed.lock();
+        renamed.take_if(|(known, _)| *known != places);
+        let (_, table) = renamed.get_or_insert_with(|| (places.to_vec(), self.table.renamed(places)));
+        table.clone()
     }
 
     /// The layout that would follow with only the members to `keep` and this replica count.
@@ -467,11 +461,9 @@ mod tests {
         assert!(!Arc::ptr_eq(computed.table(), layout(&[1, 2]).table()));
         let other = Layout::new(computed.ids().iter().copied().collect(), 2, 6);
         assert_eq!((computed.table().replicas(), other.table().replicas()), (3, 2));
-        let used = || KNOWN_TABLES.with_borrow(|known| known.0.len());
-        let before = used();
-        drop((computed, other));
-        let _last = layout(&[9]);
-        assert!(used() < before, "what nobody uses is forgotten");
+        let table = Arc::downgrade(computed.table());
+        drop(computed);
+        assert!(table.upgrade().is_none(), "an unused table is freed");
     }
 
     #[test]

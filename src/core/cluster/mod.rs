@@ -14,6 +14,7 @@ pub mod membership;
 pub mod peer;
 pub mod placement;
 mod reachability;
+pub mod tables;
 mod turn;
 
 use crate::ids::MemberId;
@@ -151,7 +152,7 @@ impl ClusterView {
         let table = |layout: &Layout| {
             let places: Vec<Option<u16>> =
                 layout.ids().iter().map(|id| place(id).map(|place| place as u16)).collect();
-            layout.table().renamed(&places)
+            layout.table_for(&places)
         };
         let (layout, current) = (layouts.current().hash(), table(layouts.current()));
         let previous = layouts.previous().iter().map(table).collect();

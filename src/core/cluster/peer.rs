@@ -409,6 +409,16 @@ impl Peer {
         self.first_ping_at.store(0, Ordering::Relaxed);
     }
 
+    /// It gets no ping now. Unless it has had one, its silence counts from here on.
+    pub fn postpone_verdict(&self, now: Instant) {
+        if self.first_ping_at.load(Ordering::Relaxed) == 0 {
+            let _ = self
+                .asked_at
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |at| (at != 0).then_some(now.as_nanos()));
+        }
+        self.reachability.postpone_verdict();
+    }
+
     /// When its last frame was accepted.
     #[must_use]
     pub fn heard_at(&self) -> Instant {

@@ -38,8 +38,7 @@
 //! there may be no integer between the mean and 1.1 times the mean; the bound is then the mean rounded up.
 //!
 //! The coordinator changes for 1.04/n of the partitions on average with q = 11 (worst 1.84/n), and 1.18/n with q = 10
-//! (worst 4.0/n). The first fallback replica inherits a vacated slot in 99 % of cases. A table for 100 members takes
-//! about 10 ms with q = 10, 20 ms with q = 11, and 60 ms with q = 13 and one replica.
+//! (worst 4.0/n). The first fallback replica inherits a vacated slot in 99 % of cases.
 //!
 //! **Sites** are failure domains (`sites`). Replicas of a partition go to distinct sites if there are enough;
 //! otherwise no site holds more than necessary ([`Sites::copies_max`]). Bids beyond that quota lose, and the
@@ -61,17 +60,16 @@
 //! to 21%. Copysets also move more data on a join, and limit parallel recovery.
 
 mod bids;
+mod builder;
 mod leaders;
 mod sites;
 mod slots;
 #[cfg(test)]
 mod tests;
 
-use super::REPLICAS_MAX;
-use bids::{Bid, all_bids};
-use leaders::choose_leaders;
-use sites::Sites;
-use slots::Slots;
+pub use builder::Builder;
+
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Longest preference list. It covers a hundred members in full; a larger cluster with this many members down has
@@ -112,7 +110,7 @@ pub const fn suggested_partitions_log2(replicas: usize) -> u8 {
 #[derive(Clone, PartialEq, Eq)]
 pub struct PartitionTable {
     /// All preference lists, concatenated.
-    lists: Box<[u16]>,
+    lists: Arc<[u16]>,
     /// Length of each list.
     listed: usize,
     /// How many entries of each list are replicas.
@@ -141,41 +139,19 @@ impl PartitionTable {
     /// As [`PartitionTable::new`], and if there is not one site for each member.
     #[must_use]
     pub fn on_sites(members: &[u64], sites: &[u64], replicas: usize, partitions_log2: u8) -> Self {
-        assert!(members.len() == sites.len(), "one site for each member");
-        assert!(members.is_sorted_by(|a, b| a < b), "member ids must rise strictly");
-        assert!(members.len() <= usize::from(UNASSIGNED), "member indices must fit 16 bits");
-        assert!((1..=REPLICAS_MAX).contains(&replicas), "replicas out of range");
-        assert!(
-            (PARTITIONS_LOG2_MIN..=PARTITIONS_LOG2_MAX).contains(&partitions_log2),
-            "partitions out of range"
-        );
-        let replicas = replicas.min(members.len());
-        let listed = members.len().min(LISTED_MAX);
-        let partitions = 1 << partitions_log2;
-        let lists = if members.is_empty() {
-            Box::default()
-        } else {
-            let bids = all_bids(members, partitions);
-            let sites = Sites::new(sites, replicas);
-            let mut slots = Slots::new(partitions, &sites, replicas);
-            slots.fill(&bids);
-            if sites.are_shared {
-                slots.fill_leftovers_on_sites();
-            } else {
-                slots.fill_leftovers();
-            }
-            let leaders = choose_leaders(&bids, &slots);
-            write_lists(&bids, &slots, &leaders, listed)
-        };
-        Self { lists, listed, replicas, partitions_log2 }
+        Builder::new(members, sites, replicas, partitions_log2).finish()
     }
 
     /// The same table with member `i` renumbered to `names[i]`, or removed if that is `None`.
     #[must_use]
     pub fn renamed(&self, names: &[Option<u16>]) -> Self {
+        if (0..).zip(names).all(|(index, name)| *name == Some(index)) {
+            return self.clone();
+        }
         let missing = names.iter().filter(|name| name.is_none()).count();
         if missing == 0 {
-            let lists = self.lists.iter().filter_map(|&member| names[usize::from(member)]).collect();
+            let lists =
+                self.lists.iter().map(|&member| names[usize::from(member)].unwrap_or(UNASSIGNED)).collect();
             return Self { lists, ..*self };
         }
         // Truncate all lists to the same length.
@@ -241,26 +217,4 @@ impl std::fmt::Debug for PartitionTable {
             .field("listed", &self.listed)
             .finish_non_exhaustive()
     }
-}
-
-/// Writes out the lists: the leader, the other replicas, then all other members, each in the order of their bids.
-fn write_lists(bids: &[Bid], slots: &Slots<'_>, leaders: &[u16], listed: usize) -> Box<[u16]> {
-    let mut lists = vec![UNASSIGNED; slots.partitions() * listed];
-    // Next free index of each list, for replicas and for fallback replicas.
-    let mut next: Vec<(usize, usize)> = vec![(1, slots.replicas); slots.partitions()];
-    for bid in bids {
-        let partition = usize::from(bid.partition);
-        let list = &mut lists[partition * listed..][..listed];
-        let (next_replica, next_other) = &mut next[partition];
-        if leaders[partition] == bid.member {
-            list[0] = bid.member;
-        } else if slots.holds(partition, bid.member) {
-            list[*next_replica] = bid.member;
-            *next_replica += 1;
-        } else if *next_other < listed {
-            list[*next_other] = bid.member;
-            *next_other += 1;
-        }
-    }
-    lists.into_boxed_slice()
 }

@@ -28,6 +28,11 @@ impl Reachability {
         self.is_deaf.store(false, Ordering::Relaxed);
     }
 
+    /// Without pings, a missing reply proves nothing.
+    pub(super) fn postpone_verdict(&self) {
+        self.unanswered_since.store(0, Ordering::Relaxed);
+    }
+
     /// Whether the peer is bypassed although its frames arrive.
     #[must_use]
     pub fn is_deaf(&self) -> bool {

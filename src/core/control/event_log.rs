@@ -131,8 +131,14 @@ pub(super) struct EventLog {
 }
 
 /// The counters of shed requests, reported as one sum.
-const SHED: &[Metric] =
-    &[Metric::ShedFull, Metric::ShedPending, Metric::ShedPeerFull, Metric::ShedDisk, Metric::ShedColdReads];
+const SHED: &[Metric] = &[
+    Metric::ShedFull,
+    Metric::ShedDelay,
+    Metric::ShedPending,
+    Metric::ShedPeerFull,
+    Metric::ShedDisk,
+    Metric::ShedColdReads,
+];
 
 impl Control {
     /// Logs the changes since the last call.

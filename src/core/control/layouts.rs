@@ -11,11 +11,24 @@ use crate::metrics::Metric;
 use crate::node::watchdog::Duty;
 use crate::outbox::Outbox;
 use crate::sorted::{VecMap, VecSet};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use std::sync::Arc;
 
+/// Each layout costs every member a table and a sync. So a large cluster waits until its member list has been stable for this
+/// long per member, and for the evictions that are about to follow.
+const STABLE_FOR_PER_MEMBER: Duration = Duration::from_millis(6);
+const GATHER_FOR_MAX: Duration = Duration::from_secs(5);
+
+/// The changes that wait for further ones.
+#[derive(Debug)]
+pub(super) struct Gathering {
+    placed: VecSet<MemberId>,
+    began: Instant,
+    changed_at: Instant,
+}
+
 impl Control {
-    /// Reconciles the layout and the view with the current membership.
+    /// Reconciles the layout and the view with the current membership. A large layout follows only after further calls.
     pub(super) fn follow_members(&mut self, now: Instant, outbox: &Outbox) {
         let known = self.membership.known();
         let is_news = self.followed != self.membership.changes();
@@ -29,7 +42,9 @@ impl Control {
             };
             outbox.count_many(Metric::MembersLost, known.iter().filter(is_lost).count() as u64);
         }
+        let was_building = self.tables.next_slice_at().is_some() || self.gathering.is_some();
         has_changed |= self.adopt_received_layouts(now);
+        let mut is_complete = self.received.is_empty();
         if !self.unplaced.is_empty() {
             let gap_at = self.node.states().resumed_at();
             for (id, _) in self.peers.iter().filter(|(_, peer)| gap_at < peer.heard_at()) {
@@ -39,20 +54,71 @@ impl Control {
         // Computing all member ids and lists costs more than the rest of a tick, so do it only after a change.
         let holds_data = self.which_hold_data(now);
         let replicas = self.node.replicas_change();
-        if is_news || has_changed || holds_data != self.held_data || replicas != self.followed_replicas {
+        let may_differ = was_building
+            || is_news
+            || has_changed
+            || holds_data != self.held_data
+            || replicas != self.followed_replicas;
+        if is_complete && may_differ {
             (self.held_data, self.followed_replicas) = (holds_data, replicas);
             let placed = self.placed();
             let sites = self.sites();
-            if !self.layouts.current().is_on(&placed, &sites) {
+            let is_current = self.layouts.current().is_on(&placed, &sites);
+            self.gathering.take_if(|_| is_current);
+            let stays = is_current || self.awaits_further_changes(now, &placed);
+            is_complete = stays || self.prepare_table(now, placed.iter().copied(), &sites);
+            if is_complete && !stays {
+                self.gathering = None;
                 self.note_evictions(&placed);
                 self.layouts.replace(Layout::on_sites(placed, &sites, self.replicas, self.partitions_log2));
                 has_changed = true;
             }
         }
+        if is_complete {
+            self.tables.release(now);
+        }
         has_changed |= self.layouts.expire(now, self.reply_window);
         if has_changed {
             self.publish(now, outbox);
         }
+    }
+
+    /// A fenced node does not wait, because its catch-up ends with the current layout.
+    fn awaits_further_changes(&mut self, now: Instant, placed: &VecSet<MemberId>) -> bool {
+        if self.pace.members == 0 || !self.layouts.is_founded() || self.node.states().condition().is_fenced()
+        {
+            return false;
+        }
+        let mut gathering = self.gathering.take().unwrap_or_else(|| Gathering {
+            placed: placed.clone(),
+            began: now,
+            changed_at: now,
+        });
+        if gathering.placed != *placed {
+            (gathering.placed, gathering.changed_at) = (placed.clone(), now);
+        }
+        let (until, stable_at) = (
+            gathering.began + GATHER_FOR_MAX,
+            gathering.changed_at + STABLE_FOR_PER_MEMBER * self.pace.members,
+        );
+        self.gathering = Some(gathering);
+        let follows = |(id, known): (&MemberId, &Known)| {
+            placed.contains(id) && self.is_evicted(until, *id, known.state)
+        };
+        let only_removes = placed.iter().all(|id| self.layouts.current().list().contains(id));
+        now < until && (now < stable_at || (only_removes && self.membership.known().iter().any(follows)))
+    }
+
+    /// Works on the table of these members, and returns whether it is ready.
+    fn prepare_table(
+        &mut self,
+        now: Instant,
+        ids: impl Iterator<Item = MemberId>,
+        sites: &VecMap<MemberId, u64>,
+    ) -> bool {
+        let list: Vec<MemberId> = ids.collect::<VecSet<_>>().into_iter().collect();
+        let inputs = Layout::inputs(&list, sites, self.replicas, self.partitions_log2);
+        self.tables.prepare(now, &inputs, self.node.replica().limits().bids_per_slice)
     }
 
     /// Reports the members that are down and lose their place in the next layout.
@@ -106,13 +172,25 @@ impl Control {
 
     /// Adopts the layouts received after a start or pause. Returns whether anything changed.
     fn adopt_received_layouts(&mut self, now: Instant) -> bool {
-        let mut is_news = false;
-        let sites = self.sites();
-        for heard in self.node.take_received_layouts() {
+        self.received.extend(self.node.take_received_layouts());
+        if self.received.is_empty() {
+            return false;
+        }
+        let (mut is_news, sites) = (false, self.sites());
+        while let Some(heard) = self.received.pop_front() {
             let Some(current) = heard.lists.first() else { continue };
             if heard.only_placed {
                 self.unplace_others(current);
                 continue;
+            }
+            if !heard
+                .lists
+                .iter()
+                .chain(&heard.settled)
+                .all(|list| self.prepare_table(now, list.iter().copied(), &sites))
+            {
+                self.received.push_front(heard);
+                break;
             }
             let pause_round = heard.pause_round.unwrap_or_default();
             let pause_round =
@@ -176,6 +254,7 @@ impl Control {
     }
 
     pub(super) fn publish(&mut self, now: Instant, outbox: &Outbox) {
+        self.pace.is_calm = false;
         self.published.clone_from(self.membership.known());
         let view = view_of(&self.me, &self.membership, &mut self.peers, &self.layouts);
         // Mark new partitions as syncing before any worker sees the view.

@@ -3,7 +3,7 @@
 //! Workers run concurrently with the controller, so every state between two steps must be safe. The simulator checks
 //! that by running requests between them.
 
-use super::{Control, TICK_EVERY};
+use super::Control;
 use crate::outbox::Outbox;
 use crate::replica::anti_entropy::Verdict;
 use crate::time::{Duration, Instant};
@@ -52,8 +52,9 @@ impl Control {
         let next = match next {
             Step::Membership => self.tick_membership(now, outbox).then_some(Step::Liveness)?,
             Step::Liveness => {
-                self.ticked_at = now;
-                self.note_unreachable(now, outbox);
+                self.note_unreachable(now, self.pace.full_at, outbox);
+                (self.pace.full_at, self.pace.is_calm) = (now, 0 < self.pace.members);
+                self.condition = self.node.states().condition();
                 self.note_isolation(now, outbox);
                 self.follow_id_mode(now, outbox);
                 self.review_seeds(now);
@@ -74,6 +75,10 @@ impl Control {
             }
             Step::Repair => Step::Status(self.repair(now, outbox)),
             Step::Status(verdict) => {
+                self.pace.is_calm = self.pace.is_calm
+                    && verdict.cluster_retired
+                    && self.gathering.is_none()
+                    && self.node.is_idle();
                 self.note_shared_history();
                 self.advertise_status(now, verdict, outbox);
                 self.announce_leave(now, outbox);
@@ -84,9 +89,7 @@ impl Control {
                 self.log_events(now, outbox);
                 self.node.review_join(outbox);
                 self.log_warnings(now, outbox);
-                if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
-                    self.note_cluster(now);
-                }
+                self.persist_if_due(now);
                 return None;
             }
         };
@@ -100,14 +103,41 @@ impl Control {
         self.membership.dials_alone = inject!(self.node.replica(), all_probe_down_members);
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);
-        let is_due = TICK_EVERY <= now.since(self.ticked_at);
-        if is_due || self.followed != self.membership.changes() {
+        let view = self.node.view();
+        self.pace.members = if self.node.replica().is_large(&view) { view.members().len() as u32 } else { 0 };
+        self.pace.is_calm &=
+            self.condition == self.node.states().condition() && self.node.replica().hints.usage().0 == 0;
+        let is_tick = self.pace.begin_tick(now, self.is_connected());
+        let is_due = is_tick && self.pace.is_full();
+        if is_due || self.followed != self.membership.changes() || self.tables.next_slice_at().is_some() {
             self.follow_members(now, outbox);
         }
         self.send(now, sends, outbox);
         if !is_due {
             self.node.continue_copies(now, outbox);
         }
+        if is_tick && !is_due {
+            self.tick_lightly(now, outbox);
+        }
         is_due
+    }
+
+    /// The steps that have a time bound of their own.
+    fn tick_lightly(&mut self, now: Instant, outbox: &mut Outbox) {
+        self.note_isolation(now, outbox);
+        self.keep_time(now);
+        if self.pace.stretch() == 1 && self.has_busy_links {
+            self.serve_links(now, outbox);
+        }
+        if self.pace.stretch() == 1 && (self.has_busy_links || self.node.replica().keeps_data()) {
+            self.review_ejection(now, outbox);
+            self.persist_if_due(now);
+        }
+    }
+
+    fn persist_if_due(&mut self, now: Instant) {
+        if PERSIST_EVERY <= now.since(self.persisted_at) && !self.node.replica().is_behind() {
+            self.note_cluster(now);
+        }
     }
 }

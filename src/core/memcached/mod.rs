@@ -269,7 +269,7 @@ fn server_error(status: Status) -> &'static str {
         NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
         OLD_MEMBER => "not executed, because a member runs an older release that lacks one of these flags",
         READ_ONLY => "this user is read-only",
-        BUSY => "not executed, because a link to another member is saturated",
+        BUSY => "not executed, because this node or one of its links is overloaded",
         CONTENDED => "not executed, because the item keeps changing",
         _ => "the command may have been executed, but its result is unknown",
     }

@@ -301,7 +301,7 @@ impl Pipeline {
                     }
                     // The write of a transaction replicates the item that it has read.
                     let item_bytes = waiting.transaction.as_ref().map_or(0, |it| it.held_bytes());
-                    waiting.network_time = Requests::network_time(
+                    waiting.network_time = requests.network_time(
                         turn,
                         &op,
                         op.datagram.len() + item_bytes + waiting.large_bytes,

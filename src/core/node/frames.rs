@@ -273,7 +273,7 @@ impl Node {
                 self.answer_peer(turn, from, &Message::Pong);
             }
             // A pong only proves liveness, and `on_body` handles fragments and parts.
-            Message::Pong | Message::Fragment(_) | Message::Part(_) => {}
+            Message::Pong | Message::Status | Message::Fragment(_) | Message::Part(_) => {}
             _ => self.requests.protocol.on_message(
                 turn,
                 Sender { member: from, late_by: delay.late_by },

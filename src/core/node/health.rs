@@ -94,8 +94,12 @@ impl Reports {
 
 impl Node {
     /// Sends this node's report to the members that do not have it.
-    pub(crate) fn send_reports(&self, turn: &mut Turn<'_>) {
-        let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.members().len() as u32);
+    pub(crate) fn send_reports(&self, turn: &mut Turn<'_>, stretch: u32) {
+        let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.members().len() as u32) * stretch;
+        // The report would be outdated right after the catch-up.
+        if self.replica.is_large(turn.view) && self.states.condition().was_paused() {
+            return;
+        }
         let (sent_at, reported_bytes) = {
             let reports = self.reports.lock();
             (reports.sent_at, reports.own.live_bytes)

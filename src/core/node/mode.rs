@@ -126,6 +126,11 @@ impl Node {
         self.strict().is_some_and(|strict| strict.answer_bulk(self.last_tick(), from, request, response))
     }
 
+    /// Whether repair has nothing to do. Strict mode needs every tick for its chains.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.strict().is_none() && self.anti_entropy.backlog().total() == 0
+    }
+
     /// The outstanding copies.
     pub(super) fn backlog(&self) -> Backlog {
         self.strict().map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), true))

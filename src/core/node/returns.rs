@@ -203,7 +203,12 @@ impl Node {
         ReturnHistory {
             purged_until,
             was_paused,
-            vouched: (0..turn.view.partitions())
+            vouched: self
+                .replica
+                .completeness
+                .origins()
+                .into_iter()
+                .map(|(partition, _)| partition)
                 .filter(|partition| self.vouches_for(*partition, query.since))
                 .collect(),
             seen_until: absence.began.min(absence.coverage.until).as_nanos(),

@@ -28,6 +28,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The first member names the scope of a new cluster. The others wait this long for it before they name their own.
 const FOUNDER_WITHIN: Duration = Duration::from_secs(1);
 
+/// In a large cluster, members that were reminded once get one further reminder in so many. Comparisons carry the floor too.
+const ROUTINE_ONE_IN: u64 = 20;
+
 /// What this node knows of the members' scopes.
 #[derive(Debug, Default)]
 pub(super) struct Scope {
@@ -40,6 +43,8 @@ pub(super) struct Scope {
     /// What all members were sent, and the member that was sent it again last.
     announced: Floors,
     reminded: u16,
+    /// The ticks since then.
+    unchanged_for: u64,
 }
 
 /// A merge that waits for the sweep.
@@ -126,8 +131,15 @@ impl Node {
         let floors = self.replica.eviction.floors();
         // Notices may be lost, so one member is reminded in each tick.
         scope.reminded = (scope.reminded + 1) % count;
-        let needs_reminder =
-            self.is_activated() || scope.agreed_at(turn.view.member(scope.reminded)).is_none();
+        scope.unchanged_for = if scope.announced == floors { scope.unchanged_for + 1 } else { 0 };
+        let is_routine = self.replica.is_large(turn.view)
+            && u64::from(count) < scope.unchanged_for
+            && self.replica.eviction.schedule() == Default::default();
+        let is_its_turn = !is_routine
+            || (scope.unchanged_for / u64::from(count) + u64::from(scope.reminded))
+                .is_multiple_of(ROUTINE_ONE_IN);
+        let needs_reminder = (self.is_activated() && is_its_turn)
+            || scope.agreed_at(turn.view.member(scope.reminded)).is_none();
         let due = if scope.announced != floors {
             0..count
         } else {

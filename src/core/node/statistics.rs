@@ -75,6 +75,7 @@ impl Node {
                 "owned": (0..view.partitions()).filter(|part| view.replicas_of(*part).contains(&view.me())).count(),
             },
             "catching_up": self.is_catching_up(),
+            "unmeasured_links": view.unmeasured_links(),
             "aside": self.states.condition().is_ejected(),
             "leaving": self.is_leaving(),
             "ledger": {

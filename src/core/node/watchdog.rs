@@ -17,6 +17,7 @@ mod disks;
 mod links;
 mod meter;
 mod probation;
+mod survey;
 
 pub(super) use disks::LaneCounters;
 pub(super) use links::PROBE;
@@ -51,6 +52,8 @@ const QUERY_EVERY_PER_MEMBER: Duration = Duration::from_millis(4);
 const REPORT_TTL: Duration = Duration::from_secs(1);
 /// The further members with which each end of a silent link tests TCP.
 const WITNESSES: usize = 3;
+/// While this node lags, a link may be silent for so many times as long.
+const LAG_DISCOUNT: u32 = 8;
 /// The rest of a longer gap between two reviews was a pause, in which the other threads did not run either.
 const STEP_MAX: Duration = Duration::from_millis(200);
 
@@ -76,6 +79,7 @@ pub(super) struct Watchdog {
     queried_at: Instant,
     disks: Disks,
     links: Links,
+    survey: survey::Survey,
     reports: VecMap<MemberId, (Instant, ProgressReport)>,
     probation: Probation,
     duty: Duty,
@@ -192,7 +196,10 @@ impl Node {
                 watchdog.links.request(member);
             }
         }
-        watchdog.links.advance(turn, elapsed);
+        self.survey_links(turn, watchdog);
+        // The threads that would send the probe and read its answer are probably behind as well.
+        let lags = self.requests.shared.lags(turn);
+        watchdog.links.advance(turn, if lags { elapsed / LAG_DISCOUNT } else { elapsed });
         watchdog.reports.retain(|_, (at, _)| turn.now.since(*at) < REPORT_TTL);
     }
 

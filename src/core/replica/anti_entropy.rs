@@ -19,6 +19,7 @@ mod handoff;
 mod partner;
 mod pulling;
 mod scanning;
+mod summary;
 mod syncing;
 mod wipeouts;
 
@@ -135,6 +136,8 @@ struct State {
     dropping_since: Instant,
     /// How long a partition that keeps changing may differ before it is pulled.
     repair_delay: Duration,
+    /// A digest of some partitions at the last housekeeping, which shows whether the data is changing.
+    sampled_roots: u64,
     next_ticket: u64,
     /// Pulls that are waiting to start.
     pulls_waiting: usize,
@@ -203,7 +206,7 @@ impl AntiEntropy {
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
             state.housekept_at = turn.now;
             state.find_leftovers(local, turn);
-            state.repair_delay = pulling::repair_delay(&local.replica.usage());
+            state.review_repair_delay(local);
             state.agree(local, turn);
             state.review_uncopied(local, turn);
             if local.states.condition().has_joined() {
@@ -213,7 +216,13 @@ impl AntiEntropy {
         state.drop_leftovers(local, turn);
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
         state.publish_lacking(local);
-        if !local.states.condition().is_unverified() && !is_checking {
+        // Another pause would void the comparisons, and all members may be short of CPU. With data directories, the catch-up
+        // may wait for a handoff.
+        let is_premature = local.replica.is_large(turn.view)
+            && local.states.condition().was_paused()
+            && local.states.condition().has_joined()
+            && !local.replica.keeps_data();
+        if !local.states.condition().is_unverified() && !is_checking && !is_premature {
             state.end_syncs(local, turn);
             state.send_compares(local, turn);
             state.resume_pulls(local, turn);
@@ -338,6 +347,7 @@ impl State {
     fn make_items(&mut self, local: &Local, turn: &Turn<'_>) {
         let mut old: VecMap<MemberId, VecMap<u16, Item>> = VecMap::new();
         for (member, partner) in &mut self.partners {
+            partner.summaries.asked = None;
             old.insert(*member, std::mem::take(&mut partner.items));
         }
         for &partition in self.owned.union(&self.leftovers) {

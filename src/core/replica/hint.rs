@@ -118,7 +118,7 @@ struct Owner {
 pub enum Delivery {
     /// It is sent, and is due again at this time.
     Send(Instant),
-    /// Its last copy is still under way. It is due again at this time.
+    /// Its last copy is still in flight. It is due again at this time.
     InFlight(Instant),
     /// It stays due.
     NoRoom,

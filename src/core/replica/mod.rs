@@ -202,6 +202,12 @@ impl Replica {
         self.limits.get().unwrap_or(&Limits::DEFAULT)
     }
 
+    /// Whether most pairs of these members rarely talk.
+    #[must_use]
+    pub fn is_large(&self, view: &crate::cluster::ClusterView) -> bool {
+        self.limits().small_cluster_max < view.members().len()
+    }
+
     /// Replaces the default batch sizes; only the first call has an effect.
     pub fn set_limits(&self, limits: Limits) {
         self.limits.get_or_init(|| limits);

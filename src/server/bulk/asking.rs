@@ -7,7 +7,6 @@
 //! replaced in silence. When all [`OUTBOUND_MAX`] connections are busy, further members wait in line.
 
 use super::pipe::{Pipe, Protection};
-use super::probing::TICKET;
 use super::{End, Outcome, Tools, Turn};
 use crate::cluster::link::TRANSFERS_MAX;
 use crate::ids::MemberId;
@@ -81,10 +80,8 @@ struct Outcomes {
 impl Outcomes {
     fn conclude(&mut self, ticket: u64, response: Option<Vec<u8>>, tools: &Tools) {
         tools.count(Metric::BulkFailed, usize::from(response.is_none()));
-        if ticket != TICKET {
-            self.unsent.push_back(Outcome { ticket, response });
-            self.deliver();
-        }
+        self.unsent.push_back(Outcome { ticket, response });
+        self.deliver();
     }
 
     fn hold(&mut self, token: Token) {

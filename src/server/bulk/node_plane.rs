@@ -87,14 +87,6 @@ impl BulkPlane for NodePlane {
         self.node.note_bulk_delivery(from);
     }
 
-    fn members_to_probe(&self) -> Vec<(MemberId, SocketAddr)> {
-        self.node.members_to_probe()
-    }
-
-    fn on_unreachable(&self, members: Vec<MemberId>) {
-        self.node.note_tcp_unreachable(members);
-    }
-
     fn on_client_stream(&self, stream: TcpStream) {
         self.connections.adopt(stream);
     }

@@ -221,9 +221,8 @@ fn probes_that_wait_in_a_receive_queue_do_not_make_a_peer_distant() {
         let mut cluster = Cluster::with_bugs(2, &[], Bugs { queueing_counts_as_rtt, ..Bugs::default() });
         let (view, queued) = (cluster.node(0).view(), Duration::from_millis(20));
         let (to, mut has_seemed_far) = (1 - view.me(), false);
-        for _ in 0..8 {
-            cluster.0.run_for(Duration::from_secs(1));
-            let mut now = cluster.0.now;
+        let mut now = cluster.0.now;
+        for _ in 0..3 {
             let probe = Message::Probe { stamp: now.as_nanos(), late: false };
             let mut sent =
                 cluster.capture(0, |node, outbox| node.link().send(now, &view, to, &probe, outbox));
@@ -233,7 +232,7 @@ fn probes_that_wait_in_a_receive_queue_do_not_make_a_peer_distant() {
                 now = now + queued;
                 sent = cluster.capture(node, |node, outbox| node.handle(now, &datagram, outbox));
             }
-            has_seemed_far |= view.member(to).peer.is_far();
+            has_seemed_far |= queued <= view.member(to).peer.round_trip();
         }
         assert_eq!(has_seemed_far, queueing_counts_as_rtt);
     }

@@ -83,10 +83,15 @@ pub(super) fn shrink_memory(config: &mut Config) {
     }
 }
 
-/// In every third run, each limit is tiny with a probability of one half.
+/// Half of the runs behave as a large cluster does. In every third run, each limit is tiny with a probability of one half.
 pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
     let mut rng = Rng::of_part(seed, "limits", 0);
-    let usual = Limits::DEFAULT;
+    let usual = match Rng::of_part(seed, "large", 0).chance(500_000) {
+        true => {
+            Limits { small_cluster_max: 2, bids_per_slice: 2 << config.partitions_log2, ..Limits::DEFAULT }
+        }
+        false => Limits::DEFAULT,
+    };
     if rng.index(3) != 0 {
         return usual;
     }

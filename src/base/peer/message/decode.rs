@@ -121,6 +121,7 @@ impl<'a> Message<'a> {
                     1 => ReadRole::Return,
                     2 => ReadRole::Confirm,
                     3 => ReadRole::Record,
+                    4 => ReadRole::AnswerOnly,
                     _ => return None,
                 },
                 client: reader.address()?,
@@ -171,6 +172,7 @@ impl<'a> Message<'a> {
             }),
             15 => Self::Ping,
             16 => Self::Pong,
+            68 => Self::Status,
             kind @ (17 | 50) => {
                 let session = reader.session_if(kind == 50)?;
                 let (token, request) = (reader.u64()?, reader.request()?);

@@ -135,6 +135,7 @@ impl Message<'_> {
                     ReadRole::Return => 1,
                     ReadRole::Confirm => 2,
                     ReadRole::Record => 3,
+                    ReadRole::AnswerOnly => 4,
                 });
                 push_address(out, *client);
                 out.push(u8::from(*format == Format::Protobuf));
@@ -298,6 +299,7 @@ impl Message<'_> {
             }
             Self::Ping => out.push(15),
             Self::Pong => out.push(16),
+            Self::Status => out.push(68),
         }
     }
 }

@@ -37,7 +37,9 @@ impl Message<'_> {
             Self::Hint { write } => (FrameKind::Hint, bytes_of(write)),
             Self::HintStored { .. } | Self::ReadRepair { .. } => (FrameKind::Hint, 0),
             Self::Compare { .. } | Self::Compared { .. } | Self::Covered { .. } => (FrameKind::Compare, 0),
-            Self::Ping | Self::Pong | Self::Probe { .. } | Self::Echo { .. } => (FrameKind::Liveness, 0),
+            Self::Ping | Self::Pong | Self::Status | Self::Probe { .. } | Self::Echo { .. } => {
+                (FrameKind::Liveness, 0)
+            }
             Self::Notice(bytes) => (FrameKind::Control, bytes.len()),
             Self::Strict(bytes) => (FrameKind::Bundle, bytes.len()),
             Self::CatchUp { .. } | Self::HintsLeft { .. } | Self::Fragment(_) | Self::Part(_) => {

@@ -38,6 +38,8 @@ pub struct ClientAddress {
 pub enum ReadRole {
     /// Send the value to the client, and tell the front end.
     Answer,
+    /// Send the value to the client, and nothing to the front end. Since version 8.
+    AnswerOnly,
     /// Send the value to the front end.
     Return,
     /// Tell the front end the version only.
@@ -456,6 +458,8 @@ pub enum Message<'a> {
     Ping,
     /// Yes. Also what carries [`Answered`] reads when there is nothing else to say.
     Pong,
+    /// Carries only the sender's status, and gets no reply. Since version 8.
+    Status,
 }
 
 impl Message<'_> {
@@ -506,13 +510,13 @@ impl Message<'_> {
             | Self::Writes { .. }
             | Self::Reads { .. }
             | Self::Undo { .. }
-            | Self::Read { .. }
             | Self::Hint { .. }
             | Self::CatchUp { .. }
             | Self::AskCompletion { .. }
             | Self::Compare { .. }
             | Self::Probe { .. }
             | Self::Ping => true,
+            Self::Read { role, .. } => *role != ReadRole::AnswerOnly,
             // The answer to a chained write comes from the last holder.
             Self::Chained { .. }
             // Only speed depends on whether a member is a witness.
@@ -541,6 +545,7 @@ impl Message<'_> {
             | Self::Strict(_)
             | Self::Fragment(_)
             | Self::Part(_)
+            | Self::Status
             | Self::Pong => false,
         }
     }

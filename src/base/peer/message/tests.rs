@@ -281,6 +281,7 @@ fn samples_8() -> Vec<Message<'static>> {
     let class = crate::peer::stream::Class::Repair;
     vec![
         Message::Echo { stamp: 4, queued_us: Some(5), received: Some(6) },
+        Message::Status,
         Message::Part(Part {
             class,
             message: 1,

@@ -55,7 +55,23 @@ impl Link {
     }
 
     /// The same for a message whose contents only the caller knows.
+    #[inline(always)]
     pub fn send_as(
+        &self,
+        now: Instant,
+        (view, to): (&ClusterView, u16),
+        message: &Message<'_>,
+        contents: Option<&(FrameKind, Option<Payload>)>,
+        outbox: &mut Outbox,
+    ) {
+        if message.wants_answer() {
+            view.member(to).peer.note_asked(now);
+        }
+        self.send_unwatched(now, (view, to), message, contents, outbox);
+    }
+
+    /// The same without starting the member's failure detector.
+    pub fn send_unwatched(
         &self,
         now: Instant,
         (view, to): (&ClusterView, u16),
@@ -65,9 +81,6 @@ impl Link {
     ) {
         let (member, (kind, bytes)) = (view.member(to), message.kind_and_bytes());
         let kind = contents.map_or(kind, |(kind, _)| *kind);
-        if message.wants_answer() {
-            member.peer.note_asked(now);
-        }
         if SMALL_BYTES_MAX < bytes
             && self.take_large(
                 now,

@@ -63,6 +63,8 @@ pub struct Flow {
     pub(super) window: Window,
     /// Whether the stream's queue has messages, so that the request path rarely needs the lock.
     has_backlog: AtomicBool,
+    /// See [`Flow::is_rarely_used`].
+    pub(super) is_rarely_used: AtomicBool,
     /// A reply was late since the last probe.
     pub(super) had_timeout: AtomicBool,
     /// The packets resent since the last review.
@@ -83,6 +85,8 @@ pub(super) struct State {
     pub(super) was_silent: bool,
     /// The frames sent by UDP until then.
     pub(super) reviewed_frames: u64,
+    /// A moving average of their rate.
+    pub(super) frames_per_second: u64,
     /// The beginning and the latest moment of the last saturation.
     pub(super) saturation: (Instant, Instant),
     /// When the last part of a delayed message arrived from the member, and when that message was queued there.
@@ -128,6 +132,13 @@ impl Flow {
     #[inline]
     pub fn is_far(&self) -> bool {
         FAR_FROM <= self.rtt.least()
+    }
+
+    /// Whether it leads to a nearby member of a large cluster, and has too few frames for piggybacking.
+    #[must_use]
+    #[inline]
+    pub fn is_rarely_used(&self) -> bool {
+        self.is_rarely_used.load(Relaxed)
     }
 
     /// Whether bandwidth may be scarce: the member is remote, or the path is congested.

@@ -2,7 +2,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `rtt` | Estimates the timeout |
+//! | `probing`, `rtt` | Estimate the timeout |
 //! | [`retry`] | Decides when to send again, and how much |
 //! | `window`, `datagrams` | Send by UDP |
 //! | `payload`, `queue`, `stream`, `streaming`, `inbox` | Send and receive by TCP |
@@ -16,6 +16,7 @@ mod flow;
 mod inbox;
 mod pacing;
 mod payload;
+mod probing;
 mod queue;
 pub mod retry;
 mod rtt;
@@ -54,6 +55,8 @@ pub const TRANSFERS_MAX: usize = 16;
 pub const HINT_TIME: Duration = Duration::from_millis(250);
 /// The control requests and extra probes that a node may send per second, and at once.
 const CONTROL_BUDGET: (u64, u64) = (100, 256);
+/// The same for extra probes of rarely used links.
+const PROBE_BUDGET: (u64, u64) = (4, 64);
 /// The same for the packets that it resends. Other traffic earns more.
 const RESEND_BUDGET: (u64, u64) = (1_000, 1_024);
 
@@ -78,8 +81,10 @@ struct Common {
     /// How long a member takes to acknowledge a hint, which it fsyncs first.
     hint_stored_within: Duration,
     control: Budget,
+    probes: Budget,
     resends: Budget,
     queued_bytes: Arc<AtomicUsize>,
+    reviewed_at: AtomicU64,
     bugs: OnceLock<Bugs>,
 }
 
@@ -99,8 +104,10 @@ impl Link {
             hint_stored_within: HINT_TIME
                 + Duration::from_millis(config.data.as_ref().map_or(0, |_| config.flush_ms)),
             control: Budget::new(CONTROL_BUDGET.0, CONTROL_BUDGET.1),
+            probes: Budget::new(PROBE_BUDGET.0, PROBE_BUDGET.1),
             resends: Budget::new(RESEND_BUDGET.0, RESEND_BUDGET.1),
             queued_bytes: Arc::default(),
+            reviewed_at: AtomicU64::new(0),
             bugs: OnceLock::new(),
         });
         Self { me, generation, key, cut_frames: config.cut_frames, member_status: Arc::default(), common }

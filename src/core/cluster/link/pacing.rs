@@ -3,12 +3,12 @@
 use super::flow::QUEUE_TIME;
 use super::retry::{PROCESSING_TIME, Topic};
 use super::stream::Connection;
-use super::{Demand, FAR_FROM, Link, PayloadId, QUEUED_BYTES_MAX, SMALL_BYTES_MAX};
+use super::{Demand, Link, PayloadId, QUEUED_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::cluster::{Peer, Turn};
 use crate::inject;
 use crate::metrics::Metric;
+use crate::peer::FLOW_CONTROL_SINCE;
 use crate::peer::stream::Class;
-use crate::peer::{FLOW_CONTROL_SINCE, Message};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,13 +16,12 @@ use std::sync::atomic::Ordering::Relaxed;
 const RESERVED_RESENDS: u64 = 8;
 /// Every so many frames earn one resend.
 const FRAMES_PER_RESEND: u64 = 3;
-/// The interval of probes while the RTT changes or a stream is busy, and of those to a remote member otherwise.
-const PROBE_SOON: Duration = Duration::from_millis(100);
-const PROBE_FAR_EVERY: Duration = Duration::from_secs(2);
 /// In a larger cluster, streams are opened and remote members probed only on demand.
 const WARM_MEMBERS_MAX: usize = 32;
 /// A longer local delay was a pause, and says nothing about the time that the next answer needs.
 const BACKLOG_PER_MEMBER_MAX: Duration = Duration::from_millis(10);
+/// With this many frames per second, most acknowledgements find one to travel with.
+const BUSY_FRAMES: u64 = 200;
 /// A new link has a reliable RTT after this many samples.
 const SAMPLES_MIN: u32 = 3;
 /// The hints that may go by UDP per review, however full the window is.
@@ -144,23 +143,13 @@ impl Link {
         turn.view.member(from).peer.update_link(|state| state.topics.on_answer(turn.now, topic));
     }
 
-    /// Measures the RTT to a member. `late` accuses it.
-    pub fn probe(&self, turn: &mut Turn<'_>, to: u16, late: bool) {
-        let peer = &turn.view.member(to).peer;
-        peer.flow.had_timeout.store(false, Relaxed);
-        peer.flow.window.on_probe(turn.now, peer.frames_sent());
-        self.send(turn.now, turn.view, to, &Message::Probe { stamp: turn.now.as_nanos(), late }, turn.outbox);
-    }
-
-    /// Takes the echo of a probe, after its RTT was noted.
-    pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
-        peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
-    }
-
     /// Expires messages, opens and closes streams, and sends probes. Call it every [`REVIEW_EVERY`](super::REVIEW_EVERY).
-    pub fn review(&self, turn: &mut Turn<'_>) {
+    /// Returns `false` if no link is busy, so that the next review may come later.
+    pub fn review(&self, turn: &mut Turn<'_>, is_large: bool) -> bool {
+        let reviewed_at = Instant::from_nanos(self.common.reviewed_at.swap(turn.now.as_nanos(), Relaxed));
+        let (elapsed_ms, mut is_any_busy) = (turn.now.since(reviewed_at).as_millis().max(1) as u64, false);
         let (view, now) = (turn.view, turn.now);
-        let is_small = view.members().len() <= WARM_MEMBERS_MAX;
+        let (is_small, mut all_sent) = (view.members().len() <= WARM_MEMBERS_MAX, 0);
         for (index, member) in (0..).zip(view.members()).filter(|(index, _)| *index != view.me()) {
             let (peer, flow, is_usable) = (&*member.peer, &member.peer.flow, turn.is_usable(index));
             let (needs_driver, is_streaming) = peer.update_link(|state| {
@@ -170,8 +159,12 @@ impl Link {
                     flow.window.reset();
                 }
                 let frames = peer.frames_sent();
-                self.common.resends.earn(
-                    (frames - std::mem::replace(&mut state.reviewed_frames, frames)) / FRAMES_PER_RESEND,
+                let sent = frames - std::mem::replace(&mut state.reviewed_frames, frames);
+                all_sent += sent;
+                state.frames_per_second = (3 * state.frames_per_second + sent * 1_000 / elapsed_ms) / 4;
+                flow.is_rarely_used.store(
+                    is_large && state.frames_per_second < BUSY_FRAMES && !flow.is_constrained(),
+                    Relaxed,
                 );
                 flow.resent.store(0, Relaxed);
                 flow.window.review(now, state.saturation.1);
@@ -193,6 +186,8 @@ impl Link {
                 }
                 (needs_driver, is_streaming)
             });
+            is_any_busy |= is_usable
+                && (is_streaming || needs_driver || !flow.is_rarely_used() || peer.lateness.is_accused());
             if needs_driver {
                 turn.outbox.stream(member.id, |_| {});
             }
@@ -202,14 +197,7 @@ impl Link {
                 self.probe(turn, index, false);
             }
         }
-    }
-
-    fn needs_probe(&self, now: Instant, peer: &Peer, is_streaming: bool, is_small: bool) -> bool {
-        let (flow, quiet_for) = (&peer.flow, now.since(peer.flow.window.probed_at()));
-        let is_uncertain = || is_streaming || flow.had_timeout.load(Relaxed) || flow.rtt.wants_samples();
-        let is_wanted = (PROBE_SOON <= quiet_for && is_uncertain())
-            || (PROBE_FAR_EVERY <= quiet_for && is_small && FAR_FROM <= flow.rtt.path());
-        (!quiet_for.is_zero() && flow.window.needs_probe(now, flow.rtt.timeout() + PROBE_SOON))
-            || (is_wanted && self.common.control.take(now, 1, true))
+        self.common.resends.earn(all_sent / FRAMES_PER_RESEND);
+        is_any_busy
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a message is neither queued twice, nor sent when its receiver would drop it as stale.
 //!
-//! A mechanism that would resend a message *renews* the copy that is under way instead. To the receiver that is the same as a
+//! A mechanism that would resend a message *renews* the copy that is in flight instead. To the receiver that is the same as a
 //! new copy on a fast link, so a value arrives however long its transfer takes.
 
 use super::payload::{Header, PayloadId};
@@ -87,7 +87,7 @@ impl Queue {
         self.lanes.iter().map(|lane| lane.unsent_bytes).sum()
     }
 
-    /// Whether a copy of this message is under way.
+    /// Whether a copy of this message is in flight.
     pub(super) fn has(&self, now: Instant, id: PayloadId) -> bool {
         self.tracked.get(&id).is_some_and(|tracked| now < tracked.until)
     }
@@ -96,7 +96,7 @@ impl Queue {
         self.tracked.entry(id).and_modify(|tracked| tracked.renewed_at = now);
     }
 
-    /// Makes a message count as under way until this time.
+    /// Makes a message count as in flight until this time.
     pub(super) fn track(&mut self, header: &Header, until: Instant) {
         if let Some(id) = header.payload.id {
             self.tracked.insert(id, Tracked { renewed_at: header.sent_at, until });

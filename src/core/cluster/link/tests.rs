@@ -1,3 +1,5 @@
+//! The parts of a link, each on its own.
+
 use super::payload::Header;
 use super::queue::Queue;
 use super::retry::{Budget, backoff};

@@ -77,6 +77,9 @@ impl<'a> Slots<'a> {
     pub(super) fn fill(&mut self, bids: &[Bid]) {
         for bid in bids {
             let partition = usize::from(bid.partition);
+            if self.holders[(partition + 1) * self.replicas - 1] != UNASSIGNED {
+                continue;
+            }
             let fits = !self.sites.are_shared || self.may_hold(partition, bid.member, UNASSIGNED);
             if fits && self.has_capacity(bid.member) {
                 self.replace(partition, UNASSIGNED, bid.member);

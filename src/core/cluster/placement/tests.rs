@@ -2,7 +2,11 @@
 
 use proptest::prelude::*;
 
+use super::bids::Bidding;
+use super::sites::Sites;
+use super::slots::Slots;
 use super::*;
+use crate::cluster::REPLICAS_MAX;
 
 const ADDRESS_STYLES: [fn(usize) -> String; 2] =
     [|i| format!("127.0.0.1:{}", 5000 + i), |i| format!("10.0.{}.{}:7000", i / 10, i % 10)];
@@ -220,7 +224,8 @@ fn a_limit_without_any_slack_is_met() {
         assert_eq!(cluster.load_max(), 3);
         let sites = Sites::new(&[0; 64], 3);
         let mut slots = Slots::new(64, &sites, 3);
-        slots.fill(&all_bids(&ids, 64));
+        let mut bidding = Bidding::new(&ids, 64);
+        slots.fill(&(0..2).find_map(|_| bidding.advance(usize::MAX)).unwrap());
         filled_by_swaps += slots.holders.iter().filter(|&&holder| holder == UNASSIGNED).count();
     }
     assert!(filled_by_swaps > 0, "the case that this test is about did not occur");

@@ -22,11 +22,18 @@ const IN_FLIGHT_MAX: usize = 4;
 /// probe further links.
 const REPORTED_AFTER: Duration = Duration::from_millis(600);
 const BLOCKED_AFTER: Duration = Duration::from_millis(2_500);
+/// The interval between probes of a link that no traffic needs: the timeout of a connection attempt.
+const IDLE_PROBE_EVERY: Duration = Duration::from_secs(2);
+/// The silence after which operators are told.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 struct Link {
     generation: Generation,
+    /// Some traffic needs it.
     is_wanted: bool,
+    /// The time for which it has not answered any probe, including those of the [survey](super::survey).
+    unproven_for: Option<Duration>,
     /// The first request since the last response.
     asked_at: Option<Instant>,
     probed_at: Instant,
@@ -57,6 +64,24 @@ impl Links {
         self.to(member).is_wanted = true;
     }
 
+    /// The same for an idle link, whose silence removes no member from service.
+    pub(super) fn survey(&mut self, member: &Member) {
+        self.to(member).unproven_for.get_or_insert_default();
+    }
+
+    /// Whether the first probe of a member is overdue.
+    pub(super) fn is_silent(&self, member: MemberId) -> bool {
+        self.links.get(&member).is_some_and(|it| Some(IDLE_PROBE_EVERY / 2 + it.allowance) <= it.unproven_for)
+    }
+
+    /// The members that have answered none of several probes.
+    pub(super) fn unreachable(&self) -> impl Iterator<Item = MemberId> {
+        self.links
+            .iter()
+            .filter(|(_, it)| Some(UNREACHABLE_AFTER + it.allowance) <= it.unproven_for)
+            .map(|(id, _)| *id)
+    }
+
     /// Some bulk request goes to a member.
     pub(super) fn on_ask(&mut self, now: Instant, member: &Member) {
         self.to(member).asked_at.get_or_insert(now);
@@ -78,17 +103,26 @@ impl Links {
             link.silent_for = link.silent_for.map(|time| time + elapsed);
             link.is_wanted |= link.asked_at.take_if(|at| ASKED_FOR_MAX <= turn.now.since(*at)).is_some();
             link.allowance = 4 * member.peer.round_trip();
-            if link.is_wanted
-                && PROBE_EVERY <= turn.now.since(link.probed_at)
+            link.unproven_for = link.unproven_for.map(|time| time + elapsed);
+            let every = if link.is_wanted { PROBE_EVERY } else { IDLE_PROBE_EVERY };
+            if (link.is_wanted || link.unproven_for.is_some())
+                && every <= turn.now.since(link.probed_at)
                 && link.tickets.len() < IN_FLIGHT_MAX
             {
                 self.probes += 1;
                 link.tickets.insert(FIRST_TICKET + self.probes);
                 link.probed_at = turn.now;
-                link.silent_for.get_or_insert_default();
+                link.unproven_for.get_or_insert_default();
                 turn.outbox.ask_bulk(member.address, *id, FIRST_TICKET + self.probes, PROBE);
             }
-            link.generation == member.peer.generation()
+            if link.is_wanted && !link.tickets.is_empty() {
+                link.silent_for.get_or_insert_default();
+            }
+            let is_idle = !link.is_wanted
+                && link.unproven_for.is_none()
+                && link.asked_at.is_none()
+                && PROBE_EVERY <= turn.now.since(link.probed_at);
+            link.generation == member.peer.generation() && !is_idle
         });
     }
 
@@ -96,7 +130,7 @@ impl Links {
     pub(super) fn on_bulk(&mut self, ticket: u64, is_answered: bool) -> bool {
         for link in self.links.values_mut() {
             if link.tickets.remove(&ticket) && is_answered {
-                (link.is_wanted, link.silent_for) = (false, None);
+                (link.is_wanted, link.silent_for, link.unproven_for) = (false, None, None);
                 link.tickets.clear();
             }
         }
@@ -107,6 +141,7 @@ impl Links {
     pub(super) fn on_delivery(&mut self, member: MemberId) {
         if let Some(link) = self.links.get_mut(&member) {
             (link.asked_at, link.silent_for) = (None, link.silent_for.and(Some(Duration::ZERO)));
+            link.unproven_for = None;
         }
     }
 

@@ -88,6 +88,9 @@ impl Partner {
         skipped: &VecSet<u16>,
     ) -> usize {
         let takes = self.takes(turn, index);
+        if self.send_summary(local, turn, index, takes) {
+            return 1;
+        }
         let mut roots = Vec::new();
         let mut asked = 0;
         let due = self

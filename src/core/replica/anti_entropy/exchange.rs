@@ -3,12 +3,15 @@
 //! Invariant: only the reply to this node's own request advances `verified_at`, and only to the time of that request.
 
 use super::partner::partner_of;
+use super::pulling::IN_FLIGHT_MAX;
+use super::summary::summary_in;
 use super::{AntiEntropy, COMPARE_EVERY, COMPARE_TIME, Local, Since, State};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
 use crate::replica::claims::Claim;
 use crate::replica::completeness::group_by_origin;
+use crate::time::Duration;
 use crate::time::Instant;
 
 impl AntiEntropy {
@@ -17,6 +20,9 @@ impl AntiEntropy {
         let local = &self.local;
         if local.states.condition().is_unverified() {
             return;
+        }
+        if let Some(summary) = summary_in(roots) {
+            return self.on_summary(turn, from, asked_at, since, summary);
         }
         let mut state = self.state.lock();
         let member = turn.view.member(from);
@@ -37,7 +43,7 @@ impl AntiEntropy {
                 // The peer's request may have been delayed, so its digest has no exact time. Agreement has a margin for that;
                 // a sync has none.
                 if mine == theirs {
-                    item.equal_at = turn.now;
+                    (item.equal_at, item.differed) = (turn.now, None);
                 }
                 if item.nothing_new == Some((mine, theirs)) {
                     if !partner.uncopied.contains(&partition) {
@@ -77,7 +83,16 @@ impl AntiEntropy {
         partner.tombstones_from = since.tombstones_from;
         let asked_at = Instant::from_nanos(asked_at);
         partner.answer_took = turn.now.since(asked_at).min(8 * COMPARE_TIME);
-        let mut compared = 0;
+        if let Some(summary) = summary_in(roots) {
+            return partner.on_summary_answer(local, turn, asked_at, since, summary);
+        }
+        let counts_at = counts_since.unwrap_or(turn.now + 8 * COMPARE_TIME);
+        let retry_at = (turn.now + COMPARE_TIME).max(if local.replica.is_large(turn.view) {
+            counts_at
+        } else {
+            turn.now
+        });
+        let (mut compared, interval) = (0, local.compare_interval(turn, from));
         for (partition, theirs) in roots.iter() {
             let Some(item) = partner.items.get_mut(&partition).filter(|item| item.asked_at == asked_at)
             else {
@@ -96,21 +111,26 @@ impl AntiEntropy {
             }
             let is_known = item.nothing_new == Some((mine, theirs));
             if theirs == item.asked_root || theirs == 0 || is_known {
-                item.verified_at = asked_at;
+                (item.verified_at, item.differed) = (asked_at, None);
             } else if owned.contains(&partition) {
                 // A log scan fills all partitions of the peer at once, so each would be listed in vain until it ends.
                 let may_be_scanning = !since.serves && local.replica.tiered().is_some();
                 let is_routine =
                     local.states.is_current(partition) && (turn.view.is_settled() || may_be_scanning);
+                let is_first = item.differed.is_none_or(|(_, at)| COMPARE_EVERY / 2 < turn.now.since(at));
                 if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
                     partner.wanted.insert(partition);
+                } else if is_first {
+                    item.due = turn.now + IN_FLIGHT_MAX;
+                    partner.due = partner.due.min(item.due);
+                    continue;
                 }
             }
             // Retry soon if this comparison began too early to end the sync.
             let counts = !local.states.is_syncing(partition)
                 || counts_since
                     .is_some_and(|since| since.max(local.states.missed_write_at(partition)) <= asked_at);
-            item.due = turn.now + if counts { COMPARE_EVERY } else { COMPARE_TIME };
+            item.due = if counts { turn.now + interval } else { retry_at };
         }
         turn.outbox.count_many(Metric::Compares, compared);
     }
@@ -133,6 +153,18 @@ impl AntiEntropy {
 }
 
 impl Local {
+    /// The time until the next routine comparison with a member. In a large cluster, each pair has its own phase.
+    fn compare_interval(&self, turn: &Turn<'_>, with: u16) -> Duration {
+        let [mine, theirs] = [turn.view.me(), with].map(|index| turn.view.member(index).id.0);
+        let (phase, period) = (mine ^ theirs.rotate_left(17), COMPARE_EVERY.as_nanos() as u64);
+        let passed = if self.replica.is_large(turn.view) {
+            (turn.now.as_nanos() + phase % period) % period
+        } else {
+            0
+        };
+        COMPARE_EVERY - Duration::from_nanos(passed)
+    }
+
     fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
@@ -148,7 +180,14 @@ impl Local {
     }
 
     /// Sends one answer per group of origins.
-    fn answer_compare(&self, turn: &mut Turn<'_>, to: u16, asked_at: u64, serves: bool, roots: Roots<'_>) {
+    pub(super) fn answer_compare(
+        &self,
+        turn: &mut Turn<'_>,
+        to: u16,
+        asked_at: u64,
+        serves: bool,
+        roots: Roots<'_>,
+    ) {
         let (wiped_at, tombstones_from) = (self.replica.wiped_at(), self.replica.tombstones_from());
         let (completeness, has_origins) =
             (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));

@@ -21,6 +21,7 @@ pub(super) struct Partner {
     pub(super) unanswered_since: Option<Instant>,
     /// Its last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
+    pub(super) summaries: super::summary::Summaries,
     pub(super) wanted: VecSet<u16>,
     /// Partitions of which it has records that could not be copied, and when that is retried.
     pub(super) uncopied: VecSet<u16>,
@@ -57,8 +58,8 @@ pub(super) struct Item {
     pub(super) covered: Option<(u64, Instant)>,
     /// The roots (local, remote) for which a pull has nothing more to copy.
     pub(super) nothing_new: Option<(u64, u64)>,
-    /// The roots (local, remote) when they last differed.
-    pub(super) differed: (u64, u64),
+    /// The roots (local, remote) if they differed at the last comparison, and when those were first seen.
+    pub(super) differed: Option<((u64, u64), Instant)>,
 }
 
 impl Partner {
@@ -77,7 +78,7 @@ impl Partner {
     }
 
     pub(super) fn forget_results(&mut self) {
-        self.scanning = None;
+        (self.scanning, self.summaries.asked) = (None, None);
         self.offered.clear();
         self.copied_until.clear();
         self.tombstones_from = 0;

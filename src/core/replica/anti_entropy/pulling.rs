@@ -25,23 +25,28 @@ const RETRY_EVERY: Duration = Duration::from_secs(10);
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// A write may reach one replica this much later than another.
-const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
+pub(super) const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
 
 /// Writes in flight make digests differ, and a pull then lists keys in vain. So the repair of partitions that keep changing
 /// is spread out, to about 100,000 listed keys a second per peer.
 const REPAIR_DELAY_PER_RECORD: Duration = Duration::from_micros(10);
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The least such delay while this node's data changes.
+const REPAIR_DELAY_MIN: Duration = Duration::from_secs(30);
+/// The partitions by which that is judged.
+const SAMPLED_PARTITIONS: usize = 256;
 
-pub(super) fn repair_delay(usage: &Usage) -> Duration {
+fn repair_delay(usage: &Usage) -> Duration {
     let records = u32::try_from(usage.keys + usage.tombstones).unwrap_or(u32::MAX);
     (REPAIR_DELAY_PER_RECORD * records).min(REPAIR_DELAY_MAX)
 }
 
 impl Item {
-    /// Whether differing roots need no pull yet. A difference that is seen twice is not caused by writes in flight.
+    /// Whether differing roots need no pull yet. A difference that lasts is not caused by writes in flight.
     pub(super) fn postpones_repair(&mut self, now: Instant, delay: Duration, roots: (u64, u64)) -> bool {
-        std::mem::replace(&mut self.differed, roots) != roots
-            && now.since(self.verified_at.max(self.equal_at)) < delay
+        self.differed.take_if(|(known, _)| *known != roots);
+        let (_, seen_at) = *self.differed.get_or_insert((roots, now));
+        now.since(seen_at) < IN_FLIGHT_MAX && now.since(self.verified_at.max(self.equal_at)) < delay
     }
 }
 
@@ -88,6 +93,14 @@ impl AntiEntropy {
 }
 
 impl State {
+    pub(super) fn review_repair_delay(&mut self, local: &Local) {
+        let sample = self.owned.iter().take(SAMPLED_PARTITIONS);
+        let roots = sample.fold(0, |sum, partition| sum ^ local.replica.digest(*partition).root());
+        let is_changing = std::mem::replace(&mut self.sampled_roots, roots) != roots
+            && !inject!(local.replica, writes_in_flight_are_repaired);
+        self.repair_delay = repair_delay(&local.replica.usage()).max(REPAIR_DELAY_MIN * is_changing.into());
+    }
+
     /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
     pub(super) fn half_streamed(&self, now: Instant) -> VecSet<u16> {
         let active = self.partners.values().flat_map(|partner| partner.active_pulls(now));
@@ -325,7 +338,8 @@ mod tests {
         let delay = repair_delay(&Usage { keys: 1 << 40, ..Usage::default() });
         let (mut item, soon) = (Item::default(), Instant::ZERO + Duration::from_secs(10));
         assert!(item.postpones_repair(soon, delay, (1, 2)) && item.postpones_repair(soon, delay, (3, 4)));
-        assert!(!item.postpones_repair(soon, delay, (3, 4)));
+        assert!(item.postpones_repair(soon, delay, (3, 4)));
+        assert!(!item.postpones_repair(soon + IN_FLIGHT_MAX, delay, (3, 4)));
         assert!(!item.postpones_repair(Instant::ZERO + REPAIR_DELAY_MAX, delay, (5, 6)));
     }
 }

@@ -118,7 +118,7 @@ fn the_fence_lasts_until_every_live_member_has_delivered_its_hints() {
     assert_eq!(poll(&states, 1_310, &all), Progress::Poll(2, all.to_vec()));
     states.on_catch_up_answer(A, answer(2, 0));
     states.on_catch_up_answer(B, answer(1, 0));
-    assert_eq!(poll(&states, 1_360, &all), Progress::Idle);
+    assert_eq!(states.poll_catch_up(|_| false, all.into_iter(), &VecSet::new()), Progress::Idle);
     assert_eq!(poll(&states, 1_410, &[A, B]), Progress::Poll(2, vec![B]));
     for step in 0..30 {
         states.on_catch_up_answer(B, answer(2, 7));

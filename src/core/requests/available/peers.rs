@@ -37,6 +37,9 @@ impl Shared {
             fast_path: arrival.fast_path,
             datagram: arrival.op.datagram,
         };
+        if self.may_skip_ping(turn.now, &turn.view.member(to).peer, arrival) {
+            return self.link.send_unwatched(turn.now, (turn.view, to), &message, None, turn.outbox);
+        }
         self.send(turn, to, &message);
     }
 
@@ -91,6 +94,9 @@ impl Shared {
         if let Some(index) = turn.view.index_of(member) {
             let peer = &turn.view.member(index).peer;
             peer.usual_read.note(turn.now.since(asked_at));
+            if self.lags(turn) {
+                return;
+            }
             peer.flow.note_timeout();
             if asked_at < peer.heard_at() {
                 peer.note_late(turn.now);

@@ -69,6 +69,7 @@ pub(super) enum AskedState {
 impl Asked {
     pub(super) fn is_open(&self) -> bool {
         matches!(self.state, AskedState::Waiting(_) | AskedState::Late)
+            && self.state != AskedState::Waiting(ReadRole::AnswerOnly)
     }
 
     /// Whether it is a replica in the current layout or the oldest one being replaced.

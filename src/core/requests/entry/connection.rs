@@ -8,6 +8,7 @@ use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::requests::op::{LocalCommand, Op, ReplyTo};
 use crate::requests::shared::items::Outcome;
+use crate::requests::shared::queue_delay::TARGET;
 use crate::time::{Duration, Instant};
 use violet_client::MessageId;
 
@@ -34,16 +35,22 @@ impl Requests {
 
     /// How long the network may take for an operation with a value of this length: to its coordinator, and from there to the
     /// other replicas.
-    pub(crate) fn network_time(turn: &Turn<'_>, op: &Op<'_>, bytes: usize) -> Duration {
+    pub(crate) fn network_time(&self, turn: &Turn<'_>, op: &Op<'_>, bytes: usize) -> Duration {
         let timeouts =
             turn.view.other_replicas(op.partition).map(|to| turn.view.member(to).peer.flow.timeout(bytes));
-        2 * timeouts.max().unwrap_or_default()
+        2 * (timeouts.max().unwrap_or_default() + self.shared.local_delay(turn).min(TARGET))
     }
 
     /// How long to hold back an operation that has been waiting since then, if at all. A connection can wait where the
     /// protocol would have to shed: a write for room on its first links, and the retry of a read for a reply that is arriving.
     pub(crate) fn delay_of(&self, turn: &Turn<'_>, op: &Op<'_>, since: Instant) -> Option<Duration> {
         let (view, flow) = (turn.view, |to: u16| &turn.view.member(to).peer.flow);
+        // TCP has no timestamps, but the commands in progress queue among the members' frames.
+        if self.shared.peer_queue.is_standing(turn.now)
+            && !inject!(self.shared.replica, standing_queues_are_ignored)
+        {
+            return Some(PROCESSING_TIME);
+        }
         if !op.client.mutates {
             let is_arriving = since < turn.now
                 && view.other_replicas(op.partition).any(|to| flow(to).may_be_replying(turn.now, since));

@@ -6,6 +6,7 @@ use crate::config::ReplyMode;
 use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::requests::access::Trust;
+use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
 use violet_client::wire::batch::pieces;
 use violet_client::wire::encryption::EncryptedRequest;
@@ -63,7 +64,13 @@ impl Requests {
             ReplyMode::Auto => shared.clients.needs_proxy(turn.now, datagram.from),
         };
         let route = ReplyRoute { to, asked: datagram.to, front_end: None, needs_proxy, fast_path: 0 };
+        let queue = &shared.client_queues[usize::from(turn.outbox.serves_flooders())];
+        let is_overdue = queue.is_overdue(turn.now, datagram.received_at)
+            && !inject!(shared.replica, standing_queues_are_ignored);
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
+            Decoded::Op(op) if is_overdue && queue.take_reply() => self.refuse_overdue(turn, op),
+            // Commands such as STATS are needed most in an overload.
+            Decoded::Op(_) | Decoded::Batch(_) if is_overdue => turn.outbox.count(Metric::ShedDelay),
             Decoded::Op(op) => {
                 shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), datagram.received_at);
                 if trust == Trust::Reader && op.client.mutates {
@@ -86,5 +93,14 @@ impl Requests {
             Decoded::Dropped(reason) => turn.outbox.count(*reason),
         }
         None
+    }
+
+    #[cold]
+    fn refuse_overdue(&self, turn: &mut Turn<'_>, op: &Op<'_>) {
+        match self.protocol.available() {
+            _ if !op.client.mutates => self.shared.shed(turn, &op.client, Metric::ShedDelay),
+            Some(available) => available.front_end.shed_write(turn, op, Metric::ShedDelay),
+            None => turn.outbox.count(Metric::ShedDelay),
+        }
     }
 }

@@ -27,7 +27,7 @@ const COUNTS: usize = 2_048;
 /// The interval at which counts are reset.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
 /// An earlier duplicate is not a retry: the shortest client timeout is 100 ms.
-const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
+pub(crate) const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
 /// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
 const REPEATS_MIN: u32 = 4;
 
@@ -100,6 +100,8 @@ impl Counts {
 #[derive(Debug)]
 pub struct Clients {
     known: AtomicUsize,
+    /// Until then, retries are due to load.
+    excused_until: AtomicU64,
     /// A leaf lock.
     needing_proxy: Mutex<BTreeMap<SocketAddr, Instant>>,
     hasher: ahash::RandomState,
@@ -116,6 +118,7 @@ impl Clients {
     pub fn new(seed: u64) -> Self {
         Self {
             known: AtomicUsize::new(0),
+            excused_until: AtomicU64::new(0),
             needing_proxy: Mutex::default(),
             hasher: ahash::RandomState::with_seeds(seed, 10, 11, 12),
             counts: (0..COUNTS).map(|_| Counts::default()).collect(),
@@ -162,6 +165,11 @@ impl Clients {
             clients.insert(client, now + REMEMBERED_FOR);
         }
         self.known.store(clients.len(), Ordering::Relaxed);
+    }
+
+    /// This node lags, so the retries of the next second are no evidence.
+    pub fn excuse_retries(&self, now: Instant) {
+        self.excused_until.store((now + Duration::from_secs(1)).as_nanos(), Ordering::Relaxed);
     }
 
     /// Whether a client is to be answered through its front end.
@@ -215,7 +223,10 @@ impl Clients {
     fn is_repeat(&self, recent: &Recent, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
         let digest = digest_of(request, from);
         let is_repeat = recent.age(now, digest).is_some_and(|age| REPEAT_AFTER_MIN <= age);
-        if is_repeat && recent.take_direct(digest) {
+        if is_repeat
+            && recent.take_direct(digest)
+            && self.excused_until.load(Ordering::Relaxed) <= now.as_nanos()
+        {
             self.note_repeat(now, from);
         }
         is_repeat
@@ -351,5 +362,21 @@ mod tests {
         let (recent, now) = (Recent::default(), Instant::ZERO);
         (1..=REQUESTS as u64 + 1).for_each(|digest| recent.note(now, digest, true));
         assert!((1..=REQUESTS as u64 + 1).all(|digest| recent.age(now, digest).is_some() == (1 < digest)));
+    }
+
+    #[test]
+    fn retries_at_a_lagging_node_are_no_evidence() {
+        for lags in [false, true] {
+            let (clients, from, now) =
+                (Clients::new(1), &ReplyTo::Datagram(client(1)), Instant::from_nanos(1 << 40));
+            if lags {
+                clients.excuse_retries(now);
+            }
+            for request in (1..=8).map(RequestKey) {
+                clients.note_forwarded(now, request, from, false);
+                assert!(clients.is_forwarded(now + 2 * REPEAT_AFTER_MIN, request, from));
+            }
+            assert_eq!(clients.needs_proxy(now, client(1)), !lags);
+        }
     }
 }

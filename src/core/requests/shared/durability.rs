@@ -132,6 +132,7 @@ impl Shared {
             | Message::Notice(_)
             | Message::Strict(_)
             | Message::Ping
+            | Message::Status
             | Message::Pong
             | Message::Fragment(_)
             | Message::Part(_)

@@ -23,6 +23,7 @@ pub mod pacer;
 pub mod pending;
 pub mod placement_queries;
 pub mod progress;
+pub mod queue_delay;
 pub mod read;
 pub mod replayed;
 pub mod replies;
@@ -42,15 +43,19 @@ use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::requests::access::Access;
 use crate::requests::op::{Op, ReplyTo};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use batch::{BATCHES_MAX, Batch};
 use clients::Clients;
 use founding::Founding;
 use pending::Pending;
+use queue_delay::QueueDelay;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use violet_client::Key;
 use watch::Watch;
+
+/// A node lags while its datagrams wait this long.
+const LAGS_FROM: Duration = Duration::from_millis(50);
 
 /// One item per holder of a key. There are rarely more than four, so it rarely allocates.
 pub(super) type InlineVec<T> = SmallVec<[T; 4]>;
@@ -70,6 +75,10 @@ pub struct Shared {
     pub(super) states: Arc<ReplicaStates>,
     pub(crate) rules: Rules,
     pub(super) clients: Clients,
+    /// The datagrams of ordinary clients and of flooding ones, which have separate buffers.
+    pub(super) client_queues: [QueueDelay; 2],
+    /// The frames of members, which belong to admitted work and are never shed.
+    pub(crate) peer_queue: QueueDelay,
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
     pub(crate) founding: Founding,
@@ -113,8 +122,28 @@ impl Shared {
             rules: parts.rules,
             access: parts.access,
             clients: Clients::new(parts.seed),
+            client_queues: Default::default(),
+            peer_queue: QueueDelay::default(),
             founding: Founding::default(),
             watch: Watch::default(),
+        }
+    }
+
+    /// The longest that a datagram has recently waited here.
+    #[inline]
+    pub(crate) fn local_delay(&self, turn: &Turn<'_>) -> Duration {
+        turn.suspect_after.saturating_sub(self.settings.suspect_after)
+    }
+
+    /// Whether this node is behind, so that timeouts and retries say nothing about members or the network.
+    pub(crate) fn lags(&self, turn: &Turn<'_>) -> bool {
+        LAGS_FROM <= self.local_delay(turn) && !inject!(self.replica, own_lateness_is_blamed)
+    }
+
+    /// Call it every tick.
+    pub(crate) fn review_lag(&self, turn: &Turn<'_>) {
+        if self.lags(turn) {
+            self.clients.excuse_retries(turn.now);
         }
     }
 

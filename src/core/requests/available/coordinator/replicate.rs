@@ -221,7 +221,8 @@ impl Coordinator {
         let open = || op.targets.iter().filter(|target| target.state.is_open());
         // Until the failure detector has decided, backoff would only delay a failover.
         let since = open().map(|target| target.sent_at).max().unwrap_or(turn.now) + turn.suspect_after;
-        turn.retry_at(since, self.ack_timeout(), open().map(|target| target.member))
+        let own_delay = self.shared.local_delay(turn).min(self.shared.settings.suspect_after / 2);
+        turn.retry_at(since, self.ack_timeout().max(2 * own_delay), open().map(|target| target.member))
     }
 
     /// Retransmits a write, if the link allows that now.

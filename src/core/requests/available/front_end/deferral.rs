@@ -1,12 +1,14 @@
-//! Holds requests back until the node has joined, and while it checks whether it is still isolated.
+//! Holds requests back until the node has joined, and while it checks whether it is still isolated or a coordinator has failed.
 
 use super::FrontEnd;
 use crate::cluster::{Turn, isolation};
-use crate::ids::Token;
+use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::Message;
-use crate::requests::available::arrival::WaitingOp;
+use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
+use crate::requests::available::arrival::{Arrival, WaitingOp};
 use crate::requests::op::Op;
+use crate::requests::shared::clients::REPEAT_AFTER_MIN;
 use crate::requests::shared::pending::Next;
 use crate::time::{Duration, Instant};
 
@@ -20,6 +22,8 @@ pub(super) struct Deferred {
     since: Instant,
     /// Unreachable members were probed after it arrived.
     has_asked: bool,
+    /// It is the copy of a retry that went to this coordinator, and runs only if that stays silent.
+    forwarded_to: Option<MemberId>,
 }
 
 impl FrontEnd {
@@ -41,10 +45,46 @@ impl FrontEnd {
         }
         turn.outbox.count(Metric::RequestsHeld);
         let has_asked = self.probe_unreachable(turn);
-        let deferred = Deferred { request: WaitingOp::new(op, waited, 0), since: turn.now, has_asked };
+        let deferred = Deferred {
+            request: WaitingOp::new(op, waited, 0),
+            since: turn.now,
+            has_asked,
+            forwarded_to: None,
+        };
         // Probes are rate-limited. Wait for the next one, since the network may have healed after the last.
         let time = if has_asked { time } else { isolation::ASK_EVERY };
         self.deferred.insert(self.deferred.token(), turn.now + time, deferred);
+    }
+
+    /// Pings a coordinator that the first attempt has [not watched](super::sampling), and keeps a copy of the retry, so that
+    /// the failover needs no further one.
+    #[cold]
+    pub(super) fn check_coordinator(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, to: u16) {
+        let (member, time) = (turn.view.member(to), turn.suspect_after / RETRY_BYPASS_DIVISOR);
+        let asked_at = turn.now - REPEAT_AFTER_MIN.min(time * 3 / 4);
+        let is_unchecked = member.peer.flow.is_rarely_used()
+            && member.peer.silent_for(turn.now) <= time
+            && member.peer.heard_at() < asked_at;
+        if !is_unchecked
+            || self.deferred.is_full()
+            || self.shared.lags(turn)
+            || inject!(self.shared.replica, retries_do_not_check_coordinators)
+        {
+            return;
+        }
+        // The first attempt was at least that long ago. A copy that waited for all of `time` would be too old to take over.
+        member.peer.note_asked(asked_at);
+        if member.peer.take_ping(turn.now, time) {
+            self.shared.send(turn, to, &Message::Ping);
+        }
+        turn.outbox.count(Metric::InternalRequests);
+        let request = WaitingOp::new(arrival.op, arrival.waited, arrival.hops);
+        let copy = Deferred { request, since: turn.now, has_asked: true, forwarded_to: Some(member.id) };
+        self.deferred.insert(
+            self.deferred.token(),
+            asked_at + time + time / 8 + member.peer.round_trip(),
+            copy,
+        );
     }
 
     /// Pings some unreachable members. Returns whether any was due.
@@ -79,7 +119,26 @@ impl FrontEnd {
             }
             None => return,
         };
+        let is_silent = |to: u16| {
+            turn.view.member(to).peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR)
+        };
+        if deferred
+            .forwarded_to
+            .is_some_and(|id| time.is_some() || !turn.view.index_of(id).is_some_and(is_silent))
+        {
+            return turn.outbox.count(Metric::DroppedDuplicate);
+        }
         let WaitingOp { op, waited, hops } = deferred.request;
+        if deferred.forwarded_to.is_some() {
+            // The copy must count as a retry too, although it follows one so closely.
+            let request = self.shared.request_key(&op.as_op());
+            self.shared.clients.note_forwarded(
+                turn.now - REPEAT_AFTER_MIN,
+                request,
+                &op.client().reply_to,
+                true,
+            );
+        }
         self.route(turn, &op.as_op(), waited + turn.now.since(deferred.since), hops);
     }
 }

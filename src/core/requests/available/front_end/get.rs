@@ -31,7 +31,8 @@ use violet_client::{Key, Response, Status};
 
 /// The timeout after which a read is dropped. The client retries it.
 pub(super) const READ_MAX: Duration = Duration::from_secs(1);
-/// A front end is idle this long after its last remote read. Reads in flight are a poor signal: on a busy machine a
+/// A front end is idle this long after its last remote read, for every three members that share the load.
+/// Reads in flight are a poor signal: on a busy machine a
 /// front end may have none, yet each message costs CPU.
 const IDLE_AFTER: Duration = Duration::from_millis(10);
 
@@ -113,10 +114,15 @@ impl FrontEnd {
         let mut op = self.read_op(turn, request, holders, mine);
         op.removed = removed;
         let first = self.first_targets(turn, token, &op, holders);
+        self.earn_hedge();
+        if let [replica] = first[..]
+            && self.may_skip_ack(turn, token, &op, replica)
+        {
+            return self.ask_without_ack(turn, token, op, replica);
+        }
         if let (true, Some((&best, others))) = (op.decide() != Decision::NoSuchKey, first.split_first()) {
             self.ask(turn, token, &mut op, best, others);
         }
-        self.earn_hedge();
         self.advance_read(turn, token, op);
     }
 
@@ -189,13 +195,16 @@ impl FrontEnd {
         let ranked = holders.iter().filter(can_be_asked).map(|holder| {
             let member = turn.view.member(holder.member);
             let wait = rough_wait(&member.peer, explores);
-            ((!holder.primary, !holder.former, wait, turn_of(holder)), member.id)
+            let costs_more = !explores && self.shared.has_costly_ack(turn.now, &member.peer);
+            ((!holder.primary, !holder.former, wait, costs_more, turn_of(holder)), member.id)
         });
         let last_read_at = self.last_read_at.swap(turn.now.as_nanos(), Ordering::Relaxed);
         let last_read_at = Instant::from_nanos(last_read_at);
         let wide = match self.shared.settings.fan_out {
             FanOut::All => true,
-            FanOut::Adaptive => IDLE_AFTER <= turn.now.since(last_read_at),
+            FanOut::Adaptive => {
+                IDLE_AFTER * (turn.view.members().len() as u32 / 3).max(1) <= turn.now.since(last_read_at)
+            }
             FanOut::One => false,
         };
         if !wide && !op.quorum {
@@ -221,14 +230,21 @@ impl FrontEnd {
         }
     }
 
-    fn ask_one(&self, turn: &mut Turn<'_>, token: Token, op: &mut ReadOp, member: MemberId, role: ReadRole) {
+    pub(super) fn ask_one(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &mut ReadOp,
+        member: MemberId,
+        role: ReadRole,
+    ) {
         let Some(to) = turn.view.index_of(member) else {
             op.set(member, AskedState::Unknown);
             return;
         };
         let at_least =
             op.newest_hit().map_or_else(Version::default, |(_, version)| version).max(op.removed());
-        if !op.set(member, AskedState::Waiting(role)) {
+        if !op.set(member, AskedState::Waiting(role)) && role != ReadRole::AnswerOnly {
             turn.view.member(to).peer.count_reads(1);
         }
         let mut as_owner = false;

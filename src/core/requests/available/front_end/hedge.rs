@@ -62,10 +62,7 @@ impl FrontEnd {
             (Next::WakeAt(turn.now + self.read_timeout(turn, op)), is_arriving)
         });
         match over {
-            Some((_, Some(op))) => {
-                self.release(turn, &op);
-                turn.outbox.count(Metric::DroppedUnavailable);
-            }
+            Some((_, Some(op))) => self.give_up_read(turn, &op, Metric::DroppedUnavailable),
             Some((false, None)) if self.awaits_silent_replica(turn, token) || self.spend_hedge() => {
                 self.hedge(turn, token);
             }

@@ -15,6 +15,7 @@ mod read_group;
 mod read_grouping;
 pub mod read_repair;
 mod refresh;
+mod sampling;
 pub mod siblings;
 mod slice;
 
@@ -120,6 +121,11 @@ impl FrontEnd {
         }
     }
 
+    /// Sheds a mutation, with a reply if that is safe.
+    pub(crate) fn shed_write(&self, turn: &mut Turn<'_>, op: &Op<'_>, reason: Metric) {
+        self.coordinator.shed_write(turn, &self.arrival(op, Duration::ZERO, 0), reason);
+    }
+
     /// Runs a request again that has waited for a value on disk.
     pub(super) fn resume(&self, turn: &mut Turn<'_>, request: &WaitingOp, parked_for: Duration) {
         let (op, waited) = (&request.op.as_op(), request.waited + parked_for);
@@ -179,6 +185,9 @@ impl FrontEnd {
         if !self.shared.link.admits(turn, to, || arrival.demand()) {
             return self.coordinator.shed_write(turn, arrival, Metric::ShedPeerFull);
         }
+        if is_repeat && !matches!(action, Action::Item(_)) {
+            self.check_coordinator(turn, arrival, to);
+        }
         let mut proxied;
         let mut arrival = *arrival;
         if is_repeat && self.shared.settings.reply_mode == ReplyMode::Auto {
@@ -229,8 +238,7 @@ impl FrontEnd {
     /// Drops the requests that began before this node was fenced.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
         for op in self.reads.drain() {
-            self.release(turn, &op);
-            turn.outbox.count(Metric::DroppedFenced);
+            self.give_up_read(turn, &op, Metric::DroppedFenced);
         }
         self.read_groups.abandon(turn);
         let others = self.siblings_reads.drain().len() + self.deferred.drain().len();

@@ -62,7 +62,7 @@ impl Holder {
         let Hit { value, version, .. } = hit;
         // An older value is reported by its version. The read needs it if the holder of the newer one fails.
         match if at_least <= version { role } else { ReadRole::Confirm } {
-            ReadRole::Answer => {
+            ReadRole::Answer | ReadRole::AnswerOnly => {
                 let response = match value.bytes.len() <= wire::VALUE_BYTES_MAX {
                     true => Response { value: Some(value), ..Response::of_status(id, Status::Success) },
                     false => Response::of_status(id, Status::InvalidValue),
@@ -70,7 +70,9 @@ impl Holder {
                 turn.outbox.send(Lane::Client, client, |out| {
                     wire::encode_response(format, &response, out);
                 });
-                self.queue_read_ack(turn, from, token, version);
+                if role == ReadRole::Answer {
+                    self.queue_read_ack(turn, from, token, version);
+                }
             }
             ReadRole::Return => {
                 let item = hit.item_to_wire();
@@ -152,8 +154,10 @@ impl Holder {
     /// Queues an acknowledgement for the next frame to a member, for at most `answer_hold`.
     pub(crate) fn queue_read_ack(&self, turn: &mut Turn<'_>, front_end: u16, token: Token, version: Version) {
         let hold = self.shared.settings.answer_hold;
-        let is_full = turn.view.member(front_end).peer.note_answered(turn.now, token, version);
-        if is_full || hold.is_zero() {
+        let peer = &turn.view.member(front_end).peer;
+        let is_full = peer.note_answered(turn.now, token, version);
+        // Waiting in vain would add a timer and a wakeup to the datagram.
+        if is_full || hold.is_zero() || peer.flow.is_rarely_used() {
             return self.shared.send(turn, front_end, &Message::Pong);
         }
         self.read_acks_due.fetch_min((turn.now + hold).as_nanos(), Ordering::SeqCst);

@@ -1,0 +1,85 @@
+//! When a link measures its RTT. Invariant: in a large cluster, the probes of a node do not grow with the number of members.
+
+use super::{FAR_FROM, Link};
+use crate::cluster::ejection::PROBE_EVERY;
+use crate::cluster::{ClusterView, Peer, Turn};
+use crate::peer::Message;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The interval of probes while the RTT changes or a stream is busy, and of those to a remote member otherwise.
+const PROBE_SOON: Duration = Duration::from_millis(100);
+const PROBE_FAR_EVERY: Duration = Duration::from_secs(2);
+/// A new link is probed in every round until it has this many samples.
+const MEASURED_MIN: u32 = 4;
+/// After that it is probed once in this many rounds: every ten seconds.
+const MEASURE_ONE_IN: u64 = 40;
+/// A large cluster takes this many rounds per nearby member instead.
+const ROUNDS_PER_MEMBER: u64 = 8;
+
+impl Link {
+    /// Measures the RTT to a member. `late` accuses it.
+    pub fn probe(&self, turn: &mut Turn<'_>, to: u16, late: bool) {
+        let peer = &turn.view.member(to).peer;
+        peer.flow.had_timeout.store(false, Relaxed);
+        peer.flow.window.on_probe(turn.now, peer.frames_sent());
+        self.send(turn.now, turn.view, to, &Message::Probe { stamp: turn.now.as_nanos(), late }, turn.outbox);
+    }
+
+    /// Takes the echo of a probe, after its RTT was noted.
+    pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
+        peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
+    }
+
+    /// Sends the routine probes. Call it every [`PROBE_EVERY`]. Ejection probes the accused members.
+    pub fn measure(&self, turn: &mut Turn<'_>, is_large: bool) {
+        let (view, count) = (turn.view, turn.view.members().len() as u64);
+        let round = turn.now.as_nanos() / PROBE_EVERY.as_nanos() as u64;
+        for (to, member) in (0..).zip(view.members()).filter(|(to, _)| *to != view.me() && view.is_up(*to)) {
+            let peer = &member.peer;
+            let is_due = match is_large {
+                _ if peer.lateness.is_accused() => false,
+                _ if !is_measured(peer, is_large) => !is_large || self.common.control.take(turn.now, 1, true),
+                true => {
+                    // Rounds may be skipped. The first probes go out together, so the intervals differ by member.
+                    let rounds = if peer.is_far() { MEASURE_ONE_IN } else { ROUNDS_PER_MEMBER * count };
+                    let every = PROBE_EVERY
+                        * (rounds / 2 + rounds * ((u64::from(to) + u64::from(view.me())) % count) / count)
+                            as u32;
+                    every <= turn.now.since(peer.flow.window.probed_at())
+                }
+                false => (round + u64::from(to)).is_multiple_of(MEASURE_ONE_IN),
+            };
+            if is_due {
+                self.probe(turn, to, false);
+            }
+        }
+    }
+
+    /// Whether a link needs a probe before the next routine one.
+    pub(super) fn needs_probe(&self, now: Instant, peer: &Peer, is_streaming: bool, is_small: bool) -> bool {
+        let (flow, quiet_for) = (&peer.flow, now.since(peer.flow.window.probed_at()));
+        let is_uncertain = || is_streaming || flow.had_timeout.load(Relaxed) || flow.rtt.wants_samples();
+        let is_wanted = (PROBE_SOON <= quiet_for && is_uncertain())
+            || (PROBE_FAR_EVERY <= quiet_for && is_small && FAR_FROM <= flow.rtt.path());
+        // On a busy machine, every link looks uncertain.
+        let budget =
+            if is_streaming || !flow.is_rarely_used() { &self.common.control } else { &self.common.probes };
+        (!quiet_for.is_zero() && flow.window.needs_probe(now, flow.rtt.timeout() + PROBE_SOON))
+            || (is_wanted && budget.take(now, 1, true))
+    }
+}
+
+/// One short RTT proves that a member is near.
+fn is_measured(peer: &Peer, is_large: bool) -> bool {
+    (if is_large && !peer.is_far() { 1 } else { MEASURED_MIN }) <= peer.flow.rtt.samples()
+}
+
+impl ClusterView {
+    /// The live members of which it is not known yet whether they are near.
+    #[must_use]
+    pub fn unmeasured_links(&self) -> usize {
+        let others = (0..).zip(self.members()).filter(|(index, _)| *index != self.me() && self.is_up(*index));
+        others.filter(|(_, member)| !is_measured(&member.peer, true)).count()
+    }
+}

@@ -1,0 +1,93 @@
+//! How often the controller works.
+//!
+//! A full tick looks at every member, and may send to each. All nodes of a machine have such work at the same time, and if it
+//! starves them of CPU they fence themselves, which makes more of it.
+//!
+//! Invariant: in a large cluster, the later the controller is scheduled, the less it does. The light ticks in between, which
+//! detect pauses and isolation, keep their interval.
+
+use super::TICK_EVERY;
+use crate::time::{Duration, Instant};
+
+/// The interval of light ticks. Gossip wakes the controller as often.
+const LIGHT_EVERY: Duration = Duration::from_millis(100);
+/// The interval of full ticks per member, and while there is nothing to do.
+const FULL_EVERY_PER_MEMBER: Duration = Duration::from_millis(2);
+const CALM_EVERY: Duration = Duration::from_millis(500);
+/// Each such amount of average scheduling delay adds one interval.
+const DELAY_STEP: Duration = Duration::from_millis(15);
+/// A longer delay counts as this, so that one pause does not look like lasting starvation.
+const DELAY_MAX: Duration = Duration::from_millis(240);
+
+/// The schedule of one controller.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// The members of a large cluster; 0 in a small one, where every tick is full.
+    pub(super) members: u32,
+    /// The last full tick found nothing to do, and nothing has changed since.
+    pub(super) is_calm: bool,
+    pub(super) ticked_at: Instant,
+    pub(super) full_at: Instant,
+    /// A moving average of how late the ticks were.
+    delay: Duration,
+}
+
+impl Pace {
+    /// The factor by which periodic work is slowed down.
+    pub(super) fn stretch(&self) -> u32 {
+        if self.members == 0 { 1 } else { 1 + self.delay.div_duration_f32(DELAY_STEP) as u32 }
+    }
+
+    fn full_every(&self) -> Duration {
+        let every = TICK_EVERY.max(FULL_EVERY_PER_MEMBER * self.members) * self.stretch();
+        if self.is_calm { every.max(CALM_EVERY) } else { every }
+    }
+
+    /// A node that has lost the majority looks for it in every tick.
+    pub(super) fn next_tick_at(&self, is_connected: bool) -> Instant {
+        self.ticked_at + if is_connected { self.full_every().min(LIGHT_EVERY) } else { TICK_EVERY }
+    }
+
+    /// Begins a tick if one is due. A gossip timer that comes a little early saves it its own wakeup.
+    pub(super) fn begin_tick(&mut self, now: Instant, is_connected: bool) -> bool {
+        let due = self.next_tick_at(is_connected);
+        let is_due = (self.ticked_at + TICK_EVERY).max(due - TICK_EVERY / 2) <= now;
+        if is_due && std::mem::replace(&mut self.ticked_at, now) != Instant::ZERO {
+            self.delay = (7 * self.delay + now.since(due).min(DELAY_MAX)) / 8;
+        }
+        is_due
+    }
+
+    /// Whether the tick that has begun is a full one.
+    pub(super) fn is_full(&self) -> bool {
+        self.full_every() <= self.ticked_at.since(self.full_at) + TICK_EVERY / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The ticks and the full ticks of ten seconds in which each comes this late.
+    fn ticks(pace: &mut Pace, late_ms: u64) -> (usize, usize) {
+        let (until, mut counts) = (pace.ticked_at + Duration::from_secs(10), (0, 0));
+        while pace.ticked_at < until {
+            assert!(pace.begin_tick(pace.next_tick_at(true) + Duration::from_millis(late_ms), true));
+            counts.0 += 1;
+            if pace.is_full() {
+                (pace.full_at, counts.1) = (pace.ticked_at, counts.1 + 1);
+            }
+        }
+        counts
+    }
+
+    #[test]
+    fn only_a_large_cluster_works_less_while_it_is_calm_or_starved() {
+        assert_eq!(ticks(&mut Pace::default(), 50), (100, 100));
+        assert_eq!(ticks(&mut Pace { members: 100, is_calm: true, ..Pace::default() }, 0), (100, 20));
+        let pace = &mut Pace { members: 100, ..Pace::default() };
+        assert!(matches!(ticks(pace, 100), (50, ..=12)));
+        ticks(pace, 0);
+        assert_eq!(ticks(pace, 0), (100, 50));
+    }
+}

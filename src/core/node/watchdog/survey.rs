@@ -1,0 +1,68 @@
+//! Has idle TCP links probed, so that a firewall that passes only UDP shows before a repair needs TCP.
+//!
+//! Such links are only reported. Every second probe goes to the node's successor, so each port has one member that watches it.
+//!
+//! Invariant: while all answer, a node starts one probe per [`SURVEY_EVERY`], whatever the size of the cluster.
+
+use super::{Node, Watchdog};
+use crate::cluster::Turn;
+use crate::ids::{Generation, MemberId};
+use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
+
+const SURVEY_EVERY: Duration = Duration::from_secs(11);
+/// If the successor does not answer, so many members are probed, which shows whose port is blocked.
+const CHECKED_MAX: usize = 4;
+
+/// Which member is next.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    successor: Option<(MemberId, Generation)>,
+    due: Instant,
+    count: usize,
+    has_spread: bool,
+}
+
+impl Node {
+    pub(super) fn survey_links(&self, turn: &Turn<'_>, Watchdog { survey, links, .. }: &mut Watchdog) {
+        let view = turn.view;
+        let others = || {
+            let ring = (view.me() + 1..view.members().len() as u16).chain(0..view.me());
+            ring.filter(|index| turn.is_usable(*index))
+                .map(|index| view.member(index))
+                .filter(|it| self.reports_progress(it))
+        };
+        *self.tcp_unreachable.lock() = links.unreachable().collect();
+        let Some(successor) = others().next().filter(|_| self.states.condition().has_joined()) else {
+            return;
+        };
+        let process = (successor.id, successor.peer.generation());
+        if survey.successor.replace(process) != Some(process) {
+            survey.due = turn.now + SURVEY_EVERY;
+            links.survey(successor);
+        } else if survey.due <= turn.now {
+            (survey.due, survey.count) = (turn.now + SURVEY_EVERY, survey.count + 1);
+            let place =
+                if survey.count % 2 == 1 { (1 + survey.count / 2) % others().count().max(1) } else { 0 };
+            links.survey(others().nth(place).unwrap_or(successor));
+        }
+        let is_silent = links.is_silent(successor.id);
+        if !std::mem::replace(&mut survey.has_spread, is_silent) && is_silent {
+            others().take(CHECKED_MAX).for_each(|member| links.survey(member));
+        }
+    }
+
+    /// The addresses of the members that answer over UDP but not over TCP.
+    #[must_use]
+    pub fn tcp_unreachable(&self) -> Vec<SocketAddr> {
+        let (view, members) = (self.view.load(), self.tcp_unreachable.lock().clone());
+        members.into_iter().filter_map(|id| Some(view.member(view.index_of(id)?).address)).collect()
+    }
+
+    /// The same as a sentence.
+    pub(crate) fn tcp_warning(&self) -> Option<String> {
+        let members = self.tcp_unreachable();
+        let more = if members.len() < 2 { String::new() } else { format!(" and {} more", members.len() - 1) };
+        Some(format!("no answer over TCP from {}{more}, although UDP passes", members.first()?))
+    }
+}
