@@ -27,6 +27,8 @@ use std::sync::Arc;
 
 /// Connections that others have opened, proven or not.
 pub(super) const INBOUND_MAX: usize = 64;
+/// Above so many, the members' connections that have been idle for longest are closed.
+const IDLE_KEPT_MAX: usize = INBOUND_MAX / 2;
 /// Proven connections of one member. It needs one; others may be left over from its last start.
 pub(super) const INBOUND_PER_MEMBER_MAX: usize = 4;
 /// Proven connections of all clients together: `dump` and `load` open several each.
@@ -61,6 +63,8 @@ struct Inbound {
     from: Option<MemberId>,
     /// A request is there as a whole.
     has_request: bool,
+    /// Its first request has begun.
+    has_asked: bool,
 }
 
 impl Inbound {
@@ -101,8 +105,10 @@ impl<P: BulkPlane> Answering<P> {
         let token = tools.new_token();
         let Some(pipe) = Pipe::open(stream, talk, token, deadline, tools) else { return };
         tools.count(Metric::BulkAccepted, 1);
-        self.connections
-            .insert(token, Inbound { pipe, step: Step::Unproven, from: None, has_request: false });
+        self.connections.insert(
+            token,
+            Inbound { pipe, step: Step::Unproven, from: None, has_request: false, has_asked: false },
+        );
         // A client stream usually has its first bytes here already, and then takes no place of a member.
         self.drive(token, tools);
     }
@@ -187,6 +193,7 @@ impl<P: BulkPlane> Answering<P> {
             match inbound.step {
                 Step::Answering | Step::Released => {
                     self.rest(inbound, tools);
+                    self.make_room(tools);
                     return Ok(Turn::MayGoOn);
                 }
                 Step::InLine | Step::Held(_) => return Ok(Turn::Waits),
@@ -212,13 +219,25 @@ impl<P: BulkPlane> Answering<P> {
             Heard::Hello => inbound.pipe.greet(),
             Heard::Proof => self.admit(inbound, tools)?,
             Heard::Part | Heard::Frame => {
-                inbound.has_request = heard == Heard::Frame;
+                (inbound.has_request, inbound.has_asked) = (heard == Heard::Frame, true);
                 if inbound.step == Step::Idle {
                     self.begin_work(token, inbound, tools);
                 }
             }
         }
         Ok(())
+    }
+
+    /// After a change of layout, more members may connect than there are places. Those that are done must not lock out the rest.
+    fn make_room(&mut self, tools: &mut Tools) {
+        let is_idle =
+            |it: &Inbound| it.step == Step::Idle && it.has_asked && it.from != Some(MemberId::PROGRAM);
+        while IDLE_KEPT_MAX <= self.connections.len() {
+            let idle = self.connections.iter().filter(|(_, it)| is_idle(it));
+            let oldest = idle.min_by_key(|(_, it)| it.pipe.deadline).map(|(token, _)| *token);
+            let Some(inbound) = oldest.and_then(|token| self.connections.remove(&token)) else { return };
+            self.close(&inbound, End::Closed, tools);
+        }
     }
 
     /// Decides about an asker that has proven that it has a key.

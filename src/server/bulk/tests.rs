@@ -242,6 +242,15 @@ fn a_thousand_requests_of_all_sizes_each_way_are_answered() {
 }
 
 #[test]
+fn idle_connections_do_not_lock_out_further_members() {
+    let (asked, members) = (Host::start(), [(); INBOUND_MAX + 2].map(|()| Host::start()));
+    for member in members.iter().chain(&members[..1]) {
+        member.meet(&asked);
+        assert_eq!(member.exchange(&asked, b"ab"), Some(b"ba".to_vec()));
+    }
+}
+
+#[test]
 fn the_largest_frames_pass_and_larger_ones_fail() {
     let (a, b) = pair();
     let largest = vec![7; LARGE_FRAME_BYTES_MAX];
