@@ -12,6 +12,7 @@
 //! other members, and the end with more silent links is at fault. After `forget-after-ms` a withdrawn node also
 //! announces that it is leaving, which takes it out of the layout in every release.
 
+mod broadcasts;
 mod cover;
 mod disks;
 mod links;
@@ -31,6 +32,7 @@ use crate::peer::notice::Notice;
 use crate::peer::progress::{Impairment, Probes, ProgressReport};
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
+use broadcasts::Broadcasts;
 use disks::Disks;
 use links::{Links, Silence};
 use meter::{Meter, SLOW_FROM};
@@ -45,9 +47,8 @@ const SLOW_FOR_MAX: Duration = Duration::from_secs(3);
 const LATE_FROM: Duration = Duration::from_millis(100);
 /// A member does better if its disk is this many times as fast.
 const FASTER_BY: u32 = 4;
-/// The interval between queries, and the time per member that a large cluster takes instead.
+/// The interval between queries.
 const QUERY_EVERY: Duration = Duration::from_millis(250);
-const QUERY_EVERY_PER_MEMBER: Duration = Duration::from_millis(4);
 /// How long a member's report counts.
 const REPORT_TTL: Duration = Duration::from_secs(1);
 /// The further members with which each end of a silent link tests TCP.
@@ -77,6 +78,7 @@ pub(super) struct Watchdog {
     forget_after: Duration,
     reviewed_at: Instant,
     queried_at: Instant,
+    broadcasts: Broadcasts,
     disks: Disks,
     links: Links,
     survey: survey::Survey,
@@ -178,6 +180,7 @@ impl Node {
             (Duty::Serving, Duty::Withdrawn) => {
                 watchdog.probation.on_withdrawal(turn.now);
                 (watchdog.withdrawn_at, watchdog.queried_at) = (turn.now, Instant::ZERO);
+                watchdog.broadcasts = Broadcasts::default();
             }
             (Duty::Withdrawn | Duty::Unplaced, Duty::Serving) => watchdog.probation.on_return(turn.now),
             _ => {}
@@ -284,7 +287,7 @@ impl Node {
             && silences.iter().filter_map(|it| it.opposite(member.id)).all(|other| other == self.me)
     }
 
-    /// While there is a suspicion, probes the local disk and exchanges measurements with all members.
+    /// While there is a suspicion, probes the local disk and exchanges measurements with the members.
     fn query(&self, turn: &mut Turn<'_>, watchdog: &mut Watchdog, silences: &[Silence]) {
         let silent: Vec<MemberId> = silences.iter().filter_map(|it| it.opposite(self.me)).collect();
         let (is_impaired, is_slow) =
@@ -293,8 +296,7 @@ impl Node {
             || is_slow
             || !silent.is_empty()
             || STALLED_AFTER / 2 <= watchdog.disks.worst(Meter::stalled_for);
-        let every = QUERY_EVERY.max(QUERY_EVERY_PER_MEMBER * turn.view.members().len() as u32);
-        if !is_suspect || turn.now.since(watchdog.queried_at) < every {
+        if !is_suspect || turn.now.since(watchdog.queried_at) < QUERY_EVERY {
             return;
         }
         watchdog.queried_at = turn.now;
@@ -303,7 +305,9 @@ impl Node {
         }
         let (report, view) = (self.progress_report(watchdog), turn.view);
         let reachable = others(turn, |index| turn.is_usable(index));
-        let disk = is_slow || (watchdog.duty == Duty::Serving && self.is_covered_by(view, &reachable));
+        let asks_all = watchdog.broadcasts.take_due(turn.now, view.members().len());
+        let disk =
+            asks_all && (is_slow || (watchdog.duty == Duty::Serving && self.is_covered_by(view, &reachable)));
         for (place, index) in
             reachable.into_iter().filter(|it| self.reports_progress(view.member(*it))).enumerate()
         {
@@ -312,7 +316,9 @@ impl Node {
             if link {
                 watchdog.links.request(member);
             }
-            self.send_notice(turn, index, &Notice::CheckProgress(report.clone(), Probes { disk, link }));
+            if asks_all || link {
+                self.send_notice(turn, index, &Notice::CheckProgress(report.clone(), Probes { disk, link }));
+            }
         }
     }
 
@@ -341,6 +347,10 @@ impl Node {
     ) {
         let (member, mut watchdog) = (turn.view.member(from), self.watchdog.lock());
         member.peer.impairment.store(report.impairment);
+        // A member that only fails to reach this node points at this node, which must then decide quickly.
+        if report.impairment.is_some() || report.unanswered.iter().any(|(to, _)| *to != self.me.0) {
+            watchdog.broadcasts.on_suspicious_member(member.id);
+        }
         watchdog.reports.insert(member.id, (turn.now, report));
         let Some(probes) = query else { return };
         if probes.link {
