@@ -18,6 +18,8 @@ const COUNT_POLL: Duration = Duration::from_millis(100);
 const HEALED_POLL: Duration = Duration::from_millis(500);
 /// In how many looks in a row everything must be well: right after a fault no node knows of it yet.
 const HEALED_LOOKS: u32 = 3;
+/// The shortest interval for each node, so that polling does not starve a large cluster on one machine.
+const POLL_PER_NODE: Duration = Duration::from_millis(10);
 
 /// One node's own account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,7 +150,7 @@ impl HealthPoller {
                     wrong[..wrong.len().min(5)].join(", ")
                 );
             }
-            std::thread::sleep(COUNT_POLL);
+            std::thread::sleep(COUNT_POLL.max(POLL_PER_NODE * nodes.len() as u32));
         }
     }
 
@@ -175,7 +177,7 @@ impl HealthPoller {
             if limit < since.elapsed() {
                 bail!("after {} s {}", limit.as_secs(), what_is_left(&accounts));
             }
-            std::thread::sleep(HEALED_POLL);
+            std::thread::sleep(HEALED_POLL.max(POLL_PER_NODE * nodes.len() as u32));
         }
     }
 }
