@@ -119,13 +119,6 @@ impl HybridClock {
         ReservedVersions { times: first_after(last)..first_after(last) + count, writer: self.writer }
     }
 
-    /// Whether a version is one of this process.
-    #[inline]
-    #[must_use]
-    pub fn has_issued(&self, version: Version) -> bool {
-        version.writer == self.writer
-    }
-
     /// Cluster time.
     #[inline]
     #[must_use]

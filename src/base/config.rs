@@ -231,7 +231,7 @@ settings! {
     hints_mib "hints-mib": u64, "MiB", "64", range(1, 65_536),
         "Memory limit for hinted handoff. Counts toward memory-mib and is capped at a quarter of it.";
     hint_keep_s "hint-keep-s": u64, "s", "3600", range(10, 604_800),
-        "Maximum age of hints and minimum retention of tombstones. Tombstones are kept up to 24 times as \
+        "Maximum age of hints and retention of tombstones while memory is ample. Tombstones are kept up to 24 times as \
          long for an absent member.";
     pending_max "pending-max": usize, "operations", "16384", range(16, 1_048_576),
         "Maximum in-flight operations per node; the excess is shed. At most an eighth of them may wait \

@@ -106,16 +106,6 @@ pub struct Bugs {
     pub unseen_tombstones: bool,
     /// Of two hints for one key the older one stays.
     pub hint_keeps_older: bool,
-    /// The hint of a rolled-back write is still delivered.
-    pub hint_survives_undo: bool,
-    /// The log does not record that a rolled-back request has failed.
-    pub rollbacks_are_not_logged: bool,
-    /// A coordinator confirms a write to another one that has resumed it, and then rolls it back.
-    pub resumed_writes_are_rolled_back: bool,
-    /// A coordinator rolls back a write after a pause, during which another one may have committed it.
-    pub skipped_coordinators_roll_back: bool,
-    /// A coordinator that has resumed a write ignores its rollback by the first.
-    pub resumed_writes_survive_undo: bool,
     /// A fallback replica without room for hints is taken for a full node.
     pub full_hints_pause_new_keys: bool,
     /// Former replicas get no writes while their successors sync.
@@ -180,6 +170,22 @@ pub struct Bugs {
     pub retries_are_witnessed: bool,
     /// A larger value is written without reserving memory on all holders.
     pub memory_is_not_reserved: bool,
+    /// A new key is stored without a reservation, and rolled back if a replica refuses it.
+    pub writes_precede_admission: bool,
+    /// A holder coordinates without a handover.
+    pub coordinators_do_not_hand_over: bool,
+    /// A coordinator hands over while its writes are in flight.
+    pub handovers_do_not_drain: bool,
+    /// Members wait for a node that has shut down, as after a crash.
+    pub stops_are_not_announced: bool,
+    /// A full node collects tombstones by their age, as it must beside older releases.
+    pub tombstones_go_by_age: bool,
+    /// A tombstone is acknowledged although a member is absent.
+    pub acknowledgements_ignore_absences: bool,
+    /// A tombstone is acknowledged before it is fsynced.
+    pub acknowledgements_skip_fsync: bool,
+    /// A tombstone is acknowledged while a member has an older write to deliver.
+    pub acknowledgements_ignore_backlog: bool,
     /// Members with incompatible settings accept each other's frames.
     pub settings_are_not_compared: bool,
     /// Advertised addresses are not validated.
@@ -472,8 +478,6 @@ pub struct Bugs {
     pub fallbacks_evaluate_conditions: bool,
     /// Items: a failed condition is reported before the record that it saw is replicated.
     pub failed_conditions_do_not_wait: bool,
-    /// Items: a new key is rolled back although it has made another command fail.
-    pub conflicting_values_are_rolled_back: bool,
     /// Items: record format 2 is activated although a member runs an older release.
     pub old_members_are_activated: bool,
     /// Founding: an empty node takes its cluster for a new one although most of its seeds are silent.

@@ -18,6 +18,7 @@ mod layouts;
 mod loading;
 mod pace;
 mod replica_count;
+pub mod shutdown;
 #[cfg(test)]
 mod tests;
 mod tick;
@@ -143,6 +144,7 @@ pub struct Control {
     is_leave_final: bool,
     is_leave_held: bool,
     announce_leave_until: Option<Instant>,
+    shutdown: Option<shutdown::Shutdown>,
     persisted_at: Instant,
     event_log: EventLog,
     timekeeping: Timekeeping,
@@ -233,6 +235,7 @@ impl Control {
             is_leave_final: false,
             is_leave_held: false,
             announce_leave_until: None,
+            shutdown: None,
             persisted_at: Instant::ZERO,
             event_log: EventLog::default(),
             timekeeping: Timekeeping::default(),
@@ -359,7 +362,7 @@ impl Control {
         // A catch-up is slow by nature, but that of an impaired node would never end.
         if should && (is_withdrawn || !states.condition().is_fenced()) && states.eject(now) {
             outbox.count(Metric::Ejected);
-        } else if !should && states.condition().is_ejected() {
+        } else if !should && states.condition().is_ejected() && self.shutdown.is_none() {
             states.fence(now, SyncReason::Readmitted, now);
         }
     }
@@ -464,6 +467,9 @@ impl Control {
             short: self.node.replica().is_short(),
             all_full: self.layouts.is_all_full(),
             awaits_data: self.awaits_data(),
+            stopping: status.joined
+                && self.shutdown.is_some()
+                && !inject!(self.node.replica(), stops_are_not_announced),
             leaving: status.leaving || self.duty == Duty::Unplaced,
             ..status
         }
@@ -525,8 +531,8 @@ impl Control {
         self.membership.next_deadline().min(tick_at).min(slice_at).min(self.node.next_copy_deadline())
     }
 
-    /// Announces this node's departure. Call it a few times, about 50 ms apart, before exiting.
-    pub fn leave(&mut self, now: Instant, outbox: &mut Outbox) {
+    /// Gossips this node's departure.
+    fn leave(&mut self, now: Instant, outbox: &mut Outbox) {
         let mut sends = Vec::new();
         self.membership.leave(now, &mut sends);
         self.send(now, sends, outbox);

@@ -28,8 +28,6 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const BATCHES_A_ROUND_MAX: usize = 512;
 /// Slots of the gossip batch. Gossip is rare, and each slot can take 64 KiB.
 pub(super) const BATCH_SLOTS: usize = 4;
-/// How long a leaving node keeps telling the others.
-const LEAVE_TIME: Duration = Duration::from_millis(300);
 /// Frames on their way from the listener to the controller when the lane is shared.
 const FRAMES_PASSED_ON_MAX: usize = 256;
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
@@ -109,12 +107,6 @@ pub(super) struct Controller {
     pub(super) exits_after_leave: bool,
 }
 
-/// What a leaving node still has to do.
-struct Leaving {
-    until: Instant,
-    done: flume::Sender<()>,
-}
-
 impl Controller {
     /// Drives the control plane until told to stop.
     ///
@@ -125,17 +117,20 @@ impl Controller {
             self.poll.registry().register(lane.socket_mut(), GOSSIP, Interest::READABLE)?;
         }
         let mut events = Events::with_capacity(16);
-        let mut leaving: Option<Leaving> = None;
+        let mut leaving: Option<flume::Sender<()>> = None;
         // Set until a batch came short: the poll tells only once.
         let mut lane_is_ready = true;
         loop {
-            self.sleep(&mut events, lane_is_ready, leaving.as_ref())?;
+            self.sleep(&mut events, lane_is_ready)?;
             lane_is_ready |= events.iter().any(|event| event.token() == GOSSIP);
             lane_is_ready = lane_is_ready && self.read_lane();
             self.read_passed_on();
             while let Ok(command) = self.commands.try_recv() {
                 match command {
-                    Command::Leave(done) => leaving = Some(self.leave(done)),
+                    Command::Leave(done) => {
+                        self.control.shut_down(self.runner.clock.now());
+                        leaving = Some(done);
+                    }
                     Command::Seeds { addresses, is_complete } => {
                         self.control.update_seeds(self.runner.clock.now(), &addresses, is_complete);
                     }
@@ -149,21 +144,17 @@ impl Controller {
                 return Ok(());
             }
             self.hand_over_asks();
-            leaving = leaving.filter(|leaving| !self.has_left(leaving));
+            if let Some(done) = leaving.take_if(|_| self.control.may_exit(self.runner.clock.now())) {
+                // The caller may have stopped waiting.
+                let _ = done.try_send(());
+            }
         }
     }
 
-    fn sleep(
-        &mut self,
-        events: &mut Events,
-        lane_is_ready: bool,
-        leaving: Option<&Leaving>,
-    ) -> io::Result<()> {
+    fn sleep(&mut self, events: &mut Events, lane_is_ready: bool) -> io::Result<()> {
         let now = self.runner.clock.now();
-        let mut until = self.tick_moment().min(now + SLEEP_MAX);
-        if let Some(leaving) = leaving {
-            until = until.min(leaving.until);
-        }
+        let until = self.tick_moment().min(now + SLEEP_MAX);
+
         let time = if lane_is_ready { Duration::ZERO } else { until.since(now) };
         match self.poll.poll(events, Some(time)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
@@ -266,21 +257,5 @@ impl Controller {
         }
         self.runner.flush();
         self.shared.wake_for(|| self.node.next_deadline());
-    }
-
-    fn leave(&mut self, done: flume::Sender<()>) -> Leaving {
-        let now = self.runner.clock.now();
-        self.control.leave(now, &mut self.runner.outbox);
-        self.runner.flush();
-        Leaving { until: now + LEAVE_TIME, done }
-    }
-
-    fn has_left(&self, leaving: &Leaving) -> bool {
-        let has_left = leaving.until <= self.runner.clock.now();
-        if has_left {
-            // The caller may have stopped waiting.
-            let _ = leaving.done.try_send(());
-        }
-        has_left
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! - Regular register: a GET returns the last acknowledged write or a concurrent one.
 //! - At-most-once: a retry does not take effect again, and gets the same reply.
+//! - Finality: a write that was refused for lack of space has no effect.
 //! - Total order: one order of the mutations explains the status of every REMOVE, and every GET that overlaps no
 //!   mutation.
 //! - Durability: final reads return the last write that still has a copy.
@@ -45,7 +46,9 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
 /// A request executes at most this long after its last datagram: the nodes' timeouts plus network delay.
-const EFFECT_WITHIN: Duration = Duration::from_millis(6_500);
+pub const EFFECT_WITHIN: Duration = Duration::from_millis(6_500);
+/// The claim that an "out of space" reply is final.
+pub const REFUSAL_IS_FINAL: &str = "a refused write has no effect";
 /// A report shows this many requests before and after each one that matters.
 const SHOWN_AROUND: usize = 8;
 
@@ -56,8 +59,6 @@ pub struct Model {
     pub nodes: usize,
     /// Both `write-rule` and `read-rule` are `quorum`.
     pub is_quorum: bool,
-    /// No fault was injected, so a write has no reason to skip a replica.
-    pub is_fault_free: bool,
     /// The longest RTT.
     pub round_trip: Duration,
     /// A minority fences itself after a partition that is longer than this.
@@ -253,6 +254,14 @@ impl KeyChecker<'_> {
                     &format!("op {id} read what op {put} wrote later"),
                 );
             }
+            Seen::Found(put) if self.op(put).is_out_of_space() && self.retries[put].is_none() => {
+                self.report(
+                    findings,
+                    REFUSAL_IS_FINAL,
+                    &[put, id],
+                    &format!("op {id} read what op {put} was refused"),
+                );
+            }
             Seen::Found(put) => {
                 self.check_wiped(id, put, findings);
                 self.check_flushed(id, put, findings);
@@ -309,14 +318,20 @@ impl KeyChecker<'_> {
 
     fn check_replicated(&self, id: OpId, findings: &mut Findings) {
         let op = self.op(id);
-        if !self.model.is_fault_free
-            || self.model.is_quorum
+        if self.model.is_quorum
+            || self.is_wiped_between(Some(id), op)
+            || self.retries[id].is_some()
             || op.version.is_none()
             || self.history.is_dropped(op, op.window().until)
         {
             return;
         }
-        if let Some(node) = op.replicas.iter().find(|node| !op.holders.contains(node)) {
+        let lacks_it = |node: &&usize| {
+            !op.holders.contains(node) && op.serving.as_ref().is_some_and(|serving| serving.contains(node))
+        };
+        if let Some(node) = op.replicas.iter().find(lacks_it)
+            && !self.exemptions.may_skip_replicas(op)
+        {
             let what = format!("op {id} was acknowledged, and n{node} did not have it");
             self.report(findings, "an acknowledged write is on all replicas", &[id], &what);
         }

@@ -1,6 +1,6 @@
 //! The faults that happened in a run, as time windows. The checker derives its exemptions from them.
 //!
-//! Invariant: no window opens without an injected fault.
+//! Invariant: no outage or partition is recorded without an injected fault.
 
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
@@ -50,6 +50,19 @@ pub struct Outage {
     pub kind: OutageKind,
     /// The time.
     pub window: Window,
+}
+
+/// A condition of a running node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Strain {
+    /// Another node takes it for unavailable, or is about to.
+    Suspected,
+    /// Its release neither hands over nor acknowledges tombstones.
+    OlderRelease,
+    /// Its memory or disk is nearly full.
+    Short,
+    /// It is overloaded, has a slow or failing disk, or loses large datagrams.
+    Slow,
 }
 
 /// A network partition. Stages that it has not reached are [`Instant::FAR`].
@@ -104,6 +117,10 @@ impl Partition {
 pub struct FaultLog {
     /// In the order of their start.
     pub outages: Vec<Outage>,
+    /// The outages that are graceful shutdowns or planned leaves, as (node, start).
+    pub planned: Vec<(usize, Instant)>,
+    /// When which node had which strain.
+    pub strains: Vec<(usize, Strain, Window)>,
     /// In the order of their start.
     pub partitions: Vec<Partition>,
     /// Times after a fault when serving nodes had never been in contact, until they had merged.
@@ -129,6 +146,39 @@ impl FaultLog {
     pub fn begin_outage(&mut self, node: usize, kind: OutageKind, now: Instant) {
         self.end_outage(node, now);
         self.outages.push(Outage { node, kind, window: Window { since: now, until: Instant::FAR } });
+    }
+
+    /// Records or extends a strain.
+    pub fn note_strain(&mut self, node: usize, strain: Strain, window: Window) {
+        match self
+            .strains
+            .iter_mut()
+            .rfind(|it| (it.0, it.1) == (node, strain))
+            .filter(|it| it.2.overlaps(window))
+        {
+            Some((.., last)) => {
+                *last = Window { since: last.since.min(window.since), until: last.until.max(window.until) }
+            }
+            None => self.strains.push((node, strain, window)),
+        }
+    }
+
+    /// When which node had one of these strains.
+    pub fn strained(&self, strains: &'static [Strain]) -> impl Iterator<Item = (usize, Window)> {
+        self.strains
+            .iter()
+            .filter(move |(_, strain, _)| strains.contains(strain))
+            .map(|&(node, _, window)| (node, window))
+    }
+
+    /// When the others may have continued without a node that had not handed over.
+    pub fn failovers(&self) -> impl Iterator<Item = (usize, Window)> {
+        let unplanned = self
+            .outages
+            .iter()
+            .map(|it| (it.node, it.window))
+            .filter(|(node, window)| !self.planned.contains(&(*node, window.since)));
+        unplanned.chain(self.strained(&[Strain::Suspected, Strain::OlderRelease]))
     }
 
     /// A node runs again.

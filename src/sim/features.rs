@@ -203,7 +203,7 @@ impl Features {
     /// Turns them on in the settings of a node.
     pub fn apply(&self, config: &mut Config) {
         (config.consistency, config.backups, config.values) = (self.consistency, self.backups, self.values);
-        config.peer_encryption = self.encryption;
+        (config.peer_encryption, config.scan) = (self.encryption, crate::config::ScanAccess::On);
         if let Some(durability) = self.durability {
             (config.data, config.durability) = (Some("yes".into()), durability);
         }

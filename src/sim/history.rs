@@ -6,7 +6,7 @@
 //! Invariant: an acknowledged write counts as lost only when a fault leaves no node with it or a newer version. Strict
 //! runs do not track losses: without tombstones, a lost write looks like a removed one.
 
-use super::fault_log::{FaultLog, Window};
+use super::fault_log::{FaultLog, Strain, Window};
 use super::floors::Floors;
 use super::host::{Host, State};
 use crate::ids::{RequestKey, Version};
@@ -99,7 +99,7 @@ pub struct Op {
     pub forwarded_to: BTreeSet<usize>,
     /// The node that answered another copy of this successful REMOVE with "no such key".
     pub missed_by: Option<usize>,
-    /// For a REMOVE, the replicas, current or former, that served its key both when it was sent and when it was answered.
+    /// For a mutation, the replicas, current or former, that served its key both when it was sent and when it was answered.
     pub serving: Option<BTreeSet<usize>>,
     /// How often it was sent or duplicated under its current ID.
     pub copies: usize,
@@ -132,6 +132,12 @@ impl Op {
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         self.is_mutation() && matches!(self.seen, Seen::Done | Seen::Missing)
+    }
+
+    /// Whether it was refused for lack of space.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        self.seen == Seen::Refused(Status::OutOfSpace)
     }
 
     /// Whether it changes something, as far as its client knows.
@@ -271,9 +277,15 @@ impl History {
         if self.is_strict {
             return;
         }
-        if let (op @ Op { action: Action::Remove, .. }, keys) = (&mut self.ops[id], &self.keys) {
+        if let (op @ Op { action: Action::Remove | Action::Put { .. }, .. }, keys) =
+            (&mut self.ops[id], &self.keys)
+        {
             let serving = op.serving.get_or_insert_with(|| (0..hosts.len()).collect());
-            serving.retain(|node| hosts[*node].serves(&keys[op.key]));
+            let (key, is_put) = (&keys[op.key], op.action != Action::Remove);
+            let is_witness = |host: &Host| {
+                is_put && host.process.as_ref().is_some_and(|it| it.node.replica().witnesses.awaits(key))
+            };
+            serving.retain(|node| hosts[*node].serves(key) && !is_witness(&hosts[*node]));
         }
         let op = &self.ops[id];
         let (Action::Get | Action::Remove, Some(key)) = (&op.action, self.keys.get(op.key)) else { return };
@@ -354,7 +366,7 @@ impl History {
     }
 
     /// Whether a write made during a network partition may lose against an older value that the other side wrote during it, because
-    /// a full node has collected the tombstone that replaced the write, or because that side refreshed its value in a cache.
+    /// a full node has no tombstone for a key that its side created or did not have, or because that side refreshed its value in a cache.
     #[must_use]
     pub fn may_lose_conflict(&self, write: &Op) -> bool {
         let partitions = self
@@ -374,7 +386,24 @@ impl History {
             };
             let is_apart =
                 |op: &&Op| 1 < op.copies.max(write.copies) || partition.separates(op.asked, write.asked);
-            let is_deleted = during(partition.recovered).any(|op| op.action == Action::Remove);
+            let goes_by_age = self
+                .faults
+                .strained(&[Strain::OlderRelease])
+                .any(|(_, window)| window.since <= partition.recovered);
+            let may_create = |put: &Op, remove: &Op| {
+                matches!(put.action, Action::Put { .. })
+                    && put
+                        .front_ends
+                        .iter()
+                        .any(|a| remove.front_ends.iter().any(|b| !partition.separates(*a, *b)))
+            };
+            let leaves_no_tombstone = |remove: &Op| {
+                goes_by_age
+                    || remove.seen != Seen::Done
+                    || during(partition.recovered).any(|put| may_create(put, remove))
+            };
+            let is_deleted =
+                during(partition.recovered).any(|op| op.action == Action::Remove && leaves_no_tombstone(op));
             during(partition.reconnected).filter(is_apart).any(|op| match op.action {
                 Action::Put { .. } => is_deleted,
                 Action::Get => self.is_cache && op.seen != Seen::Missing,

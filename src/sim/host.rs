@@ -201,6 +201,7 @@ pub struct Host {
     disk_state: DiskState,
     /// Each task on the disk takes up to so much longer, and the most that it ever was.
     slow_disk: (Duration, Duration),
+    is_disk_full: bool,
     /// What its disk has, while it has no process.
     kept: BTreeMap<Key, Version>,
     peers: Queue,
@@ -251,6 +252,7 @@ impl Host {
             disk: Disk::default(),
             disk_state: DiskState::Working,
             slow_disk: (Duration::ZERO, Duration::ZERO),
+            is_disk_full: false,
             kept: BTreeMap::new(),
             peers: Queue::default(),
             clients: Queue::default(),
@@ -316,10 +318,19 @@ impl Host {
         self.slow_disk = (by, by.max(self.slow_disk.1));
     }
 
+    /// Whether it is overloaded, or its disk is slow, limited or unreliable.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        !(self.burdened_by + self.slow_disk.0).is_zero()
+            || self.is_disk_full
+            || ReadFaults { eviction: 0, ..self.read_faults } != ReadFaults::default()
+    }
+
     /// Other programs fill its disk up, or make room again.
     pub fn fill_disk(&mut self, is_full: bool) {
         self.disk.limit(if is_full { self.disk.count().max(1) } else { 0 });
         self.disk.segments.fill(is_full);
+        self.is_disk_full = is_full;
     }
 
     /// Its disk has room for this many slots.

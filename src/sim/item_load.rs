@@ -1,12 +1,13 @@
 //! The load of `violet sim --items`: memcached clients that increment counters, write expiring and large values, and read them.
 //!
 //! While no data is lost, strict mode must count each acknowledged increment once and in real-time order, and an expired
-//! item must stay absent. The default mode must do the same without faults.
+//! item must stay absent. The default mode must do the same between faults, and through planned changes.
 //!
 //! Wipeouts, flushes and evictions count as faults here. Nothing may expire early, and every item must expire in the
-//! end. Expiry is not checked in `guests`, `clocks` and `everything`, which move the median clock.
+//! end. Expiry is checked until a clock is moved or frozen.
 
 use super::checker::Violation;
+use super::fault_log::Window;
 use super::world::World;
 use crate::time::{Duration, Instant};
 use violet_link::Rng;
@@ -49,6 +50,10 @@ pub struct ItemLoad {
 }
 
 impl Call {
+    fn ended_at(&self) -> Instant {
+        self.ended.as_ref().map_or(Instant::FAR, |(at, _)| *at)
+    }
+
     /// When it ended, if its reply begins with this.
     fn ended_with(&self, code: &str) -> Option<Instant> {
         self.ended.as_ref().filter(|(_, reply)| reply.starts_with(code)).map(|(at, _)| *at)
@@ -125,9 +130,12 @@ impl ItemLoad {
         self.until = self.calls[first].invoked;
     }
 
-    /// Checks the history. `is_exact` says that the run promises atomicity, and `has_steady_clocks` that no clock was moved.
+    /// Checks the history. `is_exact` says whether a time has the promise of atomicity. No clock was moved before `steady_until`.
     #[must_use]
-    pub fn check(&self, is_exact: bool, has_steady_clocks: bool) -> Vec<Violation> {
+    pub fn check(&self, is_exact: impl Fn(Window) -> bool, steady_until: Instant) -> Vec<Violation> {
+        let are_exact = |a: &Call, b: &Call| {
+            is_exact(Window { since: a.invoked.min(b.invoked), until: a.ended_at().max(b.ended_at()) })
+        };
         let mut violations = Vec::new();
         let mut fail = |claim, call: &Call, other: &Call| {
             violations.push(Violation { claim, story: format!("{call:?}\n{other:?}") })
@@ -137,7 +145,7 @@ impl ItemLoad {
             if self.until <= call.invoked && call.ended_with("SERVER_ERROR timeout").is_some() {
                 fail("a cluster at rest answers item commands", call, call);
             }
-            if let Some((number, ended)) = call.number().filter(|_| is_exact) {
+            if let Some((number, ended)) = call.number().filter(|_| are_exact(call, call)) {
                 let attempts = others.clone().filter(|it| it.invoked <= ended).count() as u64;
                 let precedes = |it: &&Call| {
                     it.session != call.session
@@ -145,31 +153,35 @@ impl ItemLoad {
                             other == number || (number < other && at < call.invoked)
                         })
                 };
-                if let Some(other) = others.find(precedes) {
+                if let Some(other) = others.find(|it| precedes(it) && are_exact(call, it)) {
                     fail("increments return distinct numbers in real-time order", call, other);
-                } else if attempts < number {
+                } else if attempts < number && are_exact(&self.calls[0], call) {
                     fail("an increment applies at most once", call, call);
                 }
             } else if call.kind == Kind::Read {
-                let store = &self.calls[call.key];
+                let (store, has_steady_clocks) = (&self.calls[call.key], call.ended_at() < steady_until);
                 let is_stored = |read: &Call| store.ended_with("HD").is_some_and(|at| at < read.invoked);
                 if call.ended_with("HD").is_some() && self.until <= call.invoked && has_steady_clocks {
                     fail("an item expires", call, store);
                 }
-                let Some(missed_at) = call.ended_with("EN").filter(|_| is_exact && is_stored(call)) else {
+                let Some(missed_at) =
+                    call.ended_with("EN").filter(|_| are_exact(store, call) && is_stored(call))
+                else {
                     continue;
                 };
                 if missed_at < store.invoked + TTL && has_steady_clocks {
                     fail("nothing expires early", call, store);
                 } else if let Some(later) = others
                     .find(|it| missed_at < it.invoked && it.ended_with("HD").is_some())
-                    .filter(|_| has_steady_clocks)
+                    .filter(|later| later.ended_at() < steady_until && are_exact(store, later))
                 {
                     fail("an expired item stays absent", later, call);
                 }
             }
         }
-        if self.calls.iter().filter_map(Call::number).count() <= COUNTERS && is_exact {
+        if self.calls.iter().filter_map(Call::number).count() <= COUNTERS
+            && is_exact(Window { since: Instant::ZERO, until: Instant::FAR })
+        {
             violations.push(Violation {
                 claim: "increments are acknowledged",
                 story: format!("{:?}", self.calls.first()),

@@ -112,7 +112,6 @@ shows! {
     numbers_are_not_kept: "counter", "result lost";
     counters_resend_newer_values: "counter", "result lost";
     failed_conditions_do_not_wait: "conditions", "NOT_STORED";
-    conflicting_values_are_rolled_back: "conflict_rollback", "NOT_FOUND";
     conditions_use_stale_copies: "lacking_copy", "NOT_STORED";
     fallbacks_evaluate_conditions: "fallback", "0 0 1; 0\n  STORED";
     expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";

@@ -146,7 +146,8 @@ impl Script {
     /// crash|start|pause|resume NODE        start also restarts; 'n3-n7': all of these;
     ///                                      'resume NODE unaware': its clock stood still, too
     /// power NODE                           crash, and its disk loses what was not synced (with 'data=yes')
-    /// stop NODE                            a clean shutdown, which closes its log
+    /// stop NODE                            it closes its log and ends at once
+    /// terminate NODE                       SIGTERM: it hands over first
     /// fsync NODE TIME                      each fsync takes TIME longer
     /// replay NODE TIME|stalls|continues    its later processes take TIME to replay their logs / that stops / goes on
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
@@ -197,6 +198,7 @@ impl Script {
     /// run TIME
     /// rest                                 runs until no node has anything left to do
     /// layouts                              how many members each node places, and placed before that as long as it counts
+    /// acknowledged                         how many of each node's tombstones are acknowledged
     /// holders k, place k, members NODE, hints, fenced, who, ledger, gone, lost, tombstones
     /// ```
     fn obey(&mut self, line: &str) -> Output {
@@ -256,7 +258,7 @@ impl Script {
             }
             "crash" | "power" | "start" | "pause" | "resume" | "starve" | "stall" | "disk" | "backup"
             | "restore" | "cancel" | "clock" | "configure" | "preempt" | "stall-controller" | "fsync"
-            | "replay" | "stop" | "fill-disk" | "block-tcp" => self.disturb(command, rest),
+            | "replay" | "stop" | "terminate" | "fill-disk" | "block-tcp" => self.disturb(command, rest),
             "partition" | "cut" | "heal" => self.divide(command, rest),
             "drop-above" => self.drop_above(rest),
             "set" => self.change_links(rest),
@@ -275,9 +277,8 @@ impl Script {
                 Ok(Vec::new())
             }
             "said" | "events" | "warnings" | "unheard" | "layouts" | "holders" | "place" | "members"
-            | "hints" | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" | "redundancy" => {
-                self.tell(command, rest)
-            }
+            | "hints" | "fenced" | "who" | "ledger" | "gone" | "lost" | "tombstones" | "acknowledged"
+            | "redundancy" => self.tell(command, rest),
             _ => Err("no such command".into()),
         }
     }
@@ -465,6 +466,7 @@ impl Script {
         match command {
             "crash" => world.crash(node),
             "stop" => world.stop(node),
+            "terminate" => world.terminate(node),
             "power" => world.cut_power(&[node]),
             "start" => world.start(node),
             "disk" if matches!(argument, "dies" | "is damaged") => world.lose_disk(node, argument == "dies"),

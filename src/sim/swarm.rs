@@ -10,8 +10,7 @@
 //!
 //! Only targeted tests cover what these runs leave out:
 //!
-//! - They send no append, prepend, replace or decrement, do not pipeline memcached commands, and do not check which
-//!   keys a cache evicts.
+//! - They send no prepend, replace or decrement, and do not check which keys a cache evicts.
 //! - Link latency is constant within a run. Only scripts and `endure bad-node` change it suddenly.
 //! - After a clock has been shifted or frozen, they check expiry only to within that shift.
 
@@ -30,6 +29,7 @@ mod used;
 
 use super::Bugs;
 use super::checker::{self, Findings, Model, Violation};
+use super::fault_log::{Strain, Window};
 use super::faults::{self, Fault, Tally};
 use super::features::{Draw, Features};
 use super::history::OpId;
@@ -152,6 +152,12 @@ pub fn run(options: &Options) -> Run {
     stage.probe_verbs();
     stage.check_writable();
     stage.judge(rested_after)
+}
+
+/// The profile of a run.
+#[must_use]
+pub fn profile_of(options: &Options) -> FaultProfile {
+    cast(options).0
 }
 
 /// The kind of trouble and the number of nodes.
@@ -368,6 +374,11 @@ impl Stage {
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
             _ => {}
         }
+        if matches!(self.profile, FaultProfile::Congested | FaultProfile::Crowded | FaultProfile::Sick) {
+            let window = Window { since: from, until: self.world.now.max(until) };
+            (0..self.first)
+                .for_each(|node| self.world.history.faults.note_strain(node, Strain::Slow, window));
+        }
         let mut faults = faults::plan(self.profile, self.variant, self.first, from, until, &mut self.rng);
         if self.is_strict() {
             faults::strict::adapt(&mut faults, self.profile, self.variant, &mut self.rng);
@@ -442,6 +453,18 @@ impl Stage {
     /// One change after the other, each when the cluster has come to terms with the last one.
     fn roll(&mut self, until: Instant) {
         while self.world.now < until {
+            self.hurry_verbs();
+            if self.rng.index(3) == 0 {
+                let node = self.any_living();
+                self.world.terminate(node);
+                self.wait_up_to(3);
+                self.hurry_verbs();
+                faults::revive(&mut self.world, node);
+                if !self.settle() {
+                    return;
+                }
+                continue;
+            }
             let leaves = self.tally.leaves;
             let follows = Fault::Change(self.rng.roll()).strike(&mut self.world, &mut self.tally);
             if self.variant.preemption && leaves < self.tally.leaves {
@@ -481,7 +504,6 @@ impl Stage {
         Model {
             nodes: hosts.len(),
             is_quorum: self.config.write_rule == WriteRule::Quorum,
-            is_fault_free: self.profile == FaultProfile::Calm,
             round_trip: self.round_trip.max(self.far()),
             // With the default settings this is the documented 1.8 s.
             isolation_noticed_after: Duration::from_millis(3 * suspect_after_ms + 750),

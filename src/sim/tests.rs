@@ -378,13 +378,6 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(Bugs { sites_are_ignored: true, ..none }, include_str!("scenarios/site_dies.txt"));
     check_changes(Bugs { hint_keeps_older: true, ..none }, include_str!("scenarios/cut_off_hints.txt"));
     check_changes(Bugs { absence_is_not_awaited: true, ..none }, include_str!("scenarios/removed_twice.txt"));
-    check_changes(Bugs { hint_survives_undo: true, ..none }, include_str!("scenarios/out_of_space_hint.txt"));
-    let bug = Bugs { resumed_writes_are_rolled_back: true, ..none };
-    check_changes(bug, include_str!("scenarios/rollback_after_resume.txt"));
-    let bug = Bugs { skipped_coordinators_roll_back: true, ..none };
-    check_changes(bug, include_str!("scenarios/rollback_after_pause.txt"));
-    let bug = Bugs { resumed_writes_survive_undo: true, ..none };
-    check_changes(bug, include_str!("scenarios/resume_during_rollback.txt"));
     let bug = Bugs { full_hints_pause_new_keys: true, ..none };
     check_changes(bug, include_str!("scenarios/hints_full_new_keys.txt"));
     let larger = include_str!("scenarios/out_of_space_larger.txt");

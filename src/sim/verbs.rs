@@ -1,4 +1,4 @@
-//! The load of item and sibling commands: compare-and-set, touch, counters and writes with a context.
+//! The load of item and sibling commands: compare-and-set, touch, counters, appends, scans and writes with a context.
 //!
 //! A key gets one *round* after another, each of up to three concurrent commands through different nodes. That keeps the search for
 //! an order small. Older keys are read and touched again later, above all through nodes that have just started.
@@ -6,13 +6,14 @@
 //! Invariant: every write of a key has its own value, so a read identifies the write that it saw.
 
 pub mod history;
+mod scan;
 mod transport;
 
 use super::features::{Entry, Features, Verb};
 use super::host::State;
 use super::world::World;
 use crate::time::{Duration, Instant};
-use history::{Answer, Call, Command, Copies, KeyHistory, Kind, Round};
+use history::{Answer, Call, Command, Copies, Form, KeyHistory, Kind, Round};
 use transport::Caller;
 use violet_link::Rng;
 
@@ -41,6 +42,8 @@ pub struct VerbLoad {
     rng: Rng,
     until: Instant,
     think: Duration,
+    /// Until then the lanes do not pause.
+    hurry_until: Instant,
     lanes: Vec<Lane>,
     /// The keys that [`Self::read_all`] has yet to read.
     unread: Vec<usize>,
@@ -77,6 +80,7 @@ impl VerbLoad {
             think: until.since(world.now) / THINK_SHARE,
             lanes: (0..LANES).map(lane).collect(),
             unread: Vec::new(),
+            hurry_until: Instant::ZERO,
         }
     }
 
@@ -86,6 +90,12 @@ impl VerbLoad {
             .iter_mut()
             .flat_map(|lane| &mut lane.callers)
             .for_each(|it| it.on_datagram(now, port, bytes));
+    }
+
+    /// Sends rounds without pauses until then, so that they meet a change of coordinators.
+    pub fn hurry(&mut self, until: Instant) {
+        self.hurry_until = until;
+        self.lanes.iter_mut().for_each(|lane| lane.idle_until = Instant::ZERO);
     }
 
     /// Makes the next steps read every key once more, the newest first.
@@ -140,7 +150,8 @@ impl VerbLoad {
         let key =
             self.lanes[lane].own.filter(|key| is_usable(&self.keys[*key])).unwrap_or_else(|| self.add_key());
         self.lanes[lane].own = Some(key);
-        let count = [1, 1, 2, CALLS_MAX][self.rng.index(4)];
+        let count =
+            if world.now < self.hurry_until { CALLS_MAX } else { [1, 1, 2, CALLS_MAX][self.rng.index(4)] };
         Some((key, (0..count).map(|_| self.draw_command(key)).collect()))
     }
 
@@ -149,6 +160,7 @@ impl VerbLoad {
             (Kind::Lasting, self.features.has_items()),
             (Kind::Expiring, self.features.has(Verb::Touch)),
             (Kind::Counter, self.features.has(Verb::Counters)),
+            (Kind::Appended, self.features.has(Verb::Counters)),
             (Kind::Siblings, self.features.has(Verb::Siblings)),
         ];
         let kinds: Vec<Kind> = kinds.into_iter().filter_map(|(kind, is_on)| is_on.then_some(kind)).collect();
@@ -173,6 +185,7 @@ impl VerbLoad {
             (Kind::Siblings, ..) => Command::Merge { read },
             (_, 4, _) => Command::Delete,
             (Kind::Counter, ..) => Command::Increment,
+            (Kind::Appended, ..) => Command::Append,
             (_, 5..8, Some(read)) if has_conditions => Command::Swap { read, ttl },
             (_, 5..8, None) if has_conditions => Command::Add(ttl),
             (Kind::Expiring, 8..11, _) => Command::Touch(new_ttl),
@@ -184,11 +197,26 @@ impl VerbLoad {
         self.lanes[lane].busy_with = Some(key);
         let (key, callers) = (&mut self.keys[key], &mut self.lanes[lane].callers);
         let calls = key.calls.len()..key.calls.len() + commands.len();
-        key.rounds.push(Round::begin(world, &key.key, calls.clone()));
+        // Unlike a read, a scan does not make an expiry or an unacknowledged delete final.
+        let may_scan = !matches!(key.kind, Kind::Siblings | Kind::Expiring)
+            && key.unknown_writes() == 0
+            && world.now < self.until;
+        let form = match commands {
+            _ if self.rng.index(3) != 0 => Form::Concurrent,
+            [Command::Get] if may_scan => Form::Scan,
+            [_, _, ..] if self.features.entry == Entry::Memcached && key.kind != Kind::Siblings => {
+                Form::Pipeline
+            }
+            _ => Form::Concurrent,
+        };
+        key.rounds.push(Round::begin(world, &key.key, calls.clone(), form));
         world.history.watched.entry(key.key).or_default();
         for &command in commands {
             let (node, round) = (pick(&mut self.rng, world), key.rounds.len() - 1);
             key.calls.push(Call { command, node, round, answer: Answer::Unknown, holders: Vec::new() });
+        }
+        if form == Form::Pipeline {
+            return callers[0].send_pipeline(world, key, calls);
         }
         if let (Entry::Memcached, [Command::Touch(ttl), Command::Get]) = (self.features.entry, commands) {
             return callers[0].get_and_touch(world, key, calls.start + 1, *ttl);
@@ -203,7 +231,12 @@ impl VerbLoad {
         if let Some(round) = key.rounds.last_mut().filter(|_| lane.callers.iter().all(Caller::is_idle)) {
             (round.window.until, round.after) = (world.now, Copies::of(&world.hosts, &key.key));
             round.coordinators = world.history.watched.remove(&key.key).map_or(0, |writers| writers.len());
-            (lane.busy_with, lane.idle_until) = (None, world.now + self.rng.time(Duration::ZERO, self.think));
+            let think = if world.now < self.hurry_until {
+                Duration::ZERO
+            } else {
+                self.rng.time(Duration::ZERO, self.think)
+            };
+            (lane.busy_with, lane.idle_until) = (None, world.now + think);
         }
     }
 }

@@ -212,12 +212,17 @@ impl World {
         self.end(node);
     }
 
-    /// Shuts a machine's process down cleanly (SIGTERM), if its disk allows that.
+    /// Ends a machine's process at once, and closes its log if its disk allows that.
     pub fn stop(&mut self, node: usize) {
-        if self.hosts[node].disk_state() != DiskState::Working {
-            return self.crash(node);
-        }
         self.write_down(format!("stop n{node}"));
+        self.close(node);
+    }
+
+    fn close(&mut self, node: usize) {
+        if self.hosts[node].disk_state() != DiskState::Working {
+            self.end(node);
+            return;
+        }
         let now = self.now;
         self.end_by(node, |host| host.stop(now));
         if self.hosts[node].durable_within().is_some() {
@@ -531,6 +536,7 @@ impl World {
             let lost = self.end(node);
             if is_planned {
                 self.hosts[node].is_gone = true;
+                self.history.faults.planned.push((node, self.now));
                 self.history.lost_by_leaving.extend(lost);
             }
         }

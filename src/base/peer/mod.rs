@@ -100,6 +100,8 @@ pub const ENCRYPTION_SINCE: u8 = 7;
 /// Since this version members stream large messages in [parts](stream::Part), report how many frames they have received, and
 /// in strict mode poll a successor before they resend a large write.
 pub const FLOW_CONTROL_SINCE: u8 = 8;
+/// Since this version members hand over the coordination of partitions, and acknowledge tombstones.
+pub const HANDOVERS_SINCE: u8 = 8;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,6 +232,8 @@ pub struct MemberStatus {
     pub all_full: bool,
     /// It has restored data, and waits for members that may have newer data before it joins.
     pub awaits_data: bool,
+    /// It has joined, and is shutting down. This shares a bit with `awaits_data`, which no release heeds in a joined member.
+    pub stopping: bool,
 }
 
 impl MemberStatus {
@@ -240,6 +244,13 @@ impl MemberStatus {
     #[must_use]
     pub fn has_handed_off(self) -> bool {
         self.leaving && !self.joined
+    }
+
+    /// Whether it is shutting down, and neither serves nor coordinates any more.
+    #[must_use]
+    #[inline]
+    pub fn has_stopped(self) -> bool {
+        self.stopping && self.ejected
     }
 
     /// Encodes the status word.
@@ -258,9 +269,10 @@ impl MemberStatus {
             short,
             all_full,
             awaits_data,
+            stopping,
         } = self;
         let flags = [full, leaving, settled, ejected, cut_off, paused, joined, short, all_full];
-        let layout = self.layout | u64::from(awaits_data) << AWAITS_DATA_BIT;
+        let layout = self.layout | u64::from(if joined { stopping } else { awaits_data }) << AWAITS_DATA_BIT;
         (0..).zip(flags).fold(layout, |number, (bit, flag)| number | u64::from(flag) << bit)
     }
 
@@ -280,7 +292,8 @@ impl MemberStatus {
             joined: flag(6),
             short: flag(7),
             all_full: flag(8),
-            awaits_data: flag(AWAITS_DATA_BIT),
+            awaits_data: flag(AWAITS_DATA_BIT) && !flag(6),
+            stopping: flag(AWAITS_DATA_BIT) && flag(6),
         }
     }
 }

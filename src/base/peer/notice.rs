@@ -74,6 +74,29 @@ pub enum Notice {
     Scanned(u64, scan::Response),
     /// The round of the delayed flush with this token. It is answered by [`Notice::Flushed`].
     FlushSchedule(u64, FlushSchedule),
+    /// Since version 8: the sender wants to coordinate these partitions. It has a serial number, and is resent until answered.
+    TakeOver(u64, PartitionSet),
+    /// The answer: the sender has stopped coordinating them, and its writes are complete.
+    HandedOver(u64, PartitionSet),
+    /// Asks which writes have reached all their holders. It has a serial number, and is resent until answered.
+    CheckDelivery(u64),
+    /// The answer to [`Notice::CheckDelivery`].
+    Delivery(u64, Delivery),
+    /// Accompanies the answer to a comparison: a member has reclaimed tombstones before this version time.
+    Reclaimed(u64),
+}
+
+/// A member's statement that it lacks no old write, and has none to deliver to a member that is present.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// A hash of its layout and of the processes that it counts as present.
+    pub basis: u64,
+    /// The statement covers the versions before this time.
+    pub until: u64,
+    /// It does not cover these partitions.
+    pub except: PartitionSet,
+    /// What it stored more than this long ago is fsynced.
+    pub unsynced_ms: u64,
 }
 
 /// The last delayed `flush_all` of a cluster. Members merge it by the maximum.

@@ -484,7 +484,8 @@ mod tests {
                 joined: flag(6),
                 short: flag(7),
                 all_full: flag(8),
-                awaits_data: flag(15),
+                awaits_data: flag(15) && !flag(6),
+                stopping: flag(15) && flag(6),
             };
             assert_eq!(MemberStatus::unpack(member_status.pack()), member_status);
         }

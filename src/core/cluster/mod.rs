@@ -367,14 +367,18 @@ impl ClusterView {
     }
 
     /// Whether a member is alive, or is marked down but has sent a frame since and is not deaf. Ignores silence.
+    /// One that has announced its exit is not up, so nothing waits for it.
     #[must_use]
     pub fn is_up(&self, index: u16) -> bool {
         let member = self.member(index);
         match member.state {
+            _ if member.peer.member_status().has_stopped() => false,
             MemberState::Alive => true,
             // Gossip may lag: a member that sent a frame just before it was marked down may still serve reads.
             MemberState::Down(since) => {
-                since < member.peer.heard_at() + DOWN_GRACE && !member.peer.reachability.is_deaf()
+                since < member.peer.heard_at() + DOWN_GRACE
+                    && !member.peer.reachability.is_deaf()
+                    && !member.peer.member_status().has_handed_off()
             }
         }
     }

@@ -54,6 +54,8 @@ pub struct Peer {
     /// 0 until its current process has reported it.
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
+    /// Its last report had it more than half full.
+    is_half_full: AtomicBool,
     /// Its typical read latency.
     pub usual_read: UsualDuration,
     /// Its tail read latency, excluding the RTT.
@@ -323,6 +325,12 @@ impl Peer {
         self.was_unreachable(now, BACK_AFTER).then_some(since)
     }
 
+    /// When its current process was last unreachable.
+    #[must_use]
+    pub fn unreachable_at(&self) -> Instant {
+        Instant::from_nanos(self.unreachable_at.load(Ordering::Relaxed))
+    }
+
     /// Whether its current process was unreachable within this window, and so may have executed requests unknown here.
     #[must_use]
     pub fn was_unreachable(&self, now: Instant, window: Duration) -> bool {
@@ -556,6 +564,20 @@ impl Peer {
     #[must_use]
     pub fn in_flight(&self) -> i64 {
         self.reads_in_flight() + self.writes_in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Takes the fill level from its report.
+    pub fn note_fill(&self, live_bytes: u64, capacity_bytes: u64) {
+        self.is_half_full.store(capacity_bytes / 2 < live_bytes, Ordering::Relaxed);
+    }
+
+    /// Whether it is nearly full, or may have become so since a status that is older than `valid_for`.
+    #[must_use]
+    #[inline]
+    pub fn may_be_short(&self, now: Instant, valid_for: Duration) -> bool {
+        self.member_status().short
+            || (self.is_half_full.load(Ordering::Relaxed)
+                && valid_for + self.round_trip() < now.since(self.heard_at()))
     }
 
     /// Notes that it has no memory for new keys.

@@ -26,6 +26,13 @@ impl Turn<'_> {
         self.view.is_usable(index, self.now, self.suspect_after)
     }
 
+    /// See [`ClusterView::is_available`].
+    #[must_use]
+    #[inline]
+    pub fn is_available(&self, index: u16) -> bool {
+        self.view.is_available(index, self.now, self.suspect_after)
+    }
+
     /// The RTT to a member; zero if unknown.
     #[must_use]
     pub fn round_trip(&self, member: MemberId) -> Duration {

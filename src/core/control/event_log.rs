@@ -209,7 +209,7 @@ impl Control {
                 is_loading: state != MemberState::Alive && self.is_loading(now, name.id),
                 is_evicted: self.is_evicted(now, name.id, state),
                 has_left: state != MemberState::Alive && (standing.is_gone() || status.has_handed_off()),
-                is_ejected: status.ejected,
+                is_ejected: status.ejected && !status.stopping,
             };
             (name.id, snapshot)
         };
@@ -296,7 +296,8 @@ impl Control {
         ];
         change(&mut event_log.is_isolated, states.condition().is_isolated(), "cut-off", isolated);
         let ejected = ["out of service: peers report this node as slow", "back in service"];
-        let is_late = states.condition().is_ejected() && (event_log.is_ejected || self.duty == Duty::Serving);
+        let is_late = states.condition().is_ejected()
+            && (event_log.is_ejected || (self.duty == Duty::Serving && self.shutdown.is_none()));
         change(&mut event_log.is_ejected, is_late, "late", ejected);
         let memory = match replica.tiered() {
             None => ["memory is nearly full: new keys may be refused", "memory is available again"],
@@ -305,7 +306,7 @@ impl Control {
                 "capacity is available again",
             ],
         };
-        change(&mut event_log.is_short, replica.is_short(), "memory", memory);
+        change(&mut event_log.is_short, replica.is_short_of_memory(), "memory", memory);
         let is_disk_full = replica.log_state().is_some_and(|log| log.is_full);
         let disk = ["the disk is full: new keys are refused", "disk space is available again"];
         change(&mut event_log.is_disk_full, is_disk_full, "disk", disk);

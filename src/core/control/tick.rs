@@ -82,6 +82,7 @@ impl Control {
                 self.note_shared_history();
                 self.advertise_status(now, verdict, outbox);
                 self.announce_leave(now, outbox);
+                self.advance_shutdown(now, verdict, outbox);
                 Step::Housekeeping
             }
             Step::Housekeeping => {
@@ -108,7 +109,7 @@ impl Control {
         self.pace.is_calm &=
             self.condition == self.node.states().condition() && self.node.replica().hints.usage().0 == 0;
         let is_tick = self.pace.begin_tick(now, self.is_connected());
-        let is_due = is_tick && self.pace.is_full();
+        let is_due = is_tick && (self.pace.is_full() || self.shutdown.is_some());
         if is_due || self.followed != self.membership.changes() || self.tables.next_slice_at().is_some() {
             self.follow_members(now, outbox);
         }

@@ -3,9 +3,14 @@
 use super::Node;
 use crate::cluster::Turn;
 use crate::cluster::link::{HINT_TIME, PayloadId};
+use crate::ids::{MemberId, Version};
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::replica::hint::Delivery;
+use violet_client::Key;
+
+/// The hints for an absent member that one tick checks for collected keys.
+const CHECKED_PER_TICK: usize = 1_024;
 
 impl Node {
     /// Sends the hints that are new or overdue. The controller calls it every tick.
@@ -18,8 +23,28 @@ impl Node {
                 turn.view.index_of(owner).filter(|to| turn.is_usable(*to) && self.is_checked_for(owner))
             {
                 self.deliver_hints_to(turn, to);
+            } else if self.replica.is_under_pressure() {
+                let purged_until = self.replica.purged_until();
+                for (key, version) in self.replica.hints.next_versions(owner, CHECKED_PER_TICK) {
+                    self.drop_if_collected(turn, owner, (&key, version), purged_until);
+                }
             }
         }
+    }
+
+    /// Drops a hint if its key was deleted and the tombstone is gone. Nothing would supersede its value any more.
+    fn drop_if_collected(
+        &self,
+        turn: &Turn<'_>,
+        owner: MemberId,
+        (key, version): (&Key, Version),
+        purged_until: u64,
+    ) -> bool {
+        let partition = turn.view.partition_of(key.as_bytes());
+        let is_collected = version.time <= purged_until
+            && self.replica.has_agreed_on(partition, version.time)
+            && self.replica.meta(partition, key).is_none();
+        is_collected && self.replica.hints.on_stored(owner, key, version)
     }
 
     fn deliver_hints_to(&self, turn: &mut Turn<'_>, to: u16) {
@@ -38,8 +63,14 @@ impl Node {
                 Delivery::NoRoom
             }
         });
+        let purged_until = self.replica.purged_until();
         for (key, hint) in due {
-            self.answer_peer(turn, to, &Message::Hint { write: hint.write(key) });
+            let write = hint.write(key);
+            if write.value.is_none()
+                || !self.drop_if_collected(turn, member.id, (&key, write.version), purged_until)
+            {
+                self.answer_peer(turn, to, &Message::Hint { write });
+            }
         }
     }
 }

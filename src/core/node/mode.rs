@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use violet_client::Key;
 
 impl Node {
-    pub(super) fn strict(&self) -> Option<&Strict> {
+    pub(crate) fn strict(&self) -> Option<&Strict> {
         self.requests.protocol.strict()
     }
 

@@ -182,6 +182,7 @@ impl Node {
         let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);
         let reason = match condition.unready() {
             Some(Unready::Left) => "left the cluster",
+            _ if self.link.member_status().stopping => "shutting down",
             Some(Unready::Leaving) if self.replica.is_standing_by() => {
                 "standing by: not enough disk space to join"
             }

@@ -1,7 +1,6 @@
 //! Tombstone GC and hint expiry. Ages are measured in cluster time ([`crate::clock`]).
 //!
-//! See "Tombstone GC" in docs/internals/repair.md for the conditions. Steady expiry keeps digests from being equal, so
-//! with record format 2 a node that is out of memory settles for replicas that report being in sync.
+//! See "Tombstone GC" in docs/internals/repair.md for the conditions.
 //!
 //! Every replica creates the tombstone of an expired item itself, so that kind needs no equal digests. It is collected
 //! 5 s after the item's write if all members are in sync. A node that is short of memory waits only for
@@ -11,10 +10,9 @@ use super::Node;
 use crate::cluster::{Member, MemberState, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::peer::PRUNING_SINCE;
+use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
 use crate::replica::reclaim::Horizons;
 use crate::sorted::VecMap;
-use crate::storage::ram::TOMBSTONE_NANOS_MIN;
 use crate::time::{Duration, Instant};
 
 /// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
@@ -22,6 +20,9 @@ const HINT_KEEPS: u32 = 24;
 
 /// What a member had not got for this long before it was last heard is taken for missed: clocks differ.
 pub(super) const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
+
+/// No tombstone of a delete goes sooner. A cache's refresh and a witnessed write can get a version that is seconds old.
+const DELETE_KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// While all members are in sync, the tombstone of an expired item stays until this long after the item was written.
 const EXPIRY_KEPT_FOR: Duration = Duration::from_secs(5);
@@ -40,6 +41,8 @@ pub(super) struct EarlyGc {
     expiries: Instant,
     /// Former replicas may still have the values that expired items replaced.
     awaits_handoff: bool,
+    /// See [`Horizons::goes_by_age`].
+    goes_by_age: bool,
     /// The returning members that were told that they have missed no tombstone.
     holds: VecMap<MemberId, Hold>,
 }
@@ -74,7 +77,11 @@ impl Node {
             }
             turn.outbox.count_many(Metric::HintsDropped, expired as u64);
         }
-        self.replica.sweep(self.horizons(turn));
+        let horizons = self.horizons(turn);
+        if !horizons.goes_by_age && self.strict().is_none() {
+            self.review_acknowledgements(turn);
+        }
+        self.replica.sweep(horizons);
     }
 
     fn horizons(&self, turn: &Turn<'_>) -> Horizons {
@@ -83,10 +90,12 @@ impl Node {
         let held_from = early.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX);
         // A frame in flight may carry the value that an item has replaced.
         let delivered = if turn.view.members().len() == 1 { Instant::FAR } else { time - self.stale_after };
-        let urgent_deletes = time.as_nanos().saturating_sub(TOMBSTONE_NANOS_MIN).min(held_from);
+        let urgent_deletes = (time - DELETE_KEPT_FOR).as_nanos().min(held_from);
         let is_handing_off = early.awaits_handoff || !turn.view.is_settled();
         Horizons {
             deletes,
+            is_rebalancing: !turn.view.is_settled(),
+            goes_by_age: early.goes_by_age,
             expiries: deletes.max(early.expiries.min(delivered).as_nanos().min(held_from)),
             urgent_deletes,
             urgent_expiries: delivered.as_nanos().min(if is_handing_off {
@@ -109,6 +118,12 @@ impl Node {
         let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(self.first_departure(turn));
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
+        let is_older = |member: &Member| {
+            !member.has_left() && (1..HANDOVERS_SINCE).contains(&member.peer.newest_frames())
+        };
+        early.goes_by_age = self.link.key().newest() < HANDOVERS_SINCE
+            || view.members().iter().any(is_older)
+            || inject!(self.replica, tombstones_go_by_age);
         early.expiries = if may_advance { due } else { early.expiries.min(due) };
         early.holds.retain(|id, hold| {
             let is_syncing = view

@@ -108,7 +108,7 @@ impl Watchdog {
             })
         });
         let counts =
-            |id: &MemberId| *id == me || turn.view.index_of(*id).is_some_and(|it| is_available(turn, it));
+            |id: &MemberId| *id == me || turn.view.index_of(*id).is_some_and(|it| turn.is_available(it));
         own.chain(reported).filter(|it| it.ends.iter().all(counts)).collect()
     }
 
@@ -240,7 +240,7 @@ impl Node {
         if watchdog.duty == Duty::Serving {
             let Some(symptom) = symptom else { return Duty::Serving };
             let healthy = others(turn, |index| {
-                is_available(turn, index)
+                turn.is_available(index)
                     && self.does_better(watchdog, turn.view.member(index), symptom, silences)
             });
             let withdraws =
@@ -380,10 +380,6 @@ impl Node {
     pub fn note_bulk_delivery(&self, member: MemberId) {
         self.watchdog.lock().links.on_delivery(member);
     }
-}
-
-fn is_available(turn: &Turn<'_>, index: u16) -> bool {
-    turn.view.is_available(index, turn.now, turn.suspect_after)
 }
 
 /// The indexes of the other members that pass a test.

@@ -292,6 +292,33 @@ impl AntiEntropy {
         held
     }
 
+    /// The shared partitions whose local records a member has not been seen to have since `at`. They are compared soon.
+    pub fn unconfirmed_by(&self, member: MemberId, at: Instant) -> Vec<u16> {
+        let mut state = self.state.lock();
+        let Some(partner) = state.partners.get_mut(&member) else { return Vec::new() };
+        let is_unconfirmed =
+            |item: &Item| item.equal_at < at && item.covered.is_none_or(|(_, covered_at)| covered_at < at);
+        let partitions: Vec<u16> = partner
+            .items
+            .iter()
+            .filter(|(_, item)| is_unconfirmed(item))
+            .map(|(partition, _)| *partition)
+            .collect();
+        partitions.iter().for_each(|partition| partner.retry_compare(*partition, COMPARE_EVERY / 2));
+        partitions
+    }
+
+    /// When the oldest pull request in flight was sent. Its response may carry records of that time.
+    pub fn pulling_since(&self) -> Option<Instant> {
+        self.state
+            .lock()
+            .partners
+            .values()
+            .flat_map(|partner| &partner.running)
+            .filter_map(|it| it.asked_at)
+            .min()
+    }
+
     /// The outstanding work.
     #[must_use]
     pub fn backlog(&self) -> Backlog {

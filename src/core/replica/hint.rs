@@ -109,6 +109,8 @@ struct Owner {
     hints: BTreeMap<Key, Hint>,
     /// Where the search for unsent hints goes on.
     cursor: Option<Key>,
+    /// The same for [`Hints::next_versions`].
+    listed: Option<Key>,
     /// The timers of the sent ones. One whose hint has gone or was replaced stays until it is due.
     timers: BTreeSet<(Instant, Key)>,
 }
@@ -160,10 +162,11 @@ impl Hints {
         let Some(hint) = hint else { return true };
         let freed = old.map_or(0, Hint::cost_bytes);
         let cost = hint.cost_bytes();
-        if self.bytes_max < kept.bytes - freed + cost || !self.budget.take(cost, 0) {
+        if self.bytes_max < kept.bytes - freed + cost || (freed < cost && !self.budget.take(cost - freed, 0))
+        {
             return false;
         }
-        self.budget.give(freed);
+        self.budget.give(freed.saturating_sub(cost));
         kept.bytes = kept.bytes - freed + cost;
         kept.by_owner.entry(owner).or_default().hints.insert(write.key, hint);
         true
@@ -192,6 +195,20 @@ impl Hints {
         self.kept.lock().by_owner.get(&owner).map_or(0, |owner| owner.hints.len())
     }
 
+    /// The keys and versions of up to `count` hints for a member. Each call continues where the last one ended, and wraps around.
+    pub fn next_versions(&self, owner: MemberId, count: usize) -> Vec<(Key, Version)> {
+        let mut kept = self.kept.lock();
+        let Some(Owner { hints, listed, .. }) = kept.by_owner.get_mut(&owner) else { return Vec::new() };
+        let rest = hints.range((listed.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let page: Vec<_> = rest
+            .chain(&*hints)
+            .take(count.min(hints.len()))
+            .map(|(key, hint)| (*key, hint.version))
+            .collect();
+        *listed = page.last().map(|(key, _)| *key);
+        page
+    }
+
     /// How many hints and bytes are kept for all.
     #[must_use]
     pub fn usage(&self) -> (usize, usize) {
@@ -214,7 +231,7 @@ impl Hints {
         mut plan: impl FnMut(&Write<'_>, Option<Instant>) -> Delivery,
     ) -> Vec<(Key, Hint)> {
         let (mut kept, mut due) = (self.kept.lock(), Vec::new());
-        let Some(Owner { hints, cursor, timers }) = kept.by_owner.get_mut(&owner) else { return due };
+        let Some(Owner { hints, cursor, timers, .. }) = kept.by_owner.get_mut(&owner) else { return due };
         let mut offer = |key: Key, hint: &mut Hint| {
             let first_sent_at = hint.sent.map(|(first, _)| first);
             let delivery = plan(&hint.write(key), first_sent_at);

@@ -130,7 +130,7 @@ impl Replica {
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
     pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
-        while !self.eviction.is_on()
+        while (!self.eviction.is_on() || self.is_log_full())
             && !self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
         {
             if !self.make_room(partition) {
@@ -140,10 +140,23 @@ impl Replica {
         true
     }
 
-    /// Whether memory is running out.
+    /// Whether memory or disk space is running out.
     #[must_use]
+    #[inline]
     pub fn is_short(&self) -> bool {
+        self.is_short_of_memory() || self.is_log_full()
+    }
+
+    /// Whether memory is running out, and cannot be freed by eviction.
+    #[must_use]
+    #[inline]
+    pub fn is_short_of_memory(&self) -> bool {
         self.engine.is_short() && !self.eviction.is_on()
+    }
+
+    #[inline]
+    fn is_log_full(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_full())
     }
 
     /// See [`Engine::prefetch`].
@@ -284,10 +297,11 @@ impl Replica {
         self.engine.agree(partition, up_to);
     }
 
-    /// Record counts and memory use.
+    /// Record counts and memory use. Acknowledged tombstones do not count as live bytes.
     #[must_use]
     pub fn usage(&self) -> Usage {
-        self.engine.usage()
+        let usage = self.engine.usage();
+        Usage { live_bytes: usage.live_bytes - usage.reclaimable_bytes, ..usage }
     }
 }
 

@@ -1,18 +1,23 @@
 //! Frees the memory of records that no client can read, in the background and for a write that does not fit.
 //!
-//! Invariant: a live key is evicted, or a write refused, only after expired items and collectable tombstones are gone. The
-//! tombstones of deletes go last, because an absent member is most likely to need those.
+//! Invariant: a live key is evicted, or a write refused, only after expired items and the tombstones that no member needs are
+//! gone. Other tombstones go only if they exceed their share of the memory. A cache evicts instead, which revives no key.
 
 use super::Replica;
 use crate::ids::Version;
 use crate::storage::Tombstone;
 use crate::storage::ram::Tiered;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use violet_client::Key;
 
 /// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
 const CAPACITY_PER_TOMBSTONE: usize = 2_048;
-/// The expiry tombstones after which a background step ends: a few milliseconds.
+/// A full node keeps one unacknowledged tombstone per this many bytes of capacity, which is about a twelfth of it.
+const CAPACITY_PER_KEPT_TOMBSTONE: usize = 1_024;
+/// Capacity checks leave this fraction (1/n) to acknowledged tombstones that a layout change copies.
+const COPIED_SHARE: usize = 32;
+/// The tombstones of a kind after which a background step ends: a few milliseconds.
 const COLLECTED_MAX: usize = 16_384;
 
 /// The version times before which tombstones may be collected.
@@ -22,10 +27,14 @@ pub struct Horizons {
     pub deletes: u64,
     /// Those of expired items, in the background.
     pub expiries: u64,
-    /// Those of deletes, for a write that does not fit.
+    /// Those of deletes, while memory is short.
     pub urgent_deletes: u64,
     /// Those of expired items, while memory is short.
     pub urgent_expiries: u64,
+    /// Partitions are about to be copied.
+    pub is_rebalancing: bool,
+    /// Some member runs a release that acknowledges no tombstones, so they go by their age.
+    pub goes_by_age: bool,
 }
 
 /// The state of tombstone GC outside the engine.
@@ -37,7 +46,12 @@ pub(super) struct Gc {
     urgent_expiries: AtomicU64,
     /// The newest record that was dropped where a tombstone would have been due.
     purged_until: AtomicU64,
+    /// See [`Replica::reclaimed_until`].
+    reclaimed_until: AtomicU64,
     has_many_tombstones: AtomicBool,
+    goes_by_age: AtomicBool,
+    /// How many unacknowledged tombstones may go before the next sweep.
+    surplus: AtomicUsize,
 }
 
 impl Gc {
@@ -56,45 +70,128 @@ impl Replica {
                 .into_iter()
                 .for_each(|partition| self.engine.agree(partition, u64::MAX));
         }
-        let has_items = self.eviction.floor() != 0;
         let expiries =
             horizons.expiries.max(if self.engine.is_short() { horizons.urgent_expiries } else { 0 });
         self.gc.expiries.store(expiries, Relaxed);
         self.gc.urgent_deletes.store(horizons.urgent_deletes, Relaxed);
         self.gc.urgent_expiries.store(horizons.urgent_expiries, Relaxed);
-        // With items, `make_room` decides the order.
-        self.engine.limit_early_gc(if has_items { 0 } else { horizons.urgent_deletes });
+        self.gc.goes_by_age.store(horizons.goes_by_age, Relaxed);
+        self.collect_while(Tombstone::Expiry, expiries, || true);
+        self.engine.sweep(horizons.deletes);
+        let usage = self.usage();
+        if usage.tombstones == 0 {
+            return self.gc.has_many_tombstones.store(false, Relaxed);
+        }
+        let memory_bytes = self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes);
+        let would_be_copied =
+            horizons.is_rebalancing && memory_bytes / COPIED_SHARE < usage.reclaimable_bytes;
+        let is_short = || self.engine.is_short() || self.is_disk_full();
+        self.collect_while(Tombstone::Acknowledged, horizons.urgent_deletes, || {
+            would_be_copied || is_short()
+        });
+        self.collect_while(
+            Tombstone::Acknowledged,
+            horizons.urgent_deletes.min(self.reclaimed_until()),
+            || true,
+        );
+        self.collect_while(Tombstone::Transient, horizons.urgent_deletes, is_short);
+        let surplus = match (horizons.goes_by_age, self.eviction.is_on()) {
+            (true, _) => usize::MAX,
+            (false, true) => 0,
+            (false, false) => usage.by_kind[Tombstone::Delete as usize]
+                .saturating_sub(memory_bytes / CAPACITY_PER_KEPT_TOMBSTONE),
+        };
+        self.gc.surplus.store(surplus, Relaxed);
+        self.gc.has_many_tombstones.store(memory_bytes / CAPACITY_PER_TOMBSTONE <= usage.tombstones, Relaxed);
+    }
+
+    fn collect_while(&self, kind: Tombstone, older_than: u64, is_wanted: impl Fn() -> bool) {
         let mut collected = 0;
         while collected < COLLECTED_MAX
+            && is_wanted()
             && self.admits_gc()
-            && let count @ 1.. = self.engine.collect(Tombstone::Expiry, expiries)
+            && let count @ 1.. = self.collect(kind, older_than)
         {
             collected += count;
         }
-        self.engine.sweep(horizons.deletes);
-        let memory_bytes = self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes);
-        let are_many = memory_bytes / CAPACITY_PER_TOMBSTONE <= self.usage().tombstones;
-        self.gc.has_many_tombstones.store(are_many, Relaxed);
+    }
+
+    fn collect(&self, kind: Tombstone, older_than: u64) -> usize {
+        let count = self.engine.collect(kind, older_than);
+        if 0 < count && kind != Tombstone::Expiry {
+            self.note_reclaimed(older_than.min(self.engine.purged_until().saturating_add(1)));
+        }
+        count
+    }
+
+    /// Some member has reclaimed tombstones before this version time. All drop their acknowledged ones, or their digests would differ.
+    pub(crate) fn reclaimed_until(&self) -> u64 {
+        self.gc.reclaimed_until.load(Relaxed)
+    }
+
+    pub(crate) fn note_reclaimed(&self, time: u64) {
+        self.gc.reclaimed_until.fetch_max(time, Relaxed);
+    }
+
+    fn collect_surplus(&self) -> bool {
+        let horizon =
+            if 0 < self.gc.surplus.load(Relaxed) { self.gc.urgent_deletes.load(Relaxed) } else { 0 };
+        let count = self.collect(Tombstone::Delete, horizon);
+        self.gc.surplus.update(Relaxed, Relaxed, |surplus| surplus.saturating_sub(count));
+        0 < count
+    }
+
+    /// Marks a bounded number of tombstones as acknowledged, and takes the finished partitions off the list.
+    pub fn acknowledge(&self, partitions: &mut Vec<u16>, older_than: u64) {
+        let mut marked = 0;
+        while let Some(&partition) = partitions.last().filter(|_| marked < COLLECTED_MAX) {
+            let count = self.engine.acknowledge(partition, older_than);
+            partitions.pop_if(|_| count == 0);
+            marked += count;
+        }
+    }
+
+    /// See [`Engine::set_departures`](crate::storage::Engine::set_departures).
+    pub fn set_departures(&self, departures: &[Range<u64>]) {
+        self.engine.set_departures(departures);
+    }
+
+    /// See [`Horizons::goes_by_age`].
+    pub(super) fn collects_by_age(&self) -> bool {
+        self.gc.goes_by_age.load(Relaxed)
+    }
+
+    /// Whether a tombstone of this time that is missing here can be taken for collected. An older release keeps its own until
+    /// the digests are equal.
+    pub(crate) fn has_agreed_on(&self, partition: u16, time: u64) -> bool {
+        !self.collects_by_age() && time <= self.engine.agreed(partition)
+    }
+
+    /// Whether memory is running out, even in a cache.
+    pub fn is_under_pressure(&self) -> bool {
+        self.engine.is_short()
     }
 
     /// Frees memory for a write that did not fit. Returns whether a retry may succeed.
     #[cold]
     pub(super) fn make_room(&self, partition: u16) -> bool {
-        if self.eviction.floor() == 0 {
-            return false;
-        }
+        let has_items = self.eviction.floor() != 0;
         // Concurrent writes mostly work in different shards.
         let shard = self.engine.shard_of(partition);
-        let collect = |kind, horizon: &AtomicU64| 0 < self.engine.collect(kind, horizon.load(Relaxed));
+        let collect = |kind, horizon: &AtomicU64| 0 < self.collect(kind, horizon.load(Relaxed));
         let reclaim = || {
             !self.is_saturated()
                 && !inject!(self, expired_items_displace_data)
-                && (collect(Tombstone::Expiry, &self.gc.urgent_expiries)
-                    || self.bury_urgently(shard)
-                    || collect(Tombstone::Delete, &self.gc.urgent_deletes))
+                && (collect(Tombstone::Acknowledged, &self.gc.urgent_deletes)
+                    || collect(Tombstone::Expiry, &self.gc.urgent_expiries)
+                    || (has_items && self.bury_urgently(shard))
+                    || collect(Tombstone::Transient, &self.gc.urgent_deletes)
+                    || self.collect_surplus())
         };
         !self.is_disk_full()
-            && (self.drop_evicted(shard) || reclaim() || (self.eviction.is_on() && self.evict()))
+            && ((has_items && self.drop_evicted(shard))
+                || reclaim()
+                || (has_items && self.eviction.is_on() && self.evict()))
     }
 
     /// Whether memory is running out while items are in use. Expiry then keeps the replicas' digests from being equal.
@@ -149,6 +246,19 @@ mod tests {
             assert_eq!(replica.eviction.floor(), ACTIVATED);
             assert!(replica.meta(0, &key(0)).unwrap().removed && 10_000 < replica.purged_until());
         }
+    }
+
+    #[test]
+    fn a_full_node_keeps_its_share_of_unacknowledged_tombstones() {
+        let replica = replica_with(5, false);
+        let kept = replica.capacity_bytes() / CAPACITY_PER_KEPT_TOMBSTONE;
+        (0..3 * kept).for_each(|number| _ = remove(&replica, number, 3));
+        replica.agree(0, u64::MAX);
+        replica.sweep(Horizons { urgent_deletes: u64::MAX, ..<_>::default() });
+        let refused = (3 * kept..).find(|number| !set(&replica, *number, (4, 0), 1_000)).unwrap();
+        assert!((kept - 256..=kept).contains(&replica.usage().tombstones), "{:?}", replica.usage());
+        replica.acknowledge(&mut vec![0], 4);
+        assert!(set(&replica, refused, (4, 0), 1_000));
     }
 
     #[test]

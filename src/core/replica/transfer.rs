@@ -209,9 +209,10 @@ impl Pull {
             Some(mine) => {
                 mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
             }
-            // The source collects the tombstone of a delete only after all replicas have it, however old it is.
             None if listed.removed => {
-                Tombstone::of(listed.version) == Tombstone::Delete || self.purged_until < time
+                self.purged_until < time
+                    || (Tombstone::of(listed.version) == Tombstone::Delete
+                        && !replica.has_agreed_on(listed.partition, time))
             }
             None => {
                 self.partitions.get(&listed.partition).is_none_or(|transfer| transfer.deleted_until < time)

@@ -41,10 +41,10 @@ impl Replica {
         } else {
             self.engine.write(partition, &write.key, &record, may_use_reserve)
         };
+        while written == Written::NoSpace && self.make_room(partition) {
+            written = self.engine.write(partition, &write.key, &record, may_use_reserve);
+        }
         if form == Form::Item || has_items {
-            while written == Written::NoSpace && self.make_room(partition) {
-                written = self.engine.write(partition, &write.key, &record, may_use_reserve);
-            }
             self.after_write(partition, write, written);
         }
         match written {
@@ -193,21 +193,19 @@ impl Replica {
     ) {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
             // Otherwise a replay would take the logged write for a success, and acknowledge its retry.
-            if !inject!(self, rollbacks_are_not_logged) {
-                self.force_done(
-                    Instant::from_nanos(version.time),
-                    request,
-                    Status::OutOfSpace.code(Format::Protobuf),
-                );
-            }
+
+            self.force_done(
+                Instant::from_nanos(version.time),
+                request,
+                Status::OutOfSpace.code(Format::Protobuf),
+            );
             self.forget_record(partition, key, version);
             if let Some(version) = tombstone.filter(|version| !self.has_wiped(*version)) {
                 self.engine.write(partition, key, &Record { version, ..Record::default() }, true);
             }
         }
-        if !inject!(self, hint_survives_undo) {
-            self.hints.roll_back(key, version);
-        }
+
+        self.hints.roll_back(key, version);
     }
 }
 

@@ -12,7 +12,7 @@ use super::strict::Strict;
 use super::strict::ramcloud::RamCloud;
 use crate::cluster::Turn;
 use crate::config::{Config, Consistency};
-use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Answered, Message};
@@ -164,7 +164,7 @@ impl Protocol {
     }
 
     /// Periodic maintenance of its tables.
-    pub(crate) fn review(&self, turn: &Turn<'_>) {
+    pub(crate) fn review(&self, turn: &mut Turn<'_>) {
         match self {
             Self::Available(available) => available.review(turn),
             Self::Strict(strict) => strict.review_tables(turn.now),
@@ -224,8 +224,11 @@ impl Protocol {
         self.available().is_some_and(|available| available.coordinator().is_writing(key))
     }
 
-    /// Rules out the rollback of a write. Returns `false` if that is impossible.
-    pub(crate) fn forgo_rollback(&self, key: &Key, version: Version) -> bool {
-        self.available().is_none_or(|available| available.coordinator().forgo_rollback(key, version))
+    /// Whether other members can continue without this node at once: it has no write in flight, or has left its chains.
+    pub(crate) fn has_handed_over(&self) -> bool {
+        match self {
+            Self::Available(available) => available.coordinator().is_drained(),
+            Self::Strict(strict) => strict.is_inactive(),
+        }
     }
 }

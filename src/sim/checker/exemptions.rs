@@ -1,14 +1,14 @@
 //! The exceptions of docs/guarantees.md, as predicates over requests and fault windows.
 //!
 //! Invariant: an exemption depends on the settings and on the faults that happened, never on the fault profile. Packet
-//! loss of any kind, timeout settings and controller preemption exempt nothing.
+//! loss of any kind, timeout settings and controller preemption exempt nothing, unless a running node is suspected.
 //!
 //! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
 //! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
 //! expired one.
 
 use super::Model;
-use crate::sim::fault_log::{FaultLog, Outage, OutageKind, Partition, Window};
+use crate::sim::fault_log::{FaultLog, Outage, OutageKind, Partition, Strain, Window};
 use crate::sim::history::{Op, Seen};
 use crate::time::{Duration, Instant};
 
@@ -43,9 +43,10 @@ pub enum Exemption {
     /// REMOVE's status may be wrong.
     SeparateClusters,
     /// On full nodes or caches, a key was written during a network partition. The other side refreshed it by a read, or
-    /// wrote it while it was also deleted. That side's older value may win, also against a flush.
+    /// wrote it while this side deleted it without having had it before. That side's older value may win, also against a flush.
     LostConflict,
-    /// In a run with faults, concurrent mutations had different coordinators. A REMOVE's status, a condition or a
+    /// Concurrent mutations had different coordinators, while a replica had failed, was suspected or ran an earlier release.
+    /// A REMOVE's status, a condition or a
     /// counter may ignore the other mutation.
     TwoCoordinators,
     /// A VM has resumed and cannot know of its pause yet. Reads may miss writes made since it was paused, and a queued
@@ -58,7 +59,7 @@ pub enum Exemption {
     /// A client session had freed the record when a node was rolled back to a release without them. A duplicate of the
     /// write may execute.
     Rollback,
-    /// A REMOVE found nothing, and a node that may have coordinated it failed. A retry may execute again.
+    /// A REMOVE found nothing or a write was refused, and a node that may have coordinated it failed. A retry may execute again.
     UnreplicatedMiss,
     /// A node was wiped since the write. Reads may return "no such key", or under `quorum` an older value. A cache can
     /// keep a key that is read between the WIPEOUT commands of its replicas.
@@ -126,7 +127,7 @@ impl Exemptions<'_> {
         let has_fallback = remove.seen == Seen::Done && remove.replicas.iter().any(is_out);
         let is_useless = |node: &usize| is_out(node) || (has_fallback && !remove.replicas.contains(node));
         let is_unserved = remove.serving.as_ref().is_some_and(|serving| serving.iter().all(is_useless));
-        (remove.replicas.iter().all(is_out) || (is_unserved && !self.model.is_fault_free))
+        (remove.replicas.iter().all(is_out) || is_unserved)
             .then_some(Exemption::CopiesUnavailable)
             .or_else(|| self.of_separation(window))
     }
@@ -134,10 +135,38 @@ impl Exemptions<'_> {
     /// Why the status of a REMOVE need not be ordered with another mutation.
     pub(super) fn of_race(self, remove: &Op, other: &Op) -> Option<Exemption> {
         let writers = remove.version.zip(other.version).map(|(a, b)| (a.writer, b.writer));
-        (!self.model.is_fault_free
-            && remove.window().overlaps(other.window())
-            && writers.is_some_and(|(a, b)| a != b))
+        let both = Window {
+            since: remove.invoked.min(other.invoked),
+            until: remove.window().until.max(other.window().until),
+        };
+        let nodes = [remove, other]
+            .into_iter()
+            .flat_map(|op| op.replicas.iter().chain(&op.holders).chain(&op.forwarded_to));
+        (remove.window().overlaps(other.window())
+            && writers.is_some_and(|(a, b)| a != b)
+            && self.may_fail_over(nodes, both))
         .then_some(Exemption::TwoCoordinators)
+    }
+
+    /// Whether members may have continued without one of these nodes during a window, although it had not handed over.
+    pub(super) fn may_fail_over<'a>(
+        self,
+        nodes: impl Iterator<Item = &'a usize> + Clone,
+        window: Window,
+    ) -> bool {
+        let catch_up = CAUGHT_UP_WITHIN + 4 * self.model.round_trip;
+        self.faults.failovers().any(|(node, during)| {
+            during.extended(catch_up).overlaps(window) && nodes.clone().any(|it| *it == node)
+        }) || self.of_division(window).is_some()
+    }
+
+    /// Whether a write may have been acknowledged without a replica that serves its key.
+    pub(super) fn may_skip_replicas(self, write: &Op) -> bool {
+        let is_short = |(node, during): (usize, Window)| {
+            write.replicas.contains(&node) && during.overlaps(write.window())
+        };
+        self.may_fail_over(write.replicas.iter().chain(&write.answered_by), write.window())
+            || self.faults.strained(&[Strain::Short]).any(is_short)
     }
 
     fn of_separation(self, window: Window) -> Option<Exemption> {
@@ -165,7 +194,9 @@ impl Exemptions<'_> {
             Some(Exemption::Rollback)
         } else if informed.all(is_out) {
             Some(Exemption::CopiesUnavailable)
-        } else if (op.seen == Seen::Missing && coordinators.any(is_out)) || op.missed_by.iter().any(is_out) {
+        } else if ((op.seen == Seen::Missing || op.is_out_of_space()) && coordinators.any(is_out))
+            || op.missed_by.iter().any(is_out)
+        {
             Some(Exemption::UnreplicatedMiss)
         } else {
             self.of_separation(window)

@@ -51,7 +51,6 @@ impl Case {
         let model = Model {
             nodes: 3,
             is_quorum: false,
-            is_fault_free: false,
             round_trip: Duration::ZERO,
             isolation_noticed_after: Duration::from_millis(1_800),
             recovered_by: Instant::FAR,

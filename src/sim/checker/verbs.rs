@@ -10,7 +10,7 @@ use super::story::faults_during;
 use super::{EFFECT_WITHIN, Exemption, Findings, Model, Violation};
 use crate::sim::fault_log::{OutageKind, Window};
 use crate::sim::history::{Action, History};
-use crate::sim::verbs::history::{Answer, Command, Copies, KeyHistory, Kind, Round};
+use crate::sim::verbs::history::{Answer, Command, Copies, Form, KeyHistory, Kind, Round};
 
 /// Checks every key, and adds the results to those of the plain keys.
 pub fn check(keys: &[KeyHistory], history: &History, model: &Model, findings: &mut Findings) {
@@ -25,7 +25,7 @@ pub fn check(keys: &[KeyHistory], history: &History, model: &Model, findings: &m
         findings.unanswered += key.calls.iter().filter(|call| call.answer == Answer::Unknown).count();
         let checked = match key.kind {
             Kind::Siblings => checker.check_siblings(findings),
-            Kind::Lasting | Kind::Expiring | Kind::Counter => checker.check_item(findings),
+            Kind::Lasting | Kind::Expiring | Kind::Counter | Kind::Appended => checker.check_item(findings),
         };
         if let Err((claim, round)) = checked {
             let since = key.rounds[round.saturating_sub(1)].window.since;
@@ -53,6 +53,9 @@ impl KeyChecker<'_> {
     fn count(&self, call: usize, exemption: Option<Exemption>, findings: &mut Findings) {
         let name = match self.key.calls[call].command {
             _ if self.key.calls[call].answer == Answer::Unknown => return,
+            _ if self.key.calls[call].answer == Answer::Refused => "refused writes",
+            Command::Get if self.key.round_of(call).form == Form::Scan => "scans",
+            Command::Append => "appends",
             Command::Get if self.key.kind == Kind::Siblings => "sibling reads",
             Command::Get => "item reads",
             Command::Add(_) | Command::Swap { .. } => "conditional writes",
@@ -66,6 +69,19 @@ impl KeyChecker<'_> {
     /// Whether a flush or an eviction of the cluster may have dropped a write by the end of a round.
     fn may_be_dropped(&self, write: usize, round: &Round) -> bool {
         self.key.round_of(write).version_time_min <= self.history.floors.at(round.window.until)
+    }
+
+    /// Whether a write was refused, and no other coordinator can have executed its retry.
+    fn is_finally_refused(&self, call: usize) -> bool {
+        let round = self.key.round_of(call);
+        self.key.calls[call].answer == Answer::Refused
+            && (self.history.is_strict || !self.exemptions.may_fail_over(round.nodes(), round.window))
+    }
+
+    /// Whether a command may take effect at any later time.
+    fn is_unknown(&self, call: usize) -> bool {
+        matches!(self.key.calls[call].answer, Answer::Unknown | Answer::Refused)
+            && !self.is_finally_refused(call)
     }
 
     /// Why a round need not continue from the one before.
@@ -103,14 +119,19 @@ impl KeyChecker<'_> {
         let is_frozen = |node: &usize| self.exemptions.is_unaware(*node, *window);
         let is_behind = |node: &usize| is_out(node) || !before.holders.contains(node);
         let writes = self.key.calls[..round.calls.end].iter().enumerate().filter(|(number, call)| {
-            call.command != Command::Get && (round.calls.contains(number) || call.answer == Answer::Unknown)
+            call.command != Command::Get && (round.calls.contains(number) || self.is_unknown(*number))
         });
+        // A write without a reply may surface only now.
+        let since =
+            writes.clone().next().map_or(window.since, |(first, _)| self.key.round_of(first).window.since);
         let faults = [
             (is_unavailable(before) || is_unavailable(after), Exemption::CopiesUnavailable),
             (before.replicas.iter().any(is_frozen), Exemption::VmPause),
             (self.model.is_quorum && before.replicas.iter().any(is_behind), Exemption::SloppyQuorum),
             (
-                !self.model.is_fault_free && 1 < round.coordinators && 1 < writes.count(),
+                1 < round.coordinators
+                    && 1 < writes.count()
+                    && self.exemptions.may_fail_over(round.nodes(), Window { since, ..*window }),
                 Exemption::TwoCoordinators,
             ),
         ];

@@ -7,6 +7,19 @@ use crate::time::Instant;
 use std::net::SocketAddr;
 
 impl Host {
+    /// Begins a graceful shutdown of its process.
+    pub fn shut_down(&mut self, now: Instant) {
+        let now = self.local(now);
+        self.process.iter_mut().for_each(|process| process.control.shut_down(now));
+    }
+
+    /// Whether that is complete, or cannot proceed.
+    #[must_use]
+    pub fn may_exit(&self, now: Instant) -> bool {
+        self.state != State::Up
+            || self.process.as_ref().is_none_or(|process| process.control.may_exit(self.local(now)))
+    }
+
     /// Takes a crash-consistent copy of the disk.
     pub fn back_up(&mut self) {
         self.backup = self.disk.clone();

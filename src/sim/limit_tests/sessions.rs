@@ -159,21 +159,18 @@ fn a_newcomer_misses_no_record_while_sessions_free_others() {
 
 #[test]
 fn a_rolled_back_write_is_not_acknowledged_after_a_restart() {
-    for (rollbacks_are_not_logged, expected) in [(false, Status::OutOfSpace), (true, Status::Success)] {
-        let mut cluster =
-            Cluster::with_bugs(2, &[("data", "yes")], Bugs { rollbacks_are_not_logged, ..Bugs::default() });
-        let key = cluster.key_coordinated_by(0);
-        let (request, version) =
-            (RequestKey::of(&put(1, key)), Version { time: cluster.0.now.as_nanos(), writer: 1 });
-        let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request };
-        cluster.handle_message(&Message::Hint { write });
-        cluster.handle_message(&Message::Undo { token: 1, key, version, request, tombstone: None });
-        cluster.0.run_for(Duration::from_secs(1));
-        cluster.0.crash(0);
-        cluster.0.run_for(Duration::from_millis(10));
-        cluster.0.start(0);
-        cluster.0.run_for(Duration::from_secs(4));
-        assert_eq!(status(&cluster.ask(0, put(1, key))), Some(expected));
-        assert_eq!(cluster.node(0).replica().usage().keys, 0);
-    }
+    let mut cluster = Cluster::with_bugs(2, &[("data", "yes")], Bugs::default());
+    let key = cluster.key_coordinated_by(0);
+    let (request, version) =
+        (RequestKey::of(&put(1, key)), Version { time: cluster.0.now.as_nanos(), writer: 1 });
+    let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request };
+    cluster.handle_message(&Message::Hint { write });
+    cluster.handle_message(&Message::Undo { token: 1, key, version, request, tombstone: None });
+    cluster.0.run_for(Duration::from_secs(1));
+    cluster.0.crash(0);
+    cluster.0.run_for(Duration::from_millis(10));
+    cluster.0.start(0);
+    cluster.0.run_for(Duration::from_secs(4));
+    assert_eq!(status(&cluster.ask(0, put(1, key))), Some(Status::OutOfSpace));
+    assert_eq!(cluster.node(0).replica().usage().keys, 0);
 }

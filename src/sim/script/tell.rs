@@ -12,6 +12,7 @@ use crate::sim::host::State;
 use crate::sim::trace;
 use crate::sim::world::World;
 use crate::sorted::CompactSort;
+use crate::storage::Tombstone;
 use std::collections::BTreeMap;
 
 impl Script {
@@ -62,6 +63,13 @@ impl Script {
             "tombstones" => {
                 let counts = convergence::tombstones(&world.hosts);
                 some_or_none(counts.iter().map(|(node, count)| format!("n{node} {count}")))
+            }
+            "acknowledged" => {
+                let usages =
+                    world.hosts.iter().filter_map(|host| Some(host.process.as_ref()?.node.replica().usage()));
+                some_or_none(usages.map(|it| {
+                    format!("{} of {}", it.by_kind[Tombstone::Acknowledged as usize], it.tombstones)
+                }))
             }
             "fenced" => some_or_none(
                 world

@@ -14,14 +14,12 @@ const CHURN_BYTES_PER_SECOND: usize = 100_000;
 /// After this long a member is evicted, and the others have agreed on their tombstones.
 const LONG_ABSENCE: Duration = Duration::from_secs(35);
 
-/// Nodes take a quicker second outage for a part of the first, and do not prune what was written between the two.
-const BETWEEN_ABSENCES: Duration = Duration::from_secs(6);
-
 /// Clients only read items until this long after a lone node has stopped waiting.
 const READS_ONLY: Duration = Duration::from_secs(2);
 
 impl Stage {
     /// One member at a time is paused, partitioned or stopped while keys are deleted and short-lived items fill the memory.
+    /// A partitioned one renews some of those keys first, and may restart.
     pub(super) fn delete_under_churn(&mut self, until: Instant) {
         self.run_write_groups();
         let (nodes, replicas) = (self.first, self.config.replicas.min(self.first));
@@ -44,15 +42,34 @@ impl Stage {
                 ttls_s: &[1, 2, 10],
             });
             fault.strike(&mut self.world, &mut self.tally);
+            let is_partitioned = end == Fault::Heal && !self.is_strict();
+            if is_partitioned {
+                self.world.run_for(back_at.since(self.world.now) / 4);
+                for &key in keys.iter().step_by(3) {
+                    self.send_once(
+                        key,
+                        Action::Put { value: format!("renewed {key} ").into_bytes(), version: 0 },
+                        absent,
+                    );
+                }
+                self.world.run_for(back_at.since(self.world.now) / 10);
+            }
             for (&key, via) in keys.iter().step_by(2).zip(others.into_iter().cycle()) {
                 self.world.run_for(self.rng.time(Duration::ZERO, back_at.since(self.world.now) / 10));
                 self.send_once(key, Action::Remove, via);
             }
+            let restarts = is_partitioned && self.rng.index(3) == 0;
+            if restarts {
+                self.world.stop(absent);
+            }
             self.world.run_until(back_at);
             end.strike(&mut self.world, &mut self.tally);
+            if restarts {
+                self.world.start(absent);
+            }
             self.read_back(&keys);
             self.settle();
-            self.world.run_for(BETWEEN_ABSENCES);
+            self.wait_up_to(6);
             self.read_back(&keys);
         }
     }

@@ -1,10 +1,11 @@
 //! The loads that the features of a run add, and the [item load](crate::sim::item_load) of `--items`.
 
 use super::{REST_WITHIN, Stage};
+use crate::sim::checker::EFFECT_WITHIN;
+use crate::sim::fault_log::{Strain, Window};
 use crate::sim::features::Verb;
 use crate::sim::history::Action;
 use crate::sim::item_load::ItemLoad;
-use crate::sim::profile::FaultProfile::{Clocks, Everything, Guests};
 use crate::sim::verbs::VerbLoad;
 use crate::sim::verbs::history::Answer;
 use crate::sim::world::Stream;
@@ -38,6 +39,11 @@ impl Stage {
         }
     }
 
+    pub(super) fn hurry_verbs(&mut self) {
+        let until = self.world.now + Duration::from_secs(1);
+        self.world.verbs.iter_mut().for_each(|load| load.hurry(until));
+    }
+
     /// Reads every key of the verb load through a cluster at rest.
     pub(super) fn probe_verbs(&mut self) {
         let is_done = |it: &mut Self| it.world.verbs.as_ref().is_none_or(|load| load.is_done(it.world.now));
@@ -62,12 +68,30 @@ impl Stage {
     pub(super) fn check_items(&mut self) {
         let Some(mut load) = self.world.items.take() else { return };
         load.probe(&mut self.world);
-        let has_wiped = self.world.history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }))
-            || self.has_dropped_records();
-        let is_exact =
-            if self.is_strict() { !self.has_recovered() } else { self.is_harmless() && !has_wiped };
-        // These profiles freeze or move the clocks of most nodes, and with them the median.
-        let has_steady_clocks = !matches!(self.profile, Guests | Everything | Clocks);
-        self.violations.extend(load.check(is_exact, has_steady_clocks));
+        let (history, faults) = (&self.world.history, &self.world.history.faults);
+        let mut inexact: Vec<Window> =
+            history.recoveries.iter().map(|&at| Window { since: at, until: at }).collect();
+        if !self.is_strict() {
+            inexact.extend(
+                faults.failovers().chain(faults.strained(&[Strain::Short])).map(|(_, window)| window),
+            );
+            inexact.extend(
+                faults
+                    .partitions
+                    .iter()
+                    .map(|it| it.until(it.recovered))
+                    .chain(faults.separate_clusters.iter().copied()),
+            );
+            // The replicas differ until the key is written again.
+            let wipes = history.ops.iter().filter(|op| matches!(op.action, Action::Wipe { .. }));
+            inexact.extend(wipes.map(|op| Window { since: op.invoked, until: Instant::FAR }));
+        }
+        let is_exact = |window: Window| {
+            history.floors.at(window.until) == 0
+                && !inexact.iter().any(|it| it.extended(EFFECT_WITHIN).overlaps(window))
+        };
+        // The first entry is the skew that the clocks start with.
+        let steady_until = faults.clock_shifts.get(1).map_or(Instant::FAR, |(at, _)| *at);
+        self.violations.extend(load.check(is_exact, steady_until));
     }
 }

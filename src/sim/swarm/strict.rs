@@ -9,7 +9,7 @@
 //! - Replication: an acknowledged PUT is on two nodes. This is checked if it was sent once and overlaps no other
 //!   mutation or crash.
 //! - Availability: `calm` and `skewed` answer every request. Other runs answer at least half of those that are 3 s
-//!   clear of any fault, except with overload, size-dependent loss, bad disks or full nodes.
+//!   clear of any fault, including overload, size-dependent loss, bad disks and full nodes.
 //! - Convergence: every node has a voter majority, chains equal the placement, replicas are identical, and final reads
 //!   are answered.
 //! - Durability: a run with `sync` needs no recovery unless a disk was lost, damaged, restored or replaced, or a member
@@ -19,7 +19,7 @@ use super::Stage;
 use crate::config::Durability;
 use crate::requests::strict::status::StrictStatus;
 use crate::sim::checker::{self, Findings};
-use crate::sim::fault_log::Window;
+use crate::sim::fault_log::{Strain, Window};
 use crate::sim::faults;
 use crate::sim::history::{Op, Seen};
 use crate::sim::host::State;
@@ -169,18 +169,13 @@ impl Stage {
     /// A cluster that answers nothing is linearizable. So requests between faults must be answered: all of them in a run
     /// without faults or packet loss, and otherwise most.
     fn check_availability(&mut self) {
-        use FaultProfile::{Busy, Calm, Cold, Congested, Crowded, Disks, Expiry, Full, Sick, Skewed};
-        // The fault log does not have overload, size-dependent loss, bad disks or a lack of space.
-        if matches!(self.profile, Busy | Congested | Crowded | Cold | Disks | Expiry | Full | Sick)
-            || self.variant.size_loss
-        {
-            return;
-        }
+        use FaultProfile::{Calm, Skewed};
         let history = &self.world.history;
         let outages = history.faults.outages.iter().map(|outage| outage.window);
         let partitions = history.faults.partitions.iter().map(|it| it.until(it.reconnected));
         let until_recovery = Window { since: Instant::ZERO, until: self.operator.requested_at };
-        let faults: Vec<Window> = outages.chain(partitions).chain([until_recovery]).collect();
+        let strains = history.faults.strained(&[Strain::Short, Strain::Slow]).map(|(_, window)| window);
+        let faults: Vec<Window> = outages.chain(partitions).chain(strains).chain([until_recovery]).collect();
         let is_undisturbed =
             |op: &&Op| !faults.iter().any(|it| it.extended(AVAILABLE_WITHIN).overlaps(op.window()));
         for (kind, is_mutation) in [("reads", false), ("writes", true)] {

@@ -34,6 +34,8 @@ pub enum Kind {
     Expiring,
     /// A counter that starts at 1.
     Counter,
+    /// An item that grows by appends. Its value in the history is its length.
+    Appended,
     /// A set of siblings.
     Siblings,
 }
@@ -75,6 +77,8 @@ pub enum Command {
     Delete,
     /// Adds 1.
     Increment,
+    /// Appends a byte, and creates the item if necessary.
+    Append,
     /// Writes a sibling.
     Merge {
         /// The call that returned the context, unless that is empty.
@@ -87,6 +91,8 @@ pub enum Command {
 pub enum Answer {
     /// A timeout or an error. A write may take effect at any later time.
     Unknown,
+    /// "Out of space".
+    Refused,
     /// It was executed, and the protocol does not report the result.
     Executed,
     /// Success of a write.
@@ -106,11 +112,25 @@ pub enum Answer {
     },
 }
 
+/// How the commands of a round are sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    /// By separate clients.
+    #[default]
+    Concurrent,
+    /// On one memcached connection.
+    Pipeline,
+    /// Its one read is a scan, which tells only whether the key exists.
+    Scan,
+}
+
 /// Commands that were sent at the same moment.
 #[derive(Debug)]
 pub struct Round {
     /// Their places in [`KeyHistory::calls`].
     pub calls: Range<usize>,
+    /// How they are sent.
+    pub form: Form,
     /// Until the last reply or timeout.
     pub window: Window,
     /// A lower bound on the version times of its writes.
@@ -145,10 +165,13 @@ impl KeyHistory {
         Self { name, key, kind, calls: Vec::new(), rounds: Vec::new() }
     }
 
-    /// The number of writes whose outcome is unknown.
+    /// The number of writes whose outcome may be unknown.
     #[must_use]
     pub fn unknown_writes(&self) -> usize {
-        self.calls.iter().filter(|it| it.command != Command::Get && it.answer == Answer::Unknown).count()
+        self.calls
+            .iter()
+            .filter(|it| it.command != Command::Get && matches!(it.answer, Answer::Unknown | Answer::Refused))
+            .count()
     }
 
     /// The round of a call.
@@ -160,9 +183,9 @@ impl KeyHistory {
 
 impl Display for KeyHistory {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        for (number, Round { calls, window, after, .. }) in self.rounds.iter().enumerate() {
+        for (number, Round { calls, window, after, form, .. }) in self.rounds.iter().enumerate() {
             let [since, until] = [window.since, window.until].map(|at| at.since(BEGIN).as_secs_f64());
-            write!(f, "  round {number} +{since:.3}s .. +{until:.3}s:")?;
+            write!(f, "  round {number} +{since:.3}s .. +{until:.3}s, {form:?}:")?;
             for call in calls.clone() {
                 let Call { command, node, answer, .. } = &self.calls[call];
                 let answer: &dyn fmt::Debug =
@@ -184,10 +207,18 @@ impl Answer {
 }
 
 impl Round {
-    pub(super) fn begin(world: &World, key: &Key, calls: Range<usize>) -> Self {
+    /// The nodes that may have coordinated its commands.
+    pub fn nodes(&self) -> impl Iterator<Item = &usize> + Clone {
+        [&self.before, &self.after]
+            .into_iter()
+            .flat_map(|it| it.replicas.iter().chain(it.holders.iter().filter(|_| it.version.is_some())))
+    }
+
+    pub(super) fn begin(world: &World, key: &Key, calls: Range<usize>, form: Form) -> Self {
         let times = world.hosts.iter().map(|it| it.cluster_time(world.now).unwrap_or(it.local(world.now)));
         Self {
             calls,
+            form,
             window: Window { since: world.now, until: Instant::FAR },
             version_time_min: times.min().map_or(0, Instant::as_nanos),
             before: Copies::of(&world.hosts, key),

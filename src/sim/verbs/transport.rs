@@ -1,11 +1,13 @@
 //! Sends one command of the [verb load](super) at a time, as a datagram with the client library's retries, to the memcached port, or on a stream.
 
-use super::history::{Answer, Command, KeyHistory, Kind};
+use super::history::{Answer, Command, Form, KeyHistory, Kind};
 use super::pick;
+use super::scan::Scan;
 use crate::sim::client::batching::Batching;
 use crate::sim::features::Entry;
 use crate::sim::world::{BEGIN, World};
 use crate::time::{Duration, Instant};
+use std::ops::Range;
 use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
 use violet_client::wire::session::SessionId;
 use violet_client::wire::{Context, Siblings, stream};
@@ -18,6 +20,9 @@ use violet_link::Rng;
 const PORT: u16 = 6_000;
 /// Values are padded to this length, because `values=disk` keeps short ones in memory.
 const VALUE_BYTES: usize = 200;
+
+/// What an append adds.
+const APPENDED: u8 = b'x';
 
 /// One client.
 #[derive(Debug)]
@@ -35,6 +40,11 @@ pub(super) struct Caller {
 #[derive(Debug)]
 enum Channel {
     Native(Box<Exchange>),
+    Scan(Scan),
+    /// All calls of the round.
+    Pipeline {
+        session: usize,
+    },
     /// With `touches`, the command also executes the call before its own.
     Memcached {
         session: usize,
@@ -65,7 +75,9 @@ impl Caller {
         let value = Value { bytes: value.as_bytes(), version: 0 };
         let (format, id, policy) = (Format::Protobuf, self.next_id(), RetryPolicy::default());
         let native = |exchange: Exchange| Channel::Native(Box::new(exchange.keeping_id()));
-        let channel = if key.kind == Kind::Siblings {
+        let channel = if key.round_of(call).form == Form::Scan {
+            Channel::Scan(Scan::new(&key.name, id, world.now))
+        } else if key.kind == Kind::Siblings {
             native(Exchange::new(
                 &Request { format, id, operation: sibling_operation(key, call, value) },
                 &policy,
@@ -88,6 +100,21 @@ impl Caller {
         self.open = Some((call, channel));
     }
 
+    pub(super) fn send_pipeline(&mut self, world: &mut World, key: &KeyHistory, calls: Range<usize>) {
+        let command = |call| {
+            memcached_command(&item_command(
+                key,
+                call,
+                Value { bytes: value_of(call).as_bytes(), version: 0 },
+            ))
+        };
+        let text: String = calls.clone().map(command).collect();
+        self.open = Some((
+            calls.start,
+            Channel::Pipeline { session: world.send_memcached(key.calls[calls.start].node, text.as_bytes()) },
+        ));
+    }
+
     /// Sends a read and the touch before it as one memcached command.
     pub(super) fn get_and_touch(&mut self, world: &mut World, key: &KeyHistory, call: usize, ttl: Duration) {
         let text = format!("gats {} {}\r\n", ttl.as_secs(), key.name);
@@ -104,6 +131,9 @@ impl Caller {
     }
 
     pub(super) fn on_datagram(&mut self, now: Instant, port: u16, bytes: &[u8]) {
+        if let Some((_, Channel::Scan(scan))) = self.open.as_mut().filter(|_| port == self.port) {
+            scan.on_datagram(bytes);
+        }
         if let Some((_, Channel::Native(exchange))) = self.open.as_mut().filter(|_| port == self.port) {
             let replies = self.batching.as_mut().and_then(|it| it.replies(Format::Protobuf, bytes));
             for reply in replies.unwrap_or_else(|| vec![bytes.to_vec()]) {
@@ -132,7 +162,16 @@ impl Caller {
                 Step::WaitUntil(_) => return,
                 Step::Done => native_answer(exchange.outcome(), key.kind, key.calls[*call].command),
             },
-            Channel::Memcached { session, .. } | Channel::Stream { session, .. }
+            Channel::Scan(scan) => match (scan.answer(world.now), scan.request(world.now)) {
+                (Some(answer), _) => answer,
+                (None, Some(request)) => {
+                    return world.send_by_hand(self.client, self.port, key.calls[*call].node, request);
+                }
+                (None, None) => return,
+            },
+            Channel::Pipeline { session }
+            | Channel::Memcached { session, .. }
+            | Channel::Stream { session, .. }
                 if !world.sessions[*session].is_closed =>
             {
                 return;
@@ -145,8 +184,24 @@ impl Caller {
                 }
                 answer
             }
+            Channel::Pipeline { session } => {
+                let received = String::from_utf8_lossy(&world.sessions[*session].received);
+                let mut lines = received.split_inclusive('\n').peekable();
+                for call in &mut key.calls[*call..] {
+                    let count = match lines.peek().and_then(|line| line.split(' ').next()) {
+                        Some("VALUE") => 3,
+                        Some("VA") => 2,
+                        _ => 1,
+                    };
+                    call.answer = memcached_answer(&lines.by_ref().take(count).collect::<String>());
+                }
+                return self.open = None;
+            }
             Channel::Memcached { session, touches } => {
                 let answer = memcached_answer(&String::from_utf8_lossy(&world.sessions[*session].received));
+                if *touches && answer == Answer::Refused {
+                    return self.open = None;
+                }
                 if *touches && answer != Answer::Unknown {
                     key.calls[*call - 1].answer = Answer::Executed;
                 }
@@ -195,6 +250,11 @@ fn item_command<'a>(key: &'a KeyHistory, call: usize, value: Value<'a>) -> item:
         }
         Command::Touch(ttl) => base(Verb::Touch, Some(ttl)),
         Command::Delete => base(Verb::Remove, None),
+        Command::Append => item::Command {
+            value: Value { bytes: &[APPENDED], version: 0 },
+            initial: Some(0),
+            ..base(Verb::Append, None)
+        },
         Command::Increment => item::Command { delta: 1, initial: Some(1), ..base(Verb::Increment, None) },
         Command::Merge { .. } => unreachable!("siblings are no items"),
     }
@@ -208,6 +268,7 @@ fn memcached_command(command: &item::Command<'_>) -> String {
         Verb::Get => format!("gets {name}\r\n"),
         Verb::Touch => format!("touch {name} {ttl}\r\n"),
         Verb::Remove => format!("delete {name}\r\n"),
+        Verb::Append => format!("ms {name} 1 MA N0\r\n{value}\r\n"),
         Verb::Increment => format!("ma {name} N0 J1 v\r\n"),
         Verb::Add => format!("add {name} 0 {ttl} {VALUE_BYTES}\r\n{value}\r\n"),
         _ if token != 0 => format!("cas {name} 0 {ttl} {VALUE_BYTES} {token}\r\n{value}\r\n"),
@@ -221,6 +282,7 @@ fn filler(command: &item::Command<'_>) -> &'static str {
         Verb::Get => "get absent\r\n",
         Verb::Touch => "touch absent 1 noreply\r\n",
         Verb::Remove => "delete absent noreply\r\n",
+        Verb::Append => "append absent 0 0 1 noreply\r\nx\r\n",
         Verb::Increment => "incr absent 1 noreply\r\n",
         Verb::Add => "add filler 0 0 1 noreply\r\nx\r\n",
         _ if command.token != 0 => "cas absent 0 0 1 7 noreply\r\nx\r\n",
@@ -232,9 +294,10 @@ fn memcached_answer(reply: &str) -> Answer {
     match reply.split_whitespace().collect::<Vec<_>>()[..] {
         ["VALUE", _, _, _, token, value, ..] => found(value.as_bytes(), token.parse().unwrap_or_default()),
         ["VA", _, value] => found(value.as_bytes(), 0),
-        ["STORED" | "TOUCHED" | "DELETED"] => Answer::Done,
+        ["STORED" | "TOUCHED" | "DELETED" | "HD"] => Answer::Done,
         ["END", ..] | ["NOT_FOUND"] => Answer::Missing,
         ["EXISTS" | "NOT_STORED"] => Answer::Conflict,
+        ["SERVER_ERROR", "out", "of", "memory", "storing", ..] => Answer::Refused,
         [] | ["SERVER_ERROR", ..] => Answer::Unknown,
         _ => panic!("unexpected memcached reply {reply:?}"),
     }
@@ -254,6 +317,7 @@ fn stream_answer(received: &[u8], command: Command) -> Answer {
         (Some(Ok(reply)), Command::Get | Command::Increment) => found(reply.value.bytes, reply.token),
         (Some(Ok(_)), _) => Answer::Done,
         (Some(Err(Status::NoSuchKey)), _) => Answer::Missing,
+        (Some(Err(Status::OutOfSpace)), _) => Answer::Refused,
         (Some(Err(CONFLICT)), _) => Answer::Conflict,
         _ => Answer::Unknown,
     }
@@ -276,6 +340,7 @@ fn native_answer(outcome: Option<Outcome>, kind: Kind, command: Command) -> Answ
         }
         (Status::Success, _) => Answer::Done,
         (Status::NoSuchKey, _) => Answer::Missing,
+        (Status::OutOfSpace, _) => Answer::Refused,
         (CONFLICT, _) => Answer::Conflict,
         _ => Answer::Unknown,
     }
@@ -290,5 +355,8 @@ fn value_of(call: usize) -> String {
 }
 
 fn number_of(value: &[u8]) -> usize {
+    if value.iter().all(|byte| *byte == APPENDED) {
+        return value.len();
+    }
     item::number_of(value).map_or(usize::MAX, |number| number as usize)
 }

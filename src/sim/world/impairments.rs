@@ -1,11 +1,12 @@
-//! Disks that hang or are read-only while their process keeps running.
+//! Nodes that keep running with a disk that hangs or is read-only, or under another strain.
 //!
 //! Invariant: the fault log has a node as out for as long as it has such a disk or has withdrawn.
 
 use super::World;
-use crate::sim::fault_log::{Outage, OutageKind, Window};
-use crate::sim::host::DiskState;
-use crate::time::Duration;
+use crate::peer::HANDOVERS_SINCE;
+use crate::sim::fault_log::{Outage, OutageKind, Strain, Window};
+use crate::sim::host::{DiskState, Host, State};
+use crate::time::{Duration, Instant};
 
 /// A running controller takes a step within this time.
 const STEP_MAX: Duration = Duration::from_millis(200);
@@ -15,6 +16,37 @@ impl World {
     pub fn set_disk(&mut self, node: usize, state: DiskState) {
         self.write_down(format!("disk n{node} {}", state.name()));
         self.hosts[node].set_disk(state);
+    }
+
+    /// Records the strains that the nodes have now, and so may have had since the previous poll and until the next.
+    pub(super) fn monitor_strains(&mut self, previous: Instant, poll_every: Duration) {
+        let window = Window { since: previous, until: self.now + poll_every };
+        for (number, host) in self.hosts.iter().enumerate() {
+            let Some(node) = host.process.as_ref().map(|process| &process.node) else { continue };
+            let suspects = |other: &Host| {
+                let view = other
+                    .process
+                    .as_ref()
+                    .filter(|_| other.state == State::Up && other.is_serving())
+                    .map(|it| it.node.view());
+                let timeout =
+                    Duration::from_millis(other.config().suspect_after_ms).saturating_sub(poll_every);
+                view.is_some_and(|view| {
+                    view.index_of(node.me())
+                        .is_some_and(|index| !view.is_available(index, other.local(self.now), timeout))
+                })
+            };
+            let status = node.link().member_status();
+            let strains = [
+                (Strain::Suspected, status.joined && !status.stopping && self.hosts.iter().any(suspects)),
+                (Strain::OlderRelease, node.link().key().newest() < HANDOVERS_SINCE),
+                (Strain::Short, node.replica().is_short()),
+                (Strain::Slow, host.is_slow() || !self.network.payload_bytes_max.is_empty()),
+            ];
+            for (strain, _) in strains.into_iter().filter(|(_, applies)| *applies) {
+                self.history.faults.note_strain(number, strain, window);
+            }
+        }
     }
 
     /// Extends the outage of a node that is impaired.

@@ -11,6 +11,19 @@ impl World {
         self.hosts[node].process.as_ref().is_some_and(|process| process.node.cancel_leave().is_ok())
     }
 
+    /// Sends SIGTERM to a running process, and runs until that has handed over and ended.
+    pub fn terminate(&mut self, node: usize) {
+        self.write_down(format!("terminate n{node}"));
+        self.history.faults.begin_outage(node, OutageKind::Down, self.now);
+        self.history.faults.planned.push((node, self.now));
+        self.hosts[node].shut_down(self.now);
+        while !self.hosts[node].may_exit(self.now) {
+            self.run_for(Duration::from_millis(5));
+        }
+        self.history.faults.planned.push((node, self.now));
+        self.close(node);
+    }
+
     /// Adds a machine to the seed list of a running process.
     pub fn add_seed(&mut self, node: usize, via: usize) {
         self.write_down(format!("# n{via} becomes a seed of n{node}"));

@@ -17,6 +17,7 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::log::SegmentBytes;
 use digest::Digest;
 use siblings::Siblings;
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Key, Value};
 
@@ -120,6 +121,10 @@ pub struct Usage {
     pub keys: usize,
     /// Tombstones.
     pub tombstones: usize,
+    /// The same by kind.
+    pub by_kind: [usize; Tombstone::ALL.len()],
+    /// The memory of the acknowledged ones.
+    pub reclaimable_bytes: usize,
     /// Payload bytes: keys and values.
     pub payload_bytes: usize,
     /// Bytes taken from the budget.
@@ -138,7 +143,7 @@ pub struct Usage {
 pub struct PartitionSize {
     /// Values and tombstones.
     pub records: usize,
-    /// Its share of [`Usage::live_bytes`].
+    /// Its share of [`Usage::live_bytes`], without acknowledged tombstones.
     pub live_bytes: usize,
 }
 
@@ -316,17 +321,25 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     fn agree(&self, partition: u16, up_to: u64);
 
     /// Collects the tombstones of deletes that are older than both this time and the [watermark](Self::agree), with
-    /// bounded work per call. A write that finds no memory does the same for all but the youngest tombstones. Deletes
+    /// bounded work per call. Deletes
     /// help to collect any backlog. Collection pauses while the log cannot take its entries. Also returns unused
     /// memory to the budget.
     fn sweep(&self, older_than: u64);
 
     /// Collects up to a few hundred tombstones per shard that are older than this time, and returns how many it has examined.
-    /// Those of deletes must also be below the [watermark](Self::agree).
+    /// Those of deletes must also be below the [watermark](Self::agree). Of [`Tombstone::Delete`], the oldest go first.
     fn collect(&self, kind: Tombstone, older_than: u64) -> usize;
 
-    /// From now on, a write that finds no memory collects only tombstones older than this time.
-    fn limit_early_gc(&self, older_than: u64);
+    /// The partition's [watermark](Self::agree).
+    fn agreed(&self, partition: u16) -> u64;
+
+    /// Marks up to a few hundred deletes before this time and the watermark as [`Tombstone::Acknowledged`]. Returns how many it
+    /// has examined.
+    fn acknowledge(&self, partition: u16, older_than: u64) -> usize;
+
+    /// For each absent member, sets the version times in which it may have received only some writes. A new period must end
+    /// after every stored version.
+    fn set_departures(&self, departures: &[Range<u64>]);
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
     /// Returns where to continue, or `None` at the end.

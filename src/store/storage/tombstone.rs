@@ -1,4 +1,5 @@
-//! The two kinds of tombstone. The kind is part of the version, so it survives the log, transfers and older releases.
+//! The kinds of tombstone. An expiry is part of the version, so it survives the log, transfers and older releases. The other
+//! distinctions exist only in memory, and a copied or replayed delete starts as [`Tombstone::Delete`].
 
 use crate::ids::Version;
 
@@ -10,15 +11,21 @@ const EXPIRY_MARK: u64 = u32::MAX as u64;
 pub enum Tombstone {
     /// A client's delete.
     Delete,
+    /// The delete of a key that was created after the absent members had left, so that it never reached them.
+    Transient,
+    /// A delete that no member needs any more.
+    Acknowledged,
     /// The expiry of an item. Every replica that has the item creates it alone, so it needs no GC watermark.
     Expiry,
 }
 
 impl Tombstone {
-    /// Both kinds, in the order of their discriminants.
-    pub const ALL: [Self; 2] = [Self::Delete, Self::Expiry];
+    /// All kinds, in the order of their discriminants.
+    pub const ALL: [Self; 4] = [Self::Delete, Self::Transient, Self::Acknowledged, Self::Expiry];
+    /// Those that deletes leave.
+    pub const OF_DELETES: [Self; 3] = [Self::Acknowledged, Self::Transient, Self::Delete];
 
-    /// The kind of the tombstone with this version.
+    /// The kind with which a tombstone of this version starts.
     #[must_use]
     pub fn of(version: Version) -> Self {
         // The highest writer belongs to the tombstone of a rollback.

@@ -198,7 +198,8 @@ impl<'a> Message<'a> {
             kind @ (19 | 51) => Self::Finished {
                 session: reader.session_if(kind == 51)?,
                 request: reader.request()?,
-                status: *[Status::NoSuchKey, Status::Success, CONFLICT].get(usize::from(reader.u8()?))?,
+                status: *[Status::NoSuchKey, Status::Success, CONFLICT, Status::OutOfSpace]
+                    .get(usize::from(reader.u8()?))?,
             },
             20 => {
                 let (asked_at, wiped_at, tombstones_from) = (reader.u64()?, reader.u64()?, reader.u64()?);

@@ -230,6 +230,7 @@ impl Message<'_> {
                 out.push(match *status {
                     Status::NoSuchKey => 0,
                     Status::Success => 1,
+                    Status::OutOfSpace => 3,
                     _ => 2,
                 });
             }

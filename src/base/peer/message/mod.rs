@@ -247,7 +247,7 @@ pub enum Message<'a> {
         /// Encoded [`OutcomeEntry`](batched::OutcomeEntry)s.
         entries: &'a [u8],
     },
-    /// Take back a write that another replica had no space for.
+    /// Before version 8: rolls back a write that another replica had no space for.
     Undo {
         /// The coordinator's operation.
         token: Token,
@@ -387,7 +387,7 @@ pub enum Message<'a> {
         request: RequestKey,
         /// The request's client session. Since frame version 3.
         session: Option<SessionId>,
-        /// "No such key", success, or since version 5 a conflict.
+        /// "No such key", success, since version 5 a conflict, or since version 8 "out of space".
         status: Status,
     },
     /// This is what the sender holds of these partitions; what does the receiver?

@@ -279,6 +279,9 @@ fn samples_6() -> Vec<Message<'static>> {
 
 fn samples_8() -> Vec<Message<'static>> {
     let class = crate::peer::stream::Class::Repair;
+    let partitions = || [1, 9].into_iter().collect();
+    let notice = |notice: Notice| Message::Notice(notice.encode().leak());
+    let delivery = crate::peer::notice::Delivery { basis: 2, until: 3, except: partitions(), unsynced_ms: 4 };
     vec![
         Message::Echo { stamp: 4, queued_us: Some(5), received: Some(6) },
         Message::Status,
@@ -291,6 +294,16 @@ fn samples_8() -> Vec<Message<'static>> {
             age_ms: 4,
             bytes: b"part",
         }),
+        Message::Finished {
+            request: RequestKey(5),
+            session: None,
+            status: violet_client::Status::OutOfSpace,
+        },
+        notice(Notice::TakeOver(1, partitions())),
+        notice(Notice::HandedOver(1, partitions())),
+        notice(Notice::CheckDelivery(1)),
+        notice(Notice::Reclaimed(1)),
+        notice(Notice::Delivery(1, delivery)),
     ]
 }
 

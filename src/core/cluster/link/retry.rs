@@ -57,6 +57,12 @@ impl Retry {
         is_due
     }
 
+    /// When the next attempt is due.
+    #[must_use]
+    pub fn due(&self) -> Instant {
+        self.due
+    }
+
     /// The request was answered, so the next one begins with a short interval.
     pub fn end_backoff(&mut self) {
         self.since = None;
@@ -88,6 +94,8 @@ pub enum Topic {
     Status,
     /// Its digests, while it does not answer.
     Compare,
+    /// The writes that it has delivered.
+    Delivery,
     /// A partition transfer, after one has failed.
     Transfer,
 }

@@ -94,12 +94,12 @@ impl State {
     }
 
     /// Advances each partition's watermark to the time when all its replicas were last equal. Steady expiry keeps that from
-    /// happening, so a node that is short of memory settles for replicas that are in sync.
+    /// happening, so beside older releases a node that is short of memory settles for replicas that are in sync.
     pub(super) fn agree(&self, local: &Local, turn: &Turn<'_>) {
         if !turn.view.is_settled() {
             return;
         }
-        let is_short = local.replica.is_short_with_items();
+        let is_short = local.replica.is_short_with_items() && local.replica.collects_by_age();
         for &partition in &self.owned {
             let equal_at = |owner: u16| {
                 let partner = self.partners.get(&turn.view.member(owner).id)?;

@@ -57,7 +57,7 @@ pub(super) struct Running {
     generation: Generation,
     begun: Instant,
     /// When the request in flight was sent; `None` while the pull waits for the disk.
-    asked_at: Option<Instant>,
+    pub(super) asked_at: Option<Instant>,
     stalled_after: Duration,
     pull: Pull,
     /// It has applied a record.

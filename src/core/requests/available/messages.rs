@@ -30,7 +30,6 @@ impl Available {
             }
             Message::Witness { .. } => holder.on_witness(turn, from, message),
             Message::Witnessed { token } => front_end.on_witnessed(turn, from, token),
-            Message::Write { ref write, .. } if !coordinator.admits_write(turn, write) => {}
             Message::Write { .. } => holder.on_write(turn, from, message),
             Message::Chained { .. } => holder.on_chained(turn, message),
             Message::Stored { token, outcome, existed } => {
@@ -38,14 +37,13 @@ impl Available {
             }
             Message::Undo { token, key, version, request, tombstone } => {
                 let write = Write { key, version, value: None, form: Form::Plain, request };
-                coordinator.on_undo(turn, from, &write, tombstone);
                 holder.on_undo(turn, from, token, &write, tombstone);
+                coordinator.on_undo(turn, &write);
             }
             Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
             Message::WritesStored { token, outcome } => {
                 coordinator.on_group_stored(turn, from, token, outcome)
             }
-            Message::Undone { token } => coordinator.on_undone(turn, from, token),
             Message::Read { .. } => holder.on_read(turn, sender, message),
             Message::ReadHit { token, version } => front_end.on_read_hit(turn, from, token, version),
             Message::ReadMiss { token, unknown, removed } => {
@@ -90,6 +88,12 @@ impl Available {
     pub(crate) fn on_notice(&self, turn: &mut Turn<'_>, from: u16, notice: &Notice) {
         match *notice {
             Notice::Fenced(token) => self.coordinator().on_fenced(turn, from, token),
+            Notice::TakeOver(serial, ref partitions) => {
+                self.coordinator().on_take_over(turn, from, serial, partitions)
+            }
+            Notice::HandedOver(serial, ref partitions) => {
+                self.coordinator().on_handed_over(turn, from, serial, partitions)
+            }
             Notice::Flush(token, floor) => self.front_end.on_flush(turn, from, token, floor),
             Notice::Flushed(token, floor, newest) => {
                 self.front_end.on_flushed(turn, from, token, floor, newest)

@@ -9,6 +9,7 @@
 //! Calls go only down this table. `on_…` handles a message and `on_…_timeout` a deadline. Neither blocks: an operation that
 //! needs another member waits in a [pending table](super::shared::pending).
 
+mod admission;
 mod arrival;
 pub mod coordinator;
 mod execute;
@@ -55,7 +56,7 @@ impl Available {
         let reply_cache =
             ReplyCache::new(shared.settings.reply_window, cache_bytes, memory_bytes, numbers, budget, seed);
         let holder = Arc::new(Holder::new(shared, reply_cache, seed));
-        Self { front_end: FrontEnd::new(Coordinator::new(holder, seed), seed) }
+        Self { front_end: FrontEnd::new(Coordinator::new(holder, 1 << config.partitions_log2, seed), seed) }
     }
 
     pub(super) fn coordinator(&self) -> &Coordinator {
@@ -95,8 +96,9 @@ impl Available {
         front_end.next_deadline().min(coordinator.next_deadline()).min(holder.next_deadline())
     }
 
-    /// Maintains the reply cache, and drops what has waited too long for the disk.
-    pub(super) fn review(&self, turn: &Turn<'_>) {
+    /// Maintains the leads and the reply cache, and drops what has waited too long for the disk.
+    pub(super) fn review(&self, turn: &mut Turn<'_>) {
+        self.coordinator().review_leads(turn);
         let FrontEnd { shared, reply_cache, waiters, .. } = &self.front_end;
         let versions = turn.view.members().iter().map(|member| member.peer.newest_frames());
         let has_older_members = versions

@@ -27,7 +27,7 @@ impl Mutation<'_> {
         self.holders.get(place).map(|holder| holder.member).filter(|member| *member != me)
     }
 
-    /// The index of the coordinator: the first holder that has joined and uses this node's layout. Any other may not
+    /// The index of the coordinator: the first holder that has joined, stays and uses this node's layout. Any other may not
     /// know all holders yet. A retry also bypasses holders that have been silent for a third of `suspect_after`.
     pub(crate) fn leading_place(&self, turn: &Turn<'_>, is_repeated: bool) -> usize {
         let may_lead = |member| {
@@ -35,7 +35,7 @@ impl Mutation<'_> {
             let status = peer.member_status();
             let is_silent =
                 || is_repeated && peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR);
-            status.joined && status.layout == turn.view.layout() && !is_silent()
+            status.joined && !status.stopping && status.layout == turn.view.layout() && !is_silent()
         };
         self.holders.iter().position(|it| it.member == turn.view.me() || may_lead(it.member)).unwrap_or(0)
     }

@@ -9,8 +9,7 @@
 //! 2. Give it a case in `apply_verb`, for a present and for a missing item. `Verb` is non-exhaustive, so the compiler
 //!    does not ask for these. Without a case, the verb acts like `Replace`.
 //! 3. Check the functions that classify verbs. By default a verb is conditional (`is_conditional`), reads the stored
-//!    value (`needs_value`) and returns no number. A counter must be in `Verb::counts`. If the verb can grow a value,
-//!    reserve memory in `Coordinator::room_for`.
+//!    value (`needs_value`) and returns no number. A counter must be in `Verb::counts`.
 //! 4. Expose it in the client libraries (Rust: a `Command`, encoded in `client/src/prepared.rs`), or in a parser in
 //!    `src/core/memcached`. An older front end answers "unknown command", and an older coordinator drops it.
 //! 5. Add a row to `tests/embedded/operations/table.rs`, which runs it through every entry point and mode:

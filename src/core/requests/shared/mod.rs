@@ -14,6 +14,7 @@ pub mod batch;
 pub mod clients;
 pub mod cold;
 pub mod commit;
+pub(crate) mod deadline;
 mod durability;
 pub mod entries;
 pub mod evaluate;

@@ -19,7 +19,7 @@ pub(crate) enum TargetState {
     Waiting,
     /// It is late and has a hint, but may still serve reads, so the write is retransmitted.
     Overdue,
-    /// It has no memory for a new key. The other holders' answers decide whether the write is rolled back.
+    /// It has no memory for a new key. It gets the write again as an overwrite, once the others have answered.
     Refused,
     Acknowledged,
     Skipped(Skip),

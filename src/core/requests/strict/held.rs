@@ -1,7 +1,7 @@
 //! The requests that wait for their chain or for pacing. They stay encoded as frames, which include their routing state.
 
-use super::deadline::Deadline;
 use super::message::{Body, Request};
+use crate::requests::shared::deadline::Deadline;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use violet_client::wire::session::SessionId;

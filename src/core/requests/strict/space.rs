@@ -147,7 +147,7 @@ impl Space {
 impl Strict {
     /// This node's pressure, for a heartbeat.
     pub(super) fn pressure(&self, now: Instant) -> Pressure {
-        let is_short = self.shared.replica.is_short();
+        let is_short = self.shared.replica.is_short_of_memory();
         self.space.is_short.store(is_short, Relaxed);
         if !is_short && !self.shared.replica.is_disk_full() {
             self.space.overdrawn_bytes.store(0, Relaxed);
@@ -160,7 +160,7 @@ impl Strict {
     /// Sends a heartbeat at once if the last write has made this node nearly full.
     #[inline]
     pub(super) fn note_growth(&self, now: Instant) {
-        if !self.space.is_short.load(Relaxed) && self.shared.replica.is_short() {
+        if !self.space.is_short.load(Relaxed) && self.shared.replica.is_short_of_memory() {
             self.wake_register(now);
         }
     }
@@ -190,8 +190,9 @@ impl Strict {
     /// Whether heads must refuse new keys and larger values for this node's sake.
     pub(super) fn is_full(&self) -> bool {
         let (replica, full_at) = (&self.shared.replica, self.space.full_at_bytes.load(Relaxed));
-        let is_full =
-            full_at != 0 && replica.is_short() && full_at < replica.usage().live_bytes + FREED_BYTES_MIN;
+        let is_full = full_at != 0
+            && replica.is_short_of_memory()
+            && full_at < replica.usage().live_bytes + FREED_BYTES_MIN;
         if !is_full {
             let _ = self.space.full_at_bytes.compare_exchange(full_at, 0, Relaxed, Relaxed);
         }

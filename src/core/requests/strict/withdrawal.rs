@@ -1,4 +1,4 @@
-//! What strict mode does about a member that has withdrawn because it makes no progress.
+//! What strict mode does about a member that has withdrawn because it makes no progress or shuts down.
 //!
 //! The leader deactivates it like a dead member, but it keeps its heartbeats and its vote. With `backups` a master does not
 //! need its own disk, so a disk fault only ends its service as a backup.
@@ -13,6 +13,11 @@ use crate::peer::progress::Impairment;
 use crate::sorted::VecSet;
 
 impl Strict {
+    /// Whether the register has taken this node out of service.
+    pub(crate) fn is_inactive(&self) -> bool {
+        self.chains.load_full().is_none_or(|chains| !chains.is_active(self.me))
+    }
+
     /// Whether these members can decide without this node, and are in all its chains.
     pub fn is_covered_by(&self, is_healthy: impl Fn(MemberId) -> bool) -> bool {
         let Some(chains) = self.chains.load_full() else { return false };
@@ -32,7 +37,10 @@ pub(super) fn has_withdrawn(view: &ClusterView, id: Id) -> bool {
 /// The members that ask to be inactive.
 pub(super) fn withdrawn(chains: &Chains, view: &ClusterView) -> VecSet<Id> {
     let asks = |member: &&Member| match chains.logs {
-        Some(_) => member.peer.withdrawn_for() == Some(Impairment::ReplicationStalled),
+        Some(_) => {
+            member.peer.withdrawn_for() == Some(Impairment::ReplicationStalled)
+                || member.peer.member_status().has_stopped()
+        }
         None => member.peer.member_status().ejected,
     };
     view.members().iter().filter(asks).map(|member| member.id.0).collect()

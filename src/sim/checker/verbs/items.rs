@@ -1,13 +1,13 @@
 //! Checks an item against a sequential model, by tracking every state that it can have after each round.
 //!
 //! Some order of a round's commands must explain their replies. A write without a reply may take effect in any later round. In the
-//! default mode a read that overlaps a write may see any state on the way.
+//! default mode a read that overlaps a write may see any state on the way. The commands of a pipeline execute in order.
 //!
 //! Invariant: in an exempt round each reply must still fit some earlier state, so no fault excuses an expired or invented value.
 
 use super::{Anomaly, KeyChecker};
-use crate::sim::checker::Findings;
-use crate::sim::verbs::history::{Answer, Command, Kind, Round};
+use crate::sim::checker::{Findings, REFUSAL_IS_FINAL};
+use crate::sim::verbs::history::{Answer, Command, Form, Kind, Round};
 use crate::time::Duration;
 use std::collections::BTreeSet;
 
@@ -62,6 +62,12 @@ impl KeyChecker<'_> {
         };
         if round.calls.clone().any(is_expired) {
             "an expired item is neither served nor renewed"
+        } else if round.form == Form::Scan {
+            "a scan lists every key that exists"
+        } else if round.calls.clone().any(|call| self.is_finally_refused(call)) {
+            REFUSAL_IS_FINAL
+        } else if self.key.kind == Kind::Appended {
+            "each append applies once"
         } else if self.key.kind == Kind::Counter {
             "each increment counts once"
         } else {
@@ -76,7 +82,8 @@ impl KeyChecker<'_> {
         from: BTreeSet<State>,
         past: &mut BTreeSet<Option<Item>>,
     ) -> BTreeSet<State> {
-        let are_reads_ordered = self.history.is_strict || self.writes_in(round).is_empty();
+        let is_in_pipeline = |call: &usize| round.form == Form::Pipeline && !self.is_unknown(*call);
+        let are_reads_ordered = self.history.is_strict || self.writes_in(round).iter().all(is_in_pipeline);
         let (ordered, unordered): (Vec<_>, Vec<_>) = round
             .calls
             .clone()
@@ -86,7 +93,10 @@ impl KeyChecker<'_> {
             from.into_iter().map(|(item, left)| (item, [&left[..], &ordered].concat())).collect();
         let mut reached: BTreeSet<State> = open.iter().cloned().collect();
         while let Some((item, left)) = open.pop() {
-            for &call in &left {
+            let is_next = |call: &&usize| {
+                !is_in_pipeline(call) || left.iter().find(|it| is_in_pipeline(it)) == Some(call)
+            };
+            for &call in left.iter().filter(is_next) {
                 for (after, _) in self.execute(item, call, round).filter(|(_, it)| self.fits(call, *it)) {
                     let state = (after, left.iter().copied().filter(|other| *other != call).collect());
                     open.extend(reached.insert(State::clone(&state)).then_some(state));
@@ -124,10 +134,6 @@ impl KeyChecker<'_> {
         self.key.calls[call].command != Command::Get
     }
 
-    fn is_unknown(&self, call: usize) -> bool {
-        self.key.calls[call].answer == Answer::Unknown
-    }
-
     fn is_explained(&self, call: usize, items: &BTreeSet<Option<Item>>, round: &Round) -> bool {
         items.iter().flat_map(|item| self.execute(*item, call, round)).any(|(_, it)| self.fits(call, it))
     }
@@ -135,7 +141,7 @@ impl KeyChecker<'_> {
     fn fits(&self, call: usize, expected: Expected) -> bool {
         let call = &self.key.calls[call];
         match (&call.answer, expected) {
-            (Answer::Unknown | Answer::Executed, _) => true,
+            (Answer::Unknown | Answer::Executed | Answer::Refused, _) => true,
             // The status has exemptions of its own in the default mode, and is checked on the plain keys.
             (Answer::Done | Answer::Missing, _)
                 if call.command == Command::Delete && !self.history.is_strict =>
@@ -164,6 +170,8 @@ impl KeyChecker<'_> {
             // Only strict mode makes a miss final.
             let kept = if self.history.is_strict { seen } else { stored };
             match (self.key.calls[call].command, seen.map(|item| item.value)) {
+                _ if self.is_finally_refused(call) => (stored, Expected::Conflict),
+                (Command::Append, length) => (written(length.unwrap_or(0) + 1), Expected::Done),
                 (Command::Get, Some(value)) => (kept, Expected::Value(value)),
                 (Command::Get | Command::Swap { .. } | Command::Touch(_), None) => (kept, Expected::Missing),
                 (Command::Set(_) | Command::Merge { .. }, _) | (Command::Add(_), None) => {
@@ -190,7 +198,9 @@ impl KeyChecker<'_> {
         match self.key.calls[item.write].command {
             Command::Set(ttl) | Command::Add(ttl) | Command::Swap { ttl, .. } => ttl,
             Command::Touch(ttl) => Some(ttl),
-            Command::Get | Command::Delete | Command::Increment | Command::Merge { .. } => None,
+            Command::Get | Command::Delete | Command::Append | Command::Increment | Command::Merge { .. } => {
+                None
+            }
         }
     }
 

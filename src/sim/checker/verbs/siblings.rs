@@ -4,7 +4,7 @@
 //! exempts only the reads during it, because the sides merge their sets.
 
 use super::{Anomaly, KeyChecker};
-use crate::sim::checker::{Exemption, Findings};
+use crate::sim::checker::{Exemption, Findings, REFUSAL_IS_FINAL};
 use crate::sim::fault_log::Window;
 use crate::sim::verbs::history::{Answer, Command};
 
@@ -18,6 +18,9 @@ impl KeyChecker<'_> {
             let (round, values) = (&self.key.rounds[read.round], read.answer.values());
             if values.iter().any(|value| round.calls.end <= *value || calls[*value].command == Command::Get) {
                 return Err(("reads return only written values", read.round));
+            }
+            if values.iter().any(|value| self.is_finally_refused(*value)) {
+                return Err((REFUSAL_IS_FINAL, read.round));
             }
             let mut counted = None;
             for write in (0..round.calls.start).filter(|write| calls[*write].answer == Answer::Done) {

@@ -22,6 +22,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
         let (since, round) = (BEGIN + Duration::from_millis(calls[0].0), key.rounds.len());
         let copies = || Copies { version: None, holders: vec![0], replicas: vec![0] };
         key.rounds.push(Round {
+            form: <_>::default(),
             calls: key.calls.len()..key.calls.len() + calls.len(),
             window: Window { since, until: since },
             version_time_min: since.as_nanos(),
@@ -40,7 +41,6 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let model = Model {
         nodes: 1,
         is_quorum: false,
-        is_fault_free: false,
         round_trip: Duration::ZERO,
         isolation_noticed_after: SECOND,
         recovered_by: Instant::FAR,

@@ -16,6 +16,7 @@ use super::min_tree::NEVER;
 use super::pool::PAGE_BYTES;
 use crate::ids::{Form, Version};
 use crate::log::EPOCHS_MAX;
+use crate::storage::Tombstone;
 use crate::storage::siblings::SET_BYTES_MAX;
 use crate::storage::{Meta, Record};
 use violet_client::Key;
@@ -49,6 +50,9 @@ const SET: u8 = 2;
 /// These two share a byte with the key's length.
 const ITEM: u8 = 64;
 const LARGE: u8 = 128;
+/// These two share a field with the slot.
+const TRANSIENT: u16 = 1 << 14;
+const ACKNOWLEDGED: u16 = 1 << 15;
 /// The bits above the flags hold the epoch of the record's last log entry.
 const EPOCH_SHIFT: u32 = 2;
 
@@ -212,7 +216,31 @@ impl Header {
     }
 
     pub(super) fn slot(&self) -> usize {
-        self.slot.into()
+        (self.slot % TRANSIENT).into()
+    }
+
+    /// Whether the key was created while members were absent, so that its delete is [`Tombstone::Transient`].
+    pub(super) fn is_transient(&self) -> bool {
+        self.slot & TRANSIENT != 0
+    }
+
+    /// The kind of tombstone, if the record is one.
+    pub(super) fn tombstone(&self) -> Tombstone {
+        match Tombstone::of(self.version) {
+            Tombstone::Delete if self.slot & ACKNOWLEDGED != 0 => Tombstone::Acknowledged,
+            Tombstone::Delete if self.is_transient() => Tombstone::Transient,
+            kind => kind,
+        }
+    }
+
+    /// The same header with the flag of this kind.
+    pub(super) fn marked_as(self, kind: Tombstone) -> Self {
+        let flag = match kind {
+            Tombstone::Transient => TRANSIENT,
+            Tombstone::Acknowledged => ACKNOWLEDGED,
+            Tombstone::Delete | Tombstone::Expiry => 0,
+        };
+        Self { slot: (self.slot % TRANSIENT) | flag, ..self }
     }
 
     /// Rounded up for a large value.

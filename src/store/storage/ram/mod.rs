@@ -23,7 +23,6 @@ mod slabs;
 mod tiered;
 mod tombstone_index;
 
-pub use shard::TOMBSTONE_NANOS_MIN;
 pub use tiered::Tiered;
 
 use super::chunks::Chunks;
@@ -41,6 +40,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pool::{Limit, Pool};
 use shard::Shard;
 use std::hash::{BuildHasher, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;
 
@@ -59,6 +59,8 @@ const TRIMMED_MAX: usize = 16;
 const FREED_MAX: usize = 256;
 /// Tombstones after which a call of [`Engine::sweep`] starts no further round over the shards: a few milliseconds.
 const SWEEP_CALL_MAX: usize = 8_192;
+/// The precision with which the oldest tombstones go first. Each such step walks over all partitions.
+const AGE_STEP_NANOS: u64 = 250_000_000;
 
 /// Records in memory; see the module's text.
 #[derive(Debug)]
@@ -347,11 +349,33 @@ impl Engine for Ram {
     }
 
     fn collect(&self, kind: Tombstone, older_than: u64) -> usize {
-        self.shards.iter().map(|shard| shard.lock().sweep(kind, older_than)).sum()
+        let sweep = |before| self.shards.iter().map(|shard| shard.lock().sweep(kind, before)).sum();
+        if kind != Tombstone::Delete {
+            return sweep(older_than);
+        }
+        loop {
+            // This is a lower bound, which a sweep that finds nothing corrects.
+            let oldest = self.shards.iter().map(|shard| shard.lock().due_from(kind)).fold(u64::MAX, u64::min);
+            let before = oldest.saturating_add(AGE_STEP_NANOS).min(older_than);
+            let count = sweep(before);
+            if 0 < count || before == older_than {
+                return count;
+            }
+        }
     }
 
-    fn limit_early_gc(&self, older_than: u64) {
-        self.shards.iter().for_each(|shard| shard.lock().limit_early_gc(older_than));
+    fn agreed(&self, partition: u16) -> u64 {
+        let (shard, slot) = self.place(partition);
+        shard.lock().agreed(slot)
+    }
+
+    fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
+        let (shard, slot) = self.place(partition);
+        shard.lock().acknowledge(slot, older_than)
+    }
+
+    fn set_departures(&self, departures: &[Range<u64>]) {
+        self.shards.iter().for_each(|shard| shard.lock().set_departures(departures));
     }
 
     fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
@@ -390,6 +414,8 @@ impl Engine for Ram {
                 Usage {
                     keys: sum.keys + one.keys,
                     tombstones: sum.tombstones + one.tombstones,
+                    by_kind: std::array::from_fn(|kind| sum.by_kind[kind] + one.by_kind[kind]),
+                    reclaimable_bytes: sum.reclaimable_bytes + one.reclaimable_bytes,
                     payload_bytes: sum.payload_bytes + one.payload_bytes,
                     held_bytes: sum.held_bytes + one.held_bytes,
                     live_bytes: sum.live_bytes + one.live_bytes,

@@ -5,6 +5,7 @@
 
 use super::KeyHasher;
 use super::index::Index;
+use super::layout::HEAD_BYTES_MIN;
 use super::layout::Header;
 use super::slabs::Slabs;
 use super::tombstone_index::{Entry, TombstoneIndex};
@@ -60,7 +61,21 @@ impl Partition {
     }
 
     pub(super) fn size(&self) -> PartitionSize {
-        PartitionSize { records: self.index.len(), live_bytes: self.record_bytes + self.held_bytes() }
+        let live_bytes = self.record_bytes + self.held_bytes() - self.reclaimable_bytes();
+        PartitionSize { records: self.index.len(), live_bytes }
+    }
+
+    /// The memory of the acknowledged tombstones, with their share of the indexes.
+    #[inline]
+    pub(super) fn reclaimable_bytes(&self) -> usize {
+        match self.tombstones.as_ref().map(|kinds| kinds[Tombstone::Acknowledged as usize].len()) {
+            None | Some(0) => 0,
+            Some(count) => count * HEAD_BYTES_MIN + self.held_bytes() * count / self.index.len(),
+        }
+    }
+
+    pub(super) fn agreed(&self) -> u64 {
+        self.agreed
     }
 
     /// Adds the record of a new key.
@@ -92,7 +107,7 @@ impl Partition {
     /// Queues a record for GC if it is a tombstone.
     pub(super) fn track_tombstone(&mut self, hash: u32, new: &Header) {
         if new.is_removed() {
-            self.tombstones.get_or_insert_default()[Tombstone::of(new.version) as usize]
+            self.tombstones.get_or_insert_default()[new.tombstone() as usize]
                 .add(Entry { time: new.version.time, hash });
         }
     }
@@ -100,8 +115,7 @@ impl Partition {
     /// Counts a record out if it was a tombstone.
     pub(super) fn untrack_tombstone(&mut self, old: &Header) {
         if old.is_removed() {
-            self.tombstones.as_mut().expect("there are tombstones")[Tombstone::of(old.version) as usize]
-                .count_out();
+            self.tombstones.as_mut().expect("there are tombstones")[old.tombstone() as usize].count_out();
         }
     }
 

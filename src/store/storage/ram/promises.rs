@@ -1,6 +1,6 @@
 //! Quota that a shard reserves for upcoming writes.
 //!
-//! Before a value grows on a cluster that is short of memory, its coordinator asks every replica to reserve memory.
+//! Before a key is added or grows on a cluster that is short of memory, its coordinator asks every replica to reserve memory.
 //! Otherwise some would have replaced the old value when another refuses the new one.
 
 use super::Place;

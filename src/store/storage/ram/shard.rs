@@ -23,14 +23,12 @@ use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::Digest;
 use crate::storage::{Meta, PartitionSize, Record, Tombstone, Usage};
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;
 
 /// Entries of tombstones looked at in one sweep of one shard.
 pub(super) const SWEEP_MAX: usize = 256;
-/// When there is no other memory, tombstones older than this go. Frames between members are refused
-/// when they are older, so only a hint could still bring back what such a tombstone removed.
-pub const TOMBSTONE_NANOS_MIN: u64 = 5_000_000_000;
 /// Cache lines of a record to prefetch: enough for the longest key with a value of about 100 bytes.
 const PREFETCHED_LINES: usize = 3;
 
@@ -59,8 +57,8 @@ pub(super) struct Shard {
     eviction_page: u32,
     /// By kind: no collectable tombstone is older than this. It spares a full shard a search before each refused write.
     due_from: [u64; Tombstone::ALL.len()],
-    /// See [`Engine::limit_early_gc`](crate::storage::Engine::limit_early_gc).
-    early_gc_before: u64,
+    /// See [`Engine::set_departures`](crate::storage::Engine::set_departures).
+    departures: Vec<Range<u64>>,
     /// The horizon of the last background sweep if that left a backlog, else 0.
     backlog_before: u64,
     /// It has held a set of siblings.
@@ -115,7 +113,7 @@ impl Shard {
             sweep_slot: 0,
             eviction_page: 0,
             due_from: [u64::MAX; _],
-            early_gc_before: u64::MAX,
+            departures: Vec::new(),
             backlog_before: 0,
             has_held_sets: false,
             losses: 0,
@@ -134,7 +132,7 @@ impl Shard {
         successor.losses = self.losses + u64::from(self.has_held_sets);
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
-        successor.early_gc_before = self.early_gc_before;
+        successor.departures = std::mem::take(&mut self.departures);
         successor.tier = self.tier.take().map(Tier::emptied);
         std::mem::replace(self, successor)
     }
@@ -292,7 +290,11 @@ impl Shard {
         let usage =
             Usage { held_bytes: self.charged_bytes, live_bytes, resident_bytes: live_bytes, ..self.usage };
         let usage = self.tier.as_ref().map_or(usage, |tier| tier.complete(usage));
-        Usage { held_bytes: usage.held_bytes + self.slabs.charged_bytes(), ..usage }
+        Usage {
+            held_bytes: usage.held_bytes + self.slabs.charged_bytes(),
+            tombstones: usage.by_kind.iter().sum(),
+            ..usage
+        }
     }
 
     /// The quota that records and reservations hold.
@@ -312,10 +314,12 @@ impl Shard {
         }
         let partition = &mut self.partitions[slot];
         before += partition.held_bytes();
+        self.usage.reclaimable_bytes -= partition.reclaimable_bytes();
         let result = change(partition, &self.slabs, &self.hasher);
         partition.shrink(&self.slabs, &self.hasher);
         after += partition.held_bytes();
         if partition.has_tombstones() {
+            self.usage.reclaimable_bytes += partition.reclaimable_bytes();
             for (due_from, kind) in self.due_from.iter_mut().zip(Tombstone::ALL) {
                 *due_from = partition.due_from(kind).unwrap_or(u64::MAX).min(*due_from);
             }
@@ -364,18 +368,23 @@ impl Shard {
     fn count_in(&mut self, new: &Header) {
         self.usage.payload_bytes += new.payload_bytes();
         self.usage.live_bytes += new.cost();
-        *self.kind_count(new.is_removed()) += 1;
+        *self.kind_count(new) += 1;
     }
 
     #[inline(always)]
     fn count_out(&mut self, old: &Header) {
         self.usage.payload_bytes -= old.payload_bytes();
         self.usage.live_bytes -= old.cost();
-        *self.kind_count(old.is_removed()) -= 1;
+        *self.kind_count(old) -= 1;
     }
 
-    fn kind_count(&mut self, removed: bool) -> &mut usize {
-        if removed { &mut self.usage.tombstones } else { &mut self.usage.keys }
+    #[inline(always)]
+    fn kind_count(&mut self, header: &Header) -> &mut usize {
+        if header.is_removed() {
+            &mut self.usage.by_kind[header.tombstone() as usize]
+        } else {
+            &mut self.usage.keys
+        }
     }
 }
 

@@ -11,7 +11,7 @@ mod tiered;
 mod tombstones;
 mod victims;
 
-use super::shard::{SWEEP_MAX, TOMBSTONE_NANOS_MIN};
+use super::shard::SWEEP_MAX;
 use super::*;
 use crate::storage::chunks::{CHUNK_BYTES, Chunks};
 use crate::storage::digest::{ALL_LEAVES, leaf_of};
@@ -162,7 +162,8 @@ fn removed_small_values_make_room_for_large_ones() {
         (from..).take_while(|number| put(&engine, *number, time, &large) != Written::NoSpace).count()
     };
     let at_once = fill(1_000_000, 3);
-    let later = fill(2_000_000, 3 + TOMBSTONE_NANOS_MIN);
+    while 0 < engine.collect(Tombstone::Delete, 3) {}
+    let later = fill(2_000_000, 3);
     assert!(at_once < 200 && 2_000 < later, "{at_once} at once, {later} later");
 }
 

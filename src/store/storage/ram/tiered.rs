@@ -20,6 +20,7 @@ use crate::storage::{
     Record, Scan, Tombstone, Usage, Visitor, Written,
 };
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
@@ -209,7 +210,8 @@ impl Engine for Tiered {
         let (records, usage) = (self.ram.size(partition).records, self.ram.usage());
         PartitionSize {
             records,
-            live_bytes: usage.live_bytes / (usage.keys + usage.tombstones).max(1) * records,
+            live_bytes: (usage.live_bytes - usage.reclaimable_bytes) / (usage.keys + usage.tombstones).max(1)
+                * records,
         }
     }
 
@@ -313,8 +315,16 @@ impl Engine for Tiered {
         self.ram.collect(kind, older_than)
     }
 
-    fn limit_early_gc(&self, older_than: u64) {
-        self.ram.limit_early_gc(older_than);
+    fn agreed(&self, partition: u16) -> u64 {
+        self.ram.agreed(partition)
+    }
+
+    fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
+        self.ram.acknowledge(partition, older_than)
+    }
+
+    fn set_departures(&self, departures: &[Range<u64>]) {
+        self.ram.set_departures(departures);
     }
 
     fn presize(&self, records: usize, bytes_max: usize) {

@@ -33,7 +33,7 @@ impl Entry {
     pub(super) fn matches(self, kind: Tombstone, head: u32, slabs: &Slabs, hasher: &KeyHasher) -> bool {
         let header = slabs.header(head);
         header.is_removed()
-            && Tombstone::of(header.version) == kind
+            && header.tombstone() == kind
             && header.version.time == self.time
             && hasher.hash(slabs.key_bytes(head)) == self.hash
     }

@@ -6,11 +6,9 @@
 //!
 //! A chain is used only if all holders are nearby replicas that support it. If a link reports a failure or the chain
 //! times out, the coordinator falls back to fan-out with the same version.
-//!
-//! Invariant: a write that may have reached the tail is never rolled back, because the client may have its reply.
 
 use super::Coordinator;
-use super::write_op::{Ack, Kind, Phase, Route, WriteOp};
+use super::write_op::{Ack, Kind, Route, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{RequestKey, Token};
@@ -108,7 +106,7 @@ impl Coordinator {
             && (!self.shared.is_sync() || inject!(self.shared.replica, chains_skip_fsync))
             && takes_any_reply
             && op.kind != Kind::RemoveIfPresent
-            && (op.existed() || !(op.kind != Kind::Put || self.shared.is_short(turn, holders)))
+            && (op.existed() || op.kind == Kind::Put)
             && view.is_settled()
             && holders.len() == view.replicas_of(op.partition).len()
             && holders.iter().all(|holder| holder.primary && is_able(holder))
@@ -120,7 +118,7 @@ impl Coordinator {
         let ended = self.update_write(turn, answered.token, |op| {
             // A paused tail may acknowledge a write that had the same token before this node restarted.
             let is_of_another = turn.now.since(op.began) < answered.held;
-            if op.phase != Phase::Writing || is_of_another {
+            if is_of_another {
                 return (Next::Keep, false);
             }
             for target in op.targets.iter_mut().filter(|target| target.hint_for.is_none()) {
@@ -183,7 +181,7 @@ impl Coordinator {
             waiting.for_each(|target| target.sent_at = turn.now);
             (Next::WakeAt(self.retry_at(turn, op)), op.clone())
         });
-        let goes_on = |op: &WriteOp| op.phase == Phase::Writing && !self.is_overtaken(turn, token, op);
+        let goes_on = |op: &WriteOp| !self.is_overtaken(turn, token, op);
         let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };
         let mut bytes = Vec::new();
         let write = match self.write_as_held(&op, &mut bytes) {

@@ -3,7 +3,7 @@
 //! Completion records are replicated with each write. A coordinator may lack some if it restarted, paused, was
 //! partitioned or took over within the reply window, or if a request was delayed so long that its retry may have run
 //! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
-//! state only the update of a sibling set sends one.
+//! state only the update of a sibling set sends one. A write also waits here for a [handover](super::handover).
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -11,11 +11,13 @@
 //! dropped if a queried member does not answer.
 
 use super::Coordinator;
+use super::leads::Permit;
 use super::put::Start;
+use super::room::Reservation;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;
-use crate::peer::{CompletionRecord, Message, Room};
+use crate::peer::{CompletionRecord, Message};
 use crate::replica::state::Candidacy;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::available::arrival::{Arrival, WaitingOp};
@@ -35,9 +37,9 @@ pub struct CompletionCheck {
     request: RequestKey,
     asked_at: Instant,
     waiting: Vec<MemberId>,
-    room: Option<Room>,
-    /// A replica could not reserve memory.
-    lacks_room: bool,
+    reservation: Reservation,
+    /// `None` until this node leads the partition.
+    permit: Option<Permit>,
 }
 
 impl CompletionCheck {
@@ -92,17 +94,20 @@ impl Coordinator {
         if self.has_waited_long(waited, hops) { waited } else { Duration::ZERO }
     }
 
-    /// Queries `others` about a mutation that has no record here.
+    /// Queries the other holders about a mutation that has no record here.
     pub(super) fn check_completion(
         &self,
         turn: &mut Turn<'_>,
         arrival: &Arrival<'_>,
-        others: &[u16],
-        room: Option<Room>,
+        mutation: &Mutation<'_>,
+        permit: Option<Permit>,
+        reservation: Reservation,
     ) {
+        let (others, room, needs_lead) =
+            (members_to_query(turn, mutation), reservation.room(), permit.is_none());
         let token = self.completion_checks.token();
         self.reply_cache.record_or_count(turn, arrival.request, Progress::Asking);
-        for &to in others {
+        for &to in &others {
             let session = self.shared.session_for(turn, to, &arrival.op.client);
             let message = Message::AskCompletion { token, request: arrival.request, session, room };
             self.shared.send(turn, to, &message);
@@ -113,13 +118,27 @@ impl Coordinator {
             request: arrival.request,
             asked_at: turn.now,
             waiting: others.iter().map(|member| turn.view.member(*member).id).collect(),
-            room,
-            lacks_room: false,
+            reservation,
+            permit,
         };
         let patience = self.shared.settings.hint_after
             + farthest.unwrap_or_default()
             + self.slowness(arrival.waited, arrival.hops);
         self.completion_checks.insert(token, turn.now + patience, op);
+        if needs_lead {
+            self.await_lead(turn, mutation.partition, token);
+        }
+    }
+
+    /// This node now leads the partition of a waiting mutation.
+    pub(super) fn on_permit(&self, turn: &mut Turn<'_>, token: Token, permit: Permit) {
+        let changed = self.completion_checks.update(token, |op| {
+            op.permit = Some(permit);
+            (if op.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
+        });
+        if let Some(((), Some(op))) = changed {
+            self.run_checked(turn, &op, false);
+        }
     }
 
     /// Handles the answer to a completion check or to a witness's query.
@@ -134,10 +153,15 @@ impl Coordinator {
         let member = turn.view.member(from).id;
         let changed = self.completion_checks.update(token, |op| {
             op.waiting.retain(|waiting| *waiting != member);
-            op.lacks_room |= known == CompletionRecord::NoRoom;
+            if known == CompletionRecord::NoRoom
+                && let Reservation::Made { is_new_key: true, .. } =
+                    std::mem::replace(&mut op.reservation, Reservation::Refused)
+            {
+                turn.view.member(from).peer.note_refused_space(turn.now);
+            }
             // `NoRoom` implies no record there, but another member may have one.
             let is_known = !matches!(known, CompletionRecord::Nothing | CompletionRecord::NoRoom);
-            let over = is_known || op.waiting.is_empty();
+            let over = is_known || (op.waiting.is_empty() && op.permit.is_some());
             (if over { Next::Remove } else { Next::Keep }, ())
         });
         match changed {
@@ -162,11 +186,16 @@ impl Coordinator {
             let farthest = late.iter().map(|member| view.member(*member).peer.flow.rtt.timeout()).max();
             let farthest = farthest.unwrap_or_default() + slowness;
             if late.is_empty() || suspect_after + farthest + slowness <= now.since(op.asked_at) {
+                if op.permit.is_none() && (op.waiting.is_empty() || slowness.is_zero()) {
+                    // The handover has its own timeout.
+                    op.waiting.clear();
+                    return (Next::WakeAt(Instant::FAR), None);
+                }
                 return (Next::Remove, None);
             }
             (
                 Next::WakeAt(now + self.shared.settings.hint_after + farthest),
-                Some((late, op.request, *op.mutation.op.client(), op.room)),
+                Some((late, op.request, *op.mutation.op.client(), op.reservation.room())),
             )
         });
         match changed {
@@ -236,20 +265,17 @@ impl Coordinator {
             Some(Progress::Replicated) => true,
             Some(Progress::Running | Progress::Asking) | None => resumed,
         };
-        if check.lacks_room && !resumed {
+        if matches!(check.reservation, Reservation::Refused) && !resumed {
             return self.refuse_space(turn, op.partition, &op.client, check.request);
         }
         let change = op.action.change().expect("only mutations are checked");
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
-        let token = self.writes.token();
         self.reply_cache.record_or_count(turn, check.request, Progress::Running);
         let mutation = Mutation { partition: op.partition, key: op.key, change, holders: holders.as_slice() };
-        self.run_write(
-            turn,
-            token,
-            arrival,
-            &mutation,
-            if resumed { Start::Resumed } else { Start::Checked },
-        );
+        if resumed {
+            return self.resume_write(turn, arrival, &mutation);
+        }
+        let permit = check.permit.clone().expect("the check of a new mutation waits for its permit");
+        self.run_write(turn, arrival, &mutation, permit, Start::Checked);
     }
 }

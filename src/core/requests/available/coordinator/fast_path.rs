@@ -1,6 +1,6 @@
 //! The coordinator's part of a CURP [witnessed write](crate::requests::available::front_end::fast_path).
 //!
-//! Invariant: it confirms only a write that it has stored under the front end's version, and never rolls that back.
+//! Invariant: it confirms only a write that it has stored under the front end's version.
 
 use super::Coordinator;
 use crate::cluster::{HolderInfo, Turn};

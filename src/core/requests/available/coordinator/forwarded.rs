@@ -120,7 +120,7 @@ impl Coordinator {
     }
 
     /// Any holder accepts a forwarded mutation: views may briefly disagree, and selecting again could cause a routing
-    /// loop. A holder that may not coordinate forwards it to the next one.
+    /// loop. It then [takes over](super::handover). A holder that may not coordinate forwards it to the next one.
     fn take_forwarded(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, change: Change<'_>) {
         let Op { key, partition, .. } = *arrival.op;
         let holders = self.shared.holders(turn, partition);

@@ -1,14 +1,15 @@
 //! Write groups: the writes of one slice, replicated with one pending entry and one frame per replica and MTU.
 //!
 //! A group covers only the healthy case; [`super::grouping`] decides what joins one. At the first refusal or timeout it
-//! is split into ordinary [`WriteOp`]s, which retransmit, store hints and roll back.
+//! is split into ordinary [`WriteOp`]s, which retransmit and store hints.
 //!
 //! Invariant: a group commits when each of its writes satisfies the write rule, and stays until every replica has them all.
 
 use super::Coordinator;
 use super::group_replies::{Finished, GroupReplies};
+use super::leads::Permit;
 use super::replicate::count_write;
-use super::write_op::{Ack, Counted, Found, Kind, Phase, Route, WriteOp};
+use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::ids::{RequestKey, Token, Version};
@@ -32,7 +33,7 @@ pub(crate) struct WriteGroup {
     writes: Arc<GroupedWrites>,
     sent_at: Instant,
     targets: Vec<GroupTarget>,
-    /// The keys that had a value at another replica, or must not be rolled back.
+    /// The keys that had a value at another replica.
     existed: u64,
     /// In sync mode, the log offset after its writes.
     logged_until: u64,
@@ -57,7 +58,8 @@ pub(super) struct GroupedWrite {
     pub(super) kind: Kind,
     pub(super) had_value: bool,
     pub(super) version: Version,
-    pub(super) replaced_tombstone: Option<Version>,
+    pub(super) had_tombstone: bool,
+    pub(super) permit: Permit,
     /// The value of its reply.
     pub(super) payload: Range<u32>,
     /// The two fields of [`Counted`].
@@ -195,32 +197,17 @@ impl Coordinator {
             version: write.version,
             kind: write.kind,
             rule: self.shared.settings.write_rule,
-            phase: Phase::Writing,
             found: Found::at_coordinator(group.existed(place)),
             ack: group.ack,
             route: Route::FanOut,
             restarts: 0,
             waits_for: None,
-            replaced_tombstone: write.replaced_tombstone,
+            had_tombstone: write.had_tombstone,
+            permit: Some(write.permit.clone()),
             payload: writes.bytes(&write.payload).map(Box::from),
             counted: writes.bytes(&write.counted_item).map(counted),
             targets: targets.collect(),
         }
-    }
-
-    /// Rules out the rollback of a grouped write. Returns `false` if it is in no group.
-    pub(super) fn keep_grouped(&self, key: &Key, version: Version) -> bool {
-        let place_in = |group: &WriteGroup| group.position(|other, at| at == version && other == key);
-        let keep = |group: &mut WriteGroup| {
-            if let Some(place) = place_in(group).filter(|place| group.writes.all[*place].kind == Kind::Put) {
-                group.existed |= 1 << place;
-            }
-            (Next::Keep, ())
-        };
-        self.groups
-            .find(|group| place_in(group).is_some())
-            .and_then(|token| self.groups.update(token, keep))
-            .is_some()
     }
 }
 

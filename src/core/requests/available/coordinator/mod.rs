@@ -12,7 +12,9 @@ mod forwarded;
 pub mod group;
 mod group_replies;
 pub mod grouping;
+pub mod handover;
 pub mod items;
+mod leads;
 mod plan;
 pub mod put;
 pub mod replicate;
@@ -57,6 +59,8 @@ pub struct Coordinator {
     /// The writes in `groups`. They count toward `pending_max`.
     grouped_writes: AtomicUsize,
     chains: chain::ChainIndex,
+    leads: leads::Leads,
+    handovers: handover::Handovers,
     /// Time until a replica acknowledges a write.
     pub(super) usual_ack: UsualDuration,
 }
@@ -77,7 +81,7 @@ enum Admitted {
 impl Coordinator {
     /// Creates the role.
     #[must_use]
-    pub fn new(holder: Arc<Holder>, seed: u64) -> Self {
+    pub fn new(holder: Arc<Holder>, partitions: usize, seed: u64) -> Self {
         let pending_max = holder.shared.settings.pending_max;
         Self {
             shared: Arc::clone(&holder.shared),
@@ -89,13 +93,15 @@ impl Coordinator {
             groups: Pending::new(pending_max, seed),
             grouped_writes: AtomicUsize::new(0),
             chains: chain::ChainIndex::default(),
+            leads: leads::Leads::new(partitions),
+            handovers: handover::Handovers::default(),
             usual_ack: UsualDuration::default(),
         }
     }
 
     /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
     pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
-        self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder)
+        (self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder) && !self.shared.is_stopping())
             || self.reply_cache.look_up(turn.now, arrival.id()).is_some()
     }
 
@@ -185,15 +191,24 @@ impl Coordinator {
         let now = turn.now;
         self.groups.each_due(now, |token| self.on_group_timeout(turn, token));
         self.writes.each_due(now, |token| self.on_write_timeout(turn, token));
+        self.tick_handovers(turn);
         self.completion_checks.each_due(now, |token| self.on_completion_timeout(turn, token));
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        self.writes.earliest().min(self.groups.earliest()).min(self.completion_checks.earliest())
+        self.writes
+            .earliest()
+            .min(self.groups.earliest())
+            .min(self.completion_checks.earliest())
+            .min(self.handovers.due.get())
     }
 
     pub(super) fn in_progress(&self) -> usize {
         self.writes.len() + self.grouped_writes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_drained(&self) -> bool {
+        self.in_progress() == 0 && self.completion_checks.is_empty()
     }
 
     fn room_for_writes(&self) -> usize {
@@ -207,8 +222,9 @@ impl Coordinator {
             + self.completion_checks.len()
     }
 
-    /// Drops the completion checks that began before this node was fenced.
+    /// Drops the leads and completion checks from before this node was fenced.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
+        self.abandon_leads();
         self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
     }
 }

@@ -20,12 +20,10 @@ use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::Versioning;
 use crate::storage::Meta;
 use crate::time::{Duration, Instant};
-use violet_client::{Key, Status};
+use violet_client::Status;
 
 /// A record of this age has reached every serving replica, even under load.
 pub(super) const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);
-/// A replica that had no memory is not offered new keys for this long.
-pub(super) const SPACE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What a mutation does, given the key's current record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +40,6 @@ pub(super) enum Plan {
     CheckFirst,
     /// There is no space.
     Refuse,
-    /// The existing record may be rolled back, so the client must retry.
-    Drop,
 }
 
 impl Coordinator {
@@ -67,12 +63,7 @@ impl Coordinator {
             return Plan::Refuse;
         }
         op.found = Found::at_coordinator(held.is_some_and(|meta| !meta.removed));
-        if let Some(meta) = held {
-            op.replaced_tombstone = meta.removed.then_some(meta.version);
-        }
-        if !op.replaces() && self.lacks_space(turn, holders) {
-            return Plan::Refuse;
-        }
+        op.had_tombstone |= held.is_some_and(|meta| meta.removed);
         match decision {
             Decision::Unchanged(_) if holders.iter().any(|holder| holder.primary) => {
                 (op.kind, op.version) = (Kind::RemoveIfPresent, self.shared.clock.next(turn.now));
@@ -123,17 +114,7 @@ impl Coordinator {
         if inject!(self.shared.replica, failed_conditions_do_not_wait) {
             return Plan::Nothing;
         }
-        match self.plan_unchanged(now, seen) {
-            Plan::RepeatRecord if op.kind == Kind::Conflict && !self.keeps_value(&op.key, seen) => Plan::Drop,
-            plan => plan,
-        }
-    }
-
-    /// Makes sure that a value is not rolled back after a conflict has revealed it. Returns `false` if that is impossible.
-    fn keeps_value(&self, key: &Key, version: Version) -> bool {
-        self.in_progress() == 0
-            || inject!(self.shared.replica, conflicting_values_are_rolled_back)
-            || self.forgo_rollback(key, version)
+        self.plan_unchanged(now, seen)
     }
 
     /// The plan for a mutation whose reply depends on the existing record with this version.
@@ -151,13 +132,5 @@ impl Coordinator {
         !self.shared.rules.state(turn.view, mutation.partition).has_current_records()
             && mutation.holders.iter().any(|holder| holder.primary && holder.member != turn.view.me())
             && !self.is_writing(&mutation.key)
-    }
-
-    /// Whether a holder recently refused a write for lack of memory.
-    fn lacks_space(&self, turn: &Turn<'_>, holders: &[HolderInfo]) -> bool {
-        let refused = |holder: &HolderInfo| {
-            turn.view.member(holder.member).peer.refused_space_within(turn.now, SPACE_PAUSE)
-        };
-        holders.iter().any(refused)
     }
 }

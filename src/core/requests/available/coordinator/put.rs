@@ -1,21 +1,24 @@
 //! A mutation at its coordinator: admission control, execution, the choice of frames, and the reply.
 //!
-//! A refused PUT must not be readable. A new key that does not fit on a replica is [rolled back](super::undo) before
-//! the "out of space" reply, and a larger value is [refused](super::room) before it replaces anything.
+//! A write first waits for whatever it lacks: the [lead](super::leads) of its partition, the other holders' [completion
+//! records](super::completion), and [space](super::room). Once it is stored, it is final.
 //!
 //! Invariant: the frames are chosen after evaluation, by what was stored.
 
 use super::completion::members_to_query;
+use super::leads::Permit;
 use super::plan::Plan;
-use super::write_op::{Ack, Found, Kind, Phase, Route, WriteOp};
+use super::room::Reservation;
+use super::write_op::{Ack, Found, Kind, Route, WriteOp};
 use super::{Admitted, Coordinator, siblings};
 use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{Form, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::metrics::times::Timer;
-use crate::peer::{CompletionRecord, Message, Write};
+use crate::peer::{CompletionRecord, HANDOVERS_SINCE, Message, Write};
 use crate::replica::numbers::token_of;
+use crate::requests::available::admission::Verdict;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::execute::Executed;
 use crate::requests::available::mutation::Mutation;
@@ -38,54 +41,58 @@ pub(super) enum Start {
     Unchecked,
     /// Nor do the other holders.
     Checked,
-    /// Another coordinator began it.
-    Resumed,
 }
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
-        if let Some(reason) = self.overload(turn, arrival, mutation.holders) {
+        let others =
+            mutation.holders.iter().map(|holder| holder.member).filter(|member| *member != turn.view.me());
+        let verdict = self.shared.admission(turn, others);
+        if let Some(reason) = self.overload(turn, arrival, mutation.holders, verdict) {
             return self.shed_write(turn, arrival, reason);
         }
         if let Some(other) = self.holder.take_over(turn, &mutation.key) {
             return self.shared.forward(turn, other, arrival);
         }
-        let token = self.writes.token();
         let cost =
             Cost { has_result: mutation.change.counts(), ..Cost::of_write(turn, mutation.holders.len()) };
-        let resumed = match self.admit(turn, &arrival.op.client, arrival.request, cost) {
-            Admitted::New => false,
-            Admitted::Resumed => true,
+        match self.admit(turn, &arrival.op.client, arrival.request, cost) {
+            Admitted::New => {}
+            Admitted::Resumed => return self.resume_write(turn, arrival, mutation),
             Admitted::Finished(status) => return self.answer_again(turn, arrival, status),
             Admitted::No => return,
-        };
+        }
         let (partition, holders) = (mutation.partition, mutation.holders);
-        let room = if resumed { None } else { self.room_for(turn, mutation) };
-        let may_be_known = !resumed
-            && (self.has_waited_long(arrival.waited, arrival.hops)
-                || self.took_over_recently(turn, partition)
-                || self.holder.may_have_missed_requests(turn, partition, holders));
-        let has_room = room.is_none_or(|room| self.holder.reserve_memory(turn, &room));
-        if !has_room && !may_be_known {
-            return self.refuse_space(turn, partition, &arrival.op.client, arrival.request);
-        }
-        if may_be_known || room.is_some() {
-            let others = members_to_query(turn, mutation);
-            if !others.is_empty() {
-                return self.check_completion(turn, arrival, &others, room.filter(|_| has_room));
+        let reservation = match verdict {
+            Verdict::Reserve | Verdict::RefuseNewKeys => {
+                self.reserve(turn, &self.update_of(arrival.op, &mutation.change, arrival.request), verdict)
             }
+            Verdict::Store | Verdict::Shed | Verdict::RefuseAll => Reservation::NotNeeded,
+        };
+        let may_be_known = self.has_waited_long(arrival.waited, arrival.hops)
+            || self.took_over_recently(turn, partition)
+            || self.holder.may_have_missed_requests(turn, partition, holders);
+        let needs_check =
+            (may_be_known || reservation.room().is_some()) && !members_to_query(turn, mutation).is_empty();
+        match (self.leads.permit(partition), reservation) {
+            (Some(_), Reservation::Refused) if !needs_check => {
+                self.refuse_space(turn, partition, &arrival.op.client, arrival.request)
+            }
+            (Some(permit), _) if !needs_check => {
+                self.run_write(turn, arrival, mutation, permit, Start::Unchecked)
+            }
+            (permit, _) => self.check_completion(turn, arrival, mutation, permit, reservation),
         }
-        self.run_write(
-            turn,
-            token,
-            arrival,
-            mutation,
-            if resumed { Start::Resumed } else { Start::Unchecked },
-        );
     }
 
     /// The reason to shed a write, if there is one.
-    fn overload(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, holders: &[HolderInfo]) -> Option<Metric> {
+    fn overload(
+        &self,
+        turn: &Turn<'_>,
+        arrival: &Arrival<'_>,
+        holders: &[HolderInfo],
+        verdict: Verdict,
+    ) -> Option<Metric> {
         let is_congested = |holder: &HolderInfo| {
             holder.member != turn.view.me()
                 && (self.shared.is_full(turn, holder.member)
@@ -94,8 +101,7 @@ impl Coordinator {
         // Each completion check becomes a pending write without another admission.
         if self.room_for_writes() <= self.completion_checks.len() {
             Some(Metric::ShedPending)
-        } else if self.shared.replica.is_behind() && !self.shared.replica.is_read_only() {
-            // A read-only node answers "out of space" instead.
+        } else if verdict == Verdict::Shed {
             Some(Metric::ShedDisk)
         } else {
             // A congested replica still serves reads, so no fallback can take its place.
@@ -149,20 +155,16 @@ impl Coordinator {
         }
     }
 
-    /// Executes an admitted mutation, or finishes one that another coordinator began.
+    /// Executes an admitted mutation.
     pub(super) fn run_write(
         &self,
         turn: &mut Turn<'_>,
-        token: Token,
         arrival: &Arrival<'_>,
         mutation: &Mutation<'_>,
+        permit: Permit,
         start: Start,
     ) {
-        let mut op = self.new_op(turn, arrival, mutation);
-        if start == Start::Resumed {
-            turn.outbox.count(Metric::WritesCoordinated);
-            return self.resume_write(turn, token, op, arrival, mutation.holders);
-        }
+        let (token, mut op) = (self.writes.token(), self.new_op(turn, arrival, mutation, Some(permit)));
         if self.cannot_evaluate(turn, mutation) {
             turn.outbox.count(Metric::WritesCoordinated);
             return self.drop_unexecuted(turn, op.request);
@@ -181,7 +183,7 @@ impl Coordinator {
                 }
                 if let Some(tombstone) = held.take_if(|meta| may_be_stale && meta.removed) {
                     self.shared.clock.observe(tombstone.version.time);
-                    op.replaced_tombstone = Some(tombstone.version);
+                    op.had_tombstone = true;
                 }
                 plan = self.plan(turn, holders, arrival.fast_path.as_ref(), decision, held, &mut op);
                 if let Plan::Store(versioning) = plan { Some(versioning) } else { None }
@@ -205,9 +207,8 @@ impl Coordinator {
         match plan {
             Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
             Plan::CheckFirst => {
-                return self.check_completion(turn, arrival, &members_to_query(turn, mutation), None);
+                return self.check_completion(turn, arrival, mutation, op.permit, Reservation::NotNeeded);
             }
-            Plan::Drop => return self.drop_unexecuted(turn, op.request),
             Plan::RepeatRecord => {
                 return self
                     .replicate(turn, token, op, holders)
@@ -271,19 +272,14 @@ impl Coordinator {
 
     /// Replicates the record that another coordinator has left here.
     #[cold]
-    fn resume_write(
-        &self,
-        turn: &mut Turn<'_>,
-        token: Token,
-        mut op: WriteOp,
-        arrival: &Arrival<'_>,
-        holders: &[HolderInfo],
-    ) {
+    pub(super) fn resume_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
+        turn.outbox.count(Metric::WritesCoordinated);
+        let mut op = self.new_op(turn, arrival, mutation, None);
         // If no record is left, a wipeout has erased the write and all earlier ones.
         let wiped = Version { time: self.shared.replica.wiped_at(), writer: 0 };
         op.version = self.shared.replica.meta(op.partition, &op.key).map_or(wiped, |meta| meta.version);
         (op.found, op.payload) = (Found::Everywhere, self.retry_payload(turn.now, arrival));
-        if let Err(cold) = self.replicate(turn, token, op, holders) {
+        if let Err(cold) = self.replicate(turn, self.writes.token(), op, mutation.holders) {
             self.reply_cache.record_or_count(turn, arrival.request, Progress::Replicated);
             self.park_write(turn, arrival, cold);
         }
@@ -302,7 +298,13 @@ impl Coordinator {
         }
     }
 
-    fn new_op(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) -> WriteOp {
+    fn new_op(
+        &self,
+        turn: &Turn<'_>,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+        permit: Option<Permit>,
+    ) -> WriteOp {
         WriteOp {
             began: turn.now - arrival.waited,
             request: arrival.request,
@@ -318,13 +320,13 @@ impl Coordinator {
                 }
                 rule => rule,
             },
-            phase: Phase::Writing,
             found: Found::Unknown,
             ack: Ack::Pending,
             route: Route::FanOut,
             restarts: 0,
             waits_for: None,
-            replaced_tombstone: None,
+            had_tombstone: false,
+            permit,
             payload: None,
             counted: None,
             targets: InlineVec::new(),
@@ -347,7 +349,7 @@ impl Coordinator {
         self.reply_out_of_space(turn, partition, client, request);
     }
 
-    /// Replies "out of space" to a write that is stored nowhere. The refusal is cached: a delayed retry could otherwise
+    /// Replies "out of space" to a write that is stored nowhere. All replicas cache the refusal: a delayed retry could otherwise
     /// overwrite what the client writes next.
     pub(super) fn reply_out_of_space(
         &self,
@@ -356,21 +358,29 @@ impl Coordinator {
         client: &Client,
         request: RequestKey,
     ) {
-        if client.fast_path != 0 {
-            // Release the witnesses. They would block reads of the key until their timeout, and replay the write if
-            // this node failed first.
-            let message = Message::Completion {
-                token: request.short(),
-                known: CompletionRecord::Nothing,
-                number: None,
-            };
-            for &owner in turn.view.replicas_of(partition) {
-                if owner != turn.view.me() {
-                    self.shared.send(turn, owner, &message);
-                }
+        for &to in turn.view.replicas_of(partition) {
+            if to == turn.view.me() || !turn.view.is_up(to) {
+                continue;
+            }
+            if client.fast_path != 0 {
+                // Release the witness. It would block reads of the key until its timeout, and replay the write if
+                // this node failed first.
+                let known = CompletionRecord::Nothing;
+                self.shared.send(
+                    turn,
+                    to,
+                    &Message::Completion { token: request.short(), known, number: None },
+                );
+            }
+            if self.shared.link.speaks(&turn.view.member(to).peer, HANDOVERS_SINCE) {
+                let session = self.shared.session_for(turn, to, client);
+                self.shared.send(
+                    turn,
+                    to,
+                    &Message::Finished { request, session, status: Status::OutOfSpace },
+                );
             }
         }
-
         turn.outbox.count(Metric::RefusedSpace);
         self.reply_cache.record_or_count(turn, request, Progress::Done(Status::OutOfSpace));
         self.shared.answer(turn, client, &Response::of_status(client.id, Status::OutOfSpace));

@@ -1,8 +1,8 @@
 //! Fan-out replication with hinted handoff (Dynamo, 4.6).
 //!
 //! A write goes to all holders. The hint for an unavailable replica is stored by its fallback replica, or else by the
-//! coordinator. For late holders see [`super::write_timeout`]. A new key that does not fit on a replica is rolled back;
-//! an overwrite is not, because the old value is already gone.
+//! coordinator. For late holders see [`super::write_timeout`]. A stored write is final: a replica that has no memory for it
+//! drops the key and becomes incomplete.
 //!
 //! Operations keep no copy of the value. A retransmission sends the engine's current record, which may be newer (see
 //! `is_overtaken`).
@@ -10,7 +10,7 @@
 //! Invariant: a target is settled only by its acknowledgement or for a [`Skip`] reason.
 
 use super::Coordinator;
-use super::write_op::{Ack, Counted, Found, Kind, Phase, Route, WriteOp};
+use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
 use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
@@ -205,7 +205,7 @@ impl Coordinator {
 
     /// Commits an operation at most once.
     fn try_commit(&self, turn: &Turn<'_>, op: &mut WriteOp) -> Option<Committed> {
-        let committed = self.shared.commit(turn, Evidence::Replicated(&op.copies()?))?;
+        let committed = self.shared.commit(turn, Evidence::Replicated(&op.copies()))?;
         (std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent).then_some(committed)
     }
 
@@ -297,7 +297,7 @@ impl Coordinator {
             }
             let place =
                 op.targets.iter().position(|target| target.member == member && target.state.is_open());
-            let Some(place) = place.filter(|_| op.phase == Phase::Writing) else {
+            let Some(place) = place else {
                 return (Next::Keep, After::Nothing);
             };
             let target = op.targets[place];
@@ -306,9 +306,8 @@ impl Coordinator {
                     // An overdue target has been counted as late.
                     waited = (target.state == TargetState::Waiting).then(|| turn.now.since(target.sent_at));
                     // A fallback replica's value may be left from an earlier outage, so it does not outweigh a tombstone.
-                    let may_be_stale = target.hint_for.is_some()
-                        && op.kind.polls_holders()
-                        && op.replaced_tombstone.is_some();
+                    let may_be_stale =
+                        target.hint_for.is_some() && op.kind.polls_holders() && op.had_tombstone;
                     op.found = op.found.with(existed && !may_be_stale);
                     TargetState::Acknowledged
                 }
@@ -318,8 +317,6 @@ impl Coordinator {
                 {
                     TargetState::Skipped(Skip::HoldsNothing)
                 }
-                // The other links of a chain do not report whether they had the key.
-                WriteOutcome::NoSpace if left_chain => return self.roll_back(turn, op),
                 WriteOutcome::NoSpace => TargetState::Refused,
                 WriteOutcome::BelowWipe(_) if op.restarts == RESTARTS_MAX => {
                     TargetState::Skipped(Skip::HoldsNothing)
@@ -365,15 +362,14 @@ impl Coordinator {
 
     pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {
         if op.targets.iter().any(|target| target.state == TargetState::Refused) {
-            // Wait for all responses. This node may have dropped the key for lack of memory, and a rollback would erase
-            // it at a holder that has overwritten its value.
+            // A later refusal could not be told from that of the overwrite.
             if !op.is_complete() {
                 return (Next::Keep, After::Nothing);
             }
-            if !op.existed() && !self.may_be_skipped(op) {
-                return self.roll_back(turn, op);
+            if !op.existed() && inject!(self.shared.replica, writes_precede_admission) {
+                return (Next::Remove, After::Undo);
             }
-            // Resend it as an overwrite, so that full holders drop their old value.
+            // Resend it as an overwrite, so that full holders use their reserve, or drop any old value.
             op.found = op.found.with(true);
             for target in op.targets.iter_mut().filter(|target| target.state == TargetState::Refused) {
                 target.state = TargetState::Waiting;
@@ -413,7 +409,7 @@ impl Coordinator {
                 self.store_tombstone_if_found(turn, &op);
                 self.finish(turn, &op, committed);
             }
-            After::Undo => self.send_undos(turn, token, &op),
+            After::Undo => self.roll_back(turn, &op),
             After::StartOver(floor) => self.start_over(turn, token, op, floor),
             After::RemoveFromAll => self.remove_from_all(turn, token, op),
         }

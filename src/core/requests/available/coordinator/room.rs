@@ -1,47 +1,76 @@
-//! Memory reservation before an overwrite with a larger value.
+//! Memory reservation before a write that needs space: a new key, or a larger value.
 //!
-//! While any holder is low on memory, the coordinator reserves space on all replicas with a [completion
-//! check](super::completion), and refuses the PUT if one has none. A value that is no larger always fits. If memory
+//! While any holder may be nearly full, the coordinator reserves space on all replicas with a [completion
+//! check](super::completion), and refuses the write if one has none. A value that is no larger always fits. If memory
 //! runs out too suddenly for this, the full holder drops its old value and the others keep the new one.
 //!
-//! Invariant: a refused PUT leaves the old value in place.
+//! Invariant: a refused write was never stored.
 
 use super::Coordinator;
 use crate::cluster::Turn;
 use crate::peer::Room;
-use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{Change, Extension};
-use violet_client::members::item;
-use violet_client::wire::item::Verb;
+use crate::requests::available::admission::Verdict;
+use crate::requests::shared::evaluate::Decision;
+use crate::requests::shared::store::{Decided, Update};
 
 /// The maximum overhead of one value in a sibling set.
 const SIBLING_OVERHEAD_BYTES: usize = 128;
 
+/// The state of a write's reservation.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reservation {
+    NotNeeded,
+    /// This node has made it, and no other replica has refused it so far.
+    Made {
+        room: Room,
+        is_new_key: bool,
+    },
+    Refused,
+}
+
+impl Reservation {
+    /// What the other replicas must reserve.
+    pub(super) fn room(self) -> Option<Room> {
+        if let Self::Made { room, .. } = self { Some(room) } else { None }
+    }
+}
+
 impl Coordinator {
-    /// The reservation that a mutation needs, if any.
-    pub(super) fn room_for(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> Option<Room> {
-        if !self.shared.is_short(turn, mutation.holders) {
-            return None;
-        }
-        let mut bytes = Vec::new();
-        let (held_bytes, is_set) =
-            match self.shared.replica.read_record(mutation.partition, &mutation.key, &mut bytes) {
-                Ok(held) => (held?.value?.bytes.len(), held?.form.is_set()),
-                Err(cold) => (cold.bytes(), false),
-            };
-        let value_bytes = match mutation.change {
-            Change::Remove => return None,
-            Change::Item(command) => {
-                let verb = Extension::split(command).map_or(command.verb, |(inner, _)| inner.verb);
-                let kept = if matches!(verb, Verb::Append | Verb::Prepend) { held_bytes } else { 0 };
-                kept + item::HEAD_BYTES + command.name.len() + command.value.bytes.len()
-            }
-            Change::Put(value) if !is_set => value.bytes.len(),
-            Change::Put(value) | Change::PutWithContext { value, .. } => {
-                held_bytes + value.bytes.len() + SIBLING_OVERHEAD_BYTES
-            }
+    /// Reserves the space for a change on this node.
+    #[cold]
+    pub(super) fn reserve(&self, turn: &Turn<'_>, update: &Update<'_>, verdict: Verdict) -> Reservation {
+        let held_bytes = match self.shared.replica.read_record(update.partition, update.key, &mut Vec::new())
+        {
+            Ok(held) => held.and_then(|held| held.value).map(|value| value.bytes.len()),
+            Err(cold) => Some(cold.bytes()),
         };
-        let value_bytes = u32::try_from(value_bytes).expect("two values are no 4 GiB");
-        (held_bytes < value_bytes as usize).then_some(Room { key: mutation.key, value_bytes })
+        let grown = self
+            .stored_bytes(turn, update, held_bytes.unwrap_or(0))
+            .filter(|bytes| held_bytes < Some(*bytes));
+        let Some(value_bytes) = grown else { return Reservation::NotNeeded };
+        let room = Room {
+            key: *update.key,
+            value_bytes: u32::try_from(value_bytes).expect("two values are less than 4 GiB"),
+        };
+        match held_bytes.is_none() {
+            true if verdict == Verdict::RefuseNewKeys => Reservation::Refused,
+            true if inject!(self.shared.replica, writes_precede_admission) => Reservation::NotNeeded,
+            is_new_key if self.holder.reserve_memory(turn, &room) => Reservation::Made { room, is_new_key },
+            _ => Reservation::Refused,
+        }
+    }
+
+    /// A bound on the length of the value that a change would store now, if it would store one.
+    fn stored_bytes(&self, turn: &Turn<'_>, update: &Update<'_>, held_bytes: usize) -> Option<usize> {
+        let (mut encoded, given_bytes) =
+            (Vec::new(), update.change.value().map_or(0, |value| value.bytes.len()));
+        let decision =
+            self.shared.decide(turn.now, update, &mut encoded).map(|Decided { decision, .. }| decision);
+        match decision {
+            Ok(Decision::Store { .. }) => Some(encoded.len().max(given_bytes)),
+            Ok(Decision::UpdateSiblings) => Some(held_bytes + given_bytes + SIBLING_OVERHEAD_BYTES),
+            // A command on a cold value starts again when that is in memory.
+            Ok(Decision::Remove | Decision::Unchanged(_)) | Err(_) => None,
+        }
     }
 }

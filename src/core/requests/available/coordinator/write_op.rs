@@ -2,6 +2,7 @@
 //!
 //! Invariant: `Ack` only advances, so the coordinator commits a write at most once.
 
+use super::leads::Permit;
 use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;
 use crate::ids::{Form, RequestKey, Version};
@@ -28,7 +29,6 @@ pub(crate) struct WriteOp {
     pub(super) version: Version,
     pub(crate) kind: Kind,
     pub(crate) rule: WriteRule,
-    pub(crate) phase: Phase,
     pub(super) found: Found,
     pub(super) ack: Ack,
     pub(super) route: Route,
@@ -36,8 +36,10 @@ pub(crate) struct WriteOp {
     pub(super) restarts: u8,
     /// The newer write of the key that delays retransmissions of this one.
     pub(super) waits_for: Option<Version>,
-    /// The coordinator's previous record, if that was a tombstone. A rollback restores it.
-    pub(super) replaced_tombstone: Option<Version>,
+    /// The coordinator's previous record was a tombstone.
+    pub(super) had_tombstone: bool,
+    /// Delays a handover of the partition. A resumed write has none, because it is ordered already.
+    pub(super) permit: Option<Permit>,
     /// The value of a success reply.
     pub(super) payload: Option<Box<[u8]>>,
     /// What a counter command has stored. Its replicas need the result even if it is overwritten.
@@ -82,7 +84,6 @@ pub(super) enum Found {
 /// What the client may know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ack {
-    /// Nothing, so the write can still be rolled back.
     Pending,
     /// The front end or the tail of the chain may have acknowledged it.
     Delegated,
@@ -96,13 +97,6 @@ pub(super) enum Route {
     Chain,
     /// The client retried a chained write, so it may be unable to receive the tail's reply.
     FanOutAfterRetry,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Writing,
-    /// Rolling back, with the retries so far.
-    Undoing(u8),
 }
 
 impl Kind {
@@ -163,23 +157,23 @@ impl WriteOp {
         self.kind.status(self.existed())
     }
 
-    /// The evidence for the commit point, unless the write is being rolled back.
+    /// The evidence for the commit point.
     #[inline]
-    pub(super) fn copies(&self) -> Option<Copies<'_>> {
-        (self.phase == Phase::Writing).then(|| Copies {
+    pub(super) fn copies(&self) -> Copies<'_> {
+        Copies {
             key: &self.key,
             targets: &self.targets,
             rule: self.rule,
             status: self.status(),
             polls_holders: self.kind.polls_holders(),
-        })
+        }
     }
 
     pub(super) fn existed(&self) -> bool {
         matches!(self.found, Found::Somewhere | Found::Everywhere)
     }
 
-    /// Whether it replaces or removes a value, and so may use reserved memory and cannot be rolled back.
+    /// Whether it replaces or removes a value, and so may use reserved memory.
     pub(super) fn replaces(&self) -> bool {
         self.existed() || self.kind != Kind::Put
     }

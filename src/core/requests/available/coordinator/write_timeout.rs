@@ -15,12 +15,10 @@
 
 use super::Coordinator;
 use super::replicate::After;
-use super::undo::UNDO_TRIES_MAX;
-use super::write_op::{Kind, Phase, TARGETS_MAX, WriteOp};
+use super::write_op::{Kind, TARGETS_MAX, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::PayloadId;
 use crate::ids::{MemberId, Token};
-use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
@@ -30,33 +28,16 @@ use crate::requests::shared::targets::{Target, TargetState};
 use crate::time::Duration;
 
 impl Coordinator {
-    /// Advances a write or rollback whose targets are late.
+    /// Advances a write whose targets are late.
     pub(crate) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         if self.leave_chain(turn, token, None) {
             return;
         }
-        let changed = self.update_write(turn, token, |op| {
-            let again = self.retry_at(turn, op);
-            match &mut op.phase {
-                Phase::Writing => (Next::WakeAt(again), false),
-                Phase::Undoing(UNDO_TRIES_MAX) => (Next::Remove, true),
-                Phase::Undoing(tries) => {
-                    *tries += 1;
-                    (Next::WakeAt(again), true)
-                }
-            }
-        });
-        let Some((undoing, removed)) = changed else { return };
-        if let Some(op) = removed {
-            self.supersede_refused(turn, &op);
-            return self.end_rollback(turn, &op);
-        }
-        let Some((mut op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
-        if undoing {
-            let asked = op.targets.iter().filter(|target| target.state == TargetState::Waiting).count();
-            turn.outbox.count_many(Metric::Retransmissions, asked as u64);
-            return self.send_undos(turn, token, &op);
-        }
+        let Some((mut op, _)) =
+            self.writes.update(token, |op| (Next::WakeAt(self.retry_at(turn, op)), op.clone()))
+        else {
+            return;
+        };
         let late = self.late_targets(turn, token, &op);
         if late.is_empty() || self.is_overtaken(turn, token, &op) {
             return;
@@ -199,6 +180,10 @@ impl Coordinator {
         if successor.is_none() && op.kind != Kind::RemoveIfPresent {
             self.holder.keep_hint(turn, owner, write);
         }
+        if write.value.is_none() && late.hint_for.is_some() {
+            // The late fallback replica may have the value, and the tombstone must not be collected while it does.
+            self.holder.keep_hint(turn, late.member, write);
+        }
         let target = successor.map(|member| Target {
             member: turn.view.member(member).id,
             hint_for: Some(owner),
@@ -211,7 +196,7 @@ impl Coordinator {
                 .targets
                 .iter_mut()
                 .find(|target| target.member == late.member && target.state == TargetState::Waiting);
-            let Some(still_late) = still_late.filter(|_| op.phase == Phase::Writing) else {
+            let Some(still_late) = still_late else {
                 return (Next::Keep, After::Nothing);
             };
             still_late.state = state;

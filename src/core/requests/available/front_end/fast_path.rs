@@ -57,6 +57,7 @@ impl FrontEnd {
         if !is_worth_it
             || self.shared.is_sync()
             || !is_calm()
+            || self.shared.is_short(turn, holders)
             || self.shared.settings.write_rule != WriteRule::AllLive
             || self.fast_path.is_full()
             || !holders

@@ -34,6 +34,7 @@ impl Holder {
             Some(Progress::Replicated) => CompletionRecord::Replicated,
             Some(Progress::Done(status)) => CompletionRecord::Done(status.code(Format::Protobuf)),
         };
+        self.shared.link.advertise_low_memory(self.shared.replica.is_short());
         let has_succeeded = matches!(known, CompletionRecord::Replicated | CompletionRecord::Done(0));
         let number = has_succeeded.then(|| self.shared.replica.numbers.get(request.key.short())).flatten();
         self.shared.send(turn, from, &Message::Completion { token, known, number });
@@ -82,11 +83,12 @@ impl Holder {
             && holders.iter().any(was_unreachable)
     }
 
-    /// Reserves memory if this node is a replica of the key in service. Returns false if that fails.
+    /// Reserves memory if this node is a replica of the key in service, and nearly full. Returns false if that fails.
     pub(crate) fn reserve_memory(&self, turn: &Turn<'_>, room: &Room) -> bool {
         let partition = Shared::partition_of(turn, &room.key);
         !turn.view.is_replica_of(partition, turn.view.me())
             || self.shared.states.condition().is_ejected()
+            || !self.shared.replica.is_short()
             || self.shared.replica.reserve_memory(
                 partition,
                 &room.key,

@@ -136,7 +136,7 @@ impl Holder {
             || self.shared.replica.witnesses.of_request(|known| known == request.key).is_some()
     }
 
-    /// Rolls back a write for its coordinator.
+    /// Rolls back a write for a coordinator of an earlier release.
     pub fn on_undo(
         &self,
         turn: &mut Turn<'_>,
@@ -147,6 +147,7 @@ impl Holder {
     ) {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.replica.undo(partition, &write.key, write.version, write.request, tombstone);
+        turn.outbox.count(Metric::WritesUndone);
         self.reply_cache.forget(write.request);
         self.shared.replica.witnesses.release(&write.key, write.request);
         self.shared.send(turn, from, &Message::Undone { token });

@@ -1,11 +1,15 @@
 //! Tombstone garbage collection.
 //!
 //! The periodic sweep does a bounded amount of work. While it has a backlog, each delete also collects more tombstones
-//! than it creates, so collection keeps up with any delete rate. A write that finds no memory collects early.
+//! than it creates, so collection keeps up with any delete rate.
 
-use super::{SWEEP_MAX, Shard, TOMBSTONE_NANOS_MIN};
-use crate::storage::Tombstone::{self, Delete};
+use super::{Found, SWEEP_MAX, Shard};
+use crate::storage::Tombstone::{self, Acknowledged, Delete, Transient};
+use crate::storage::ram::layout::Header;
+use crate::storage::ram::partition::Partition;
+use crate::storage::ram::pool::Limit;
 use crate::storage::ram::{LockedShard, Place};
+use std::ops::Range;
 
 /// Tombstones that a delete collects while there is a backlog.
 const SWEPT_PER_DELETE: usize = 2;
@@ -15,20 +19,28 @@ const RECLAIM_SHARDS_MAX: usize = 8;
 impl Shard {
     /// One step of the periodic sweep; returns [`SWEEP_MAX`] if another step may find more.
     pub(in super::super) fn sweep_in_background(&mut self, older_than: u64) -> usize {
-        let swept = if self.log_admits_gc() { self.sweep(Delete, older_than) } else { 0 };
-        self.backlog_before = if self.due_from[Delete as usize] < older_than { older_than } else { 0 };
-        swept
+        let mut swept = 0;
+        for kind in Tombstone::OF_DELETES {
+            if swept < SWEEP_MAX && self.log_admits_gc() {
+                swept += self.sweep(kind, older_than);
+            }
+        }
+        let has_backlog = Tombstone::OF_DELETES.iter().any(|kind| self.due_from(*kind) < older_than);
+        self.backlog_before = if has_backlog { older_than } else { 0 };
+        swept.min(SWEEP_MAX)
     }
 
     /// A delete's share of the backlog.
     #[cold]
     pub(super) fn assist_sweep(&mut self, slot: usize) {
         if self.log_admits_gc() {
-            self.sweep_partition(slot, Delete, self.backlog_before, SWEPT_PER_DELETE);
+            for kind in Tombstone::OF_DELETES {
+                self.sweep_partition(slot, kind, self.backlog_before, SWEPT_PER_DELETE);
+            }
         }
     }
 
-    /// Frees memory for a write at this time, here or in another shard that is not locked. Records may move.
+    /// Ends the reservations that have expired by this time, here or in another shard that is not locked.
     #[cold]
     pub(super) fn reclaim(&mut self, now: u64, shards: &[LockedShard]) -> bool {
         self.reclaim_locally(now)
@@ -43,13 +55,59 @@ impl Shard {
     fn reclaim_locally(&mut self, now: u64) -> bool {
         let expired = self.promises.end(None, now);
         self.pool.give(expired);
-        let may_log = self.log.as_ref().is_none_or(|log| !log.is_saturated());
-        let older_than = now.saturating_sub(TOMBSTONE_NANOS_MIN).min(self.early_gc_before);
-        0 < expired || (may_log && 0 < self.sweep(Delete, older_than))
+        0 < expired
     }
 
-    pub(in super::super) fn limit_early_gc(&mut self, older_than: u64) {
-        self.early_gc_before = older_than;
+    pub(in super::super) fn set_departures(&mut self, departures: &[Range<u64>]) {
+        self.departures = departures.to_vec();
+    }
+
+    /// Flags a record if its key was created after all departures. Repair, replay and overwrites have a higher limit, so a
+    /// key that is merely new to this copy gets no flag.
+    #[inline(always)]
+    pub(super) fn with_history(&self, new: Header, old: Option<Found>, limit: Limit) -> Header {
+        if self.departures.is_empty() {
+            return new;
+        }
+        let (is_new_key, time) = match old {
+            Some(Found { header, .. }) => (header.is_transient(), header.version.time),
+            None => (limit == Limit::Normal, new.version.time),
+        };
+        if is_new_key && self.departures.iter().all(|it| it.end <= time) {
+            new.marked_as(Transient)
+        } else {
+            new
+        }
+    }
+
+    /// No collectable tombstone of this kind is older.
+    pub(in super::super) fn due_from(&self, kind: Tombstone) -> u64 {
+        self.due_from[kind as usize]
+    }
+
+    pub(in super::super) fn agreed(&self, slot: usize) -> u64 {
+        self.partitions.get(slot).map_or(0, Partition::agreed)
+    }
+
+    /// See [`Engine::acknowledge`](crate::storage::Engine::acknowledge).
+    pub(in super::super) fn acknowledge(&mut self, slot: usize, older_than: u64) -> usize {
+        let mut mark = |kind| {
+            self.take_due(slot, kind, older_than, SWEEP_MAX, |shard, place, found| {
+                shard.mark(place, found, Acknowledged)
+            })
+        };
+        mark(Delete) + mark(Transient)
+    }
+
+    fn mark(&mut self, place: Place, Found { head, header: old, .. }: Found, kind: Tombstone) {
+        let new = old.marked_as(kind);
+        self.slabs.set_header(head, &new);
+        self.count_out(&old);
+        self.count_in(&new);
+        self.change(place.slot, |partition, _, _| {
+            partition.untrack_tombstone(&old);
+            partition.track_tombstone(place.hash, &new);
+        });
     }
 
     fn log_admits_gc(&self) -> bool {
@@ -83,13 +141,33 @@ impl Shard {
         older_than: u64,
         entries_max: usize,
     ) -> usize {
+        self.take_due(slot, kind, older_than, entries_max, |shard, place, found| {
+            let time = found.header.version.time;
+            // A further member has left, perhaps with the value.
+            if kind == Transient && shard.departures.iter().any(|it| it.contains(&time)) {
+                return shard.mark(place, found, Delete);
+            }
+            shard.purged_until = shard.purged_until.max(time);
+            shard.remove(place, found.position, found.head);
+        })
+    }
+
+    /// Dequeues due tombstones, and returns how many index entries that took.
+    fn take_due(
+        &mut self,
+        slot: usize,
+        kind: Tombstone,
+        older_than: u64,
+        entries_max: usize,
+        handle: impl Fn(&mut Self, Place, Found),
+    ) -> usize {
         for closed in 0..entries_max {
-            let partition = &mut self.partitions[slot];
+            let Some(partition) = self.partitions.get_mut(slot) else { return closed };
             let Some(entry) = partition.pop_tombstone(kind, older_than) else { return closed };
             let matches = |head| entry.matches(kind, head, &self.slabs, &self.hasher);
             if let Some((position, head)) = partition.index.find(entry.hash, matches) {
-                self.purged_until = self.purged_until.max(entry.time);
-                self.remove(Place { slot, hash: entry.hash }, position, head);
+                let found = Found { position, head, header: self.slabs.header(head) };
+                handle(self, Place { slot, hash: entry.hash }, found);
             }
         }
         entries_max

@@ -62,7 +62,8 @@ impl Shard {
         record: &Record<'_>,
         limit: Limit,
     ) -> Written {
-        let (plain, limit) = (Header::of(place.slot, key, record), limit_for(old, record, limit));
+        let limit = limit_for(old, record, limit);
+        let plain = self.with_history(Header::of(place.slot, key, record), old, limit);
         if !self.admits(old, &plain, limit, false) {
             return Written::NoSpace;
         }

@@ -94,6 +94,9 @@ impl Shard {
         let old = self.find(place, key).filter(|old| old.is_value());
         let limit = if old.is_some() { Limit::Reserve } else { Limit::Normal };
         let bytes = cost_max(key, value_bytes).saturating_sub(old.map_or(0, |old| old.header.cost()));
+        if self.lacks_disk(limit) || (0 < bytes && self.refuses_growth(old)) {
+            return false;
+        }
         let held = self.promises.end(Some(place), now);
         while held < bytes && !self.take_quota(bytes - held, limit) {
             if !self.reclaim(now, shards) {
@@ -166,8 +169,8 @@ impl Shard {
         record: &Record<'_>,
         limit: Limit,
     ) -> Written {
-        let mut new = Header::of(place.slot, key, record);
         let limit = limit_for(old, record, limit);
+        let mut new = self.with_history(Header::of(place.slot, key, record), old, limit);
         let promised = self.promises.end(Some(place), record.version.time);
         let (held, cost) = (promised + old.map_or(0, |old| old.header.cost()), new.cost());
         if self.lacks_disk(limit)

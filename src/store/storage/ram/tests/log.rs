@@ -115,7 +115,7 @@ fn on_a_full_disk_gc_yields_only_to_compaction() {
     agree_on_all(&engine, 1);
     remove(&engine, 0, 1);
     write_all(&log, &mut writer, &mut disk, now);
-    assert_eq!(put(&engine, 1, 2 * TOMBSTONE_NANOS_MIN, b"new"), Written::NoSpace);
+    assert_eq!(put(&engine, 1, 2, b"new"), Written::NoSpace);
     for (is_compacting, tombstones) in [(true, 1), (false, 0)] {
         log.note_compacting(is_compacting);
         engine.sweep(2);

@@ -74,19 +74,51 @@ fn tombstones_that_must_stay_do_not_hold_up_others_and_a_sweep_ends() {
 }
 
 #[test]
-fn a_full_engine_drops_only_what_is_agreed_and_not_young() {
+fn acknowledged_tombstones_count_as_reclaimable_until_they_go() {
     let (engine, _) = engine(16 << 20);
-    let stored = (0..).take_while(|number| put(&engine, *number, 1, b"x") != Written::NoSpace).count() as u32;
-    (0..stored).for_each(|number| assert_eq!(remove(&engine, number, 10), Written::Stored { existed: true }));
-    let late = 11 + TOMBSTONE_NANOS_MIN;
-    assert_eq!(put(&engine, stored, late, b"x"), Written::NoSpace, "nothing is agreed");
-    agree_on_all(&engine, 9);
-    assert_eq!(put(&engine, stored, late, b"x"), Written::NoSpace, "all is agreed but the tombstones");
-    engine.agree(7, 10);
-    assert_eq!(put(&engine, stored, late - 1, b"x"), Written::NoSpace, "too young");
-    assert_eq!(engine.usage().tombstones, stored as usize);
-    assert_eq!(put(&engine, stored, late, b"x"), Written::Stored { existed: false });
-    assert!(scanned(&engine, 7, ALL_LEAVES).len() < numbers_of(7, stored / 64).count(), "of partition 7");
+    numbers_of(0, 1_000).for_each(|number| _ = remove(&engine, number, 10));
+    assert_eq!(engine.acknowledge(0, 11), 0, "nothing is agreed");
+    engine.agree(0, 10);
+    let digest = engine.digest(0);
+    while 0 < engine.acknowledge(0, 11) {}
+    let usage = engine.usage();
+    assert_eq!((usage.by_kind, engine.digest(0), engine.size(0).live_bytes), ([0, 0, 1_000, 0], digest, 0));
+    assert!(usage.live_bytes - usage.reclaimable_bytes < 1_000, "{usage:?}");
+    remove(&engine, 0, 20);
+    while 0 < engine.collect(Tombstone::Acknowledged, 30) {}
+    assert_eq!((engine.usage().by_kind, engine.usage().reclaimable_bytes), ([1, 0, 0, 0], 0));
+}
+
+#[test]
+fn only_keys_that_no_absent_member_can_have_are_transient() {
+    let (engine, _) = engine(16 << 20);
+    agree_on_all(&engine, u64::MAX);
+    let [old, absent, new, deleted_at_second_departure, overwritten_after_it] = [0, 1, 2, 3, 4];
+    put(&engine, old, 1, b"x");
+    engine.set_departures(std::slice::from_ref(&(5..10)));
+    for number in [old, new, deleted_at_second_departure, overwritten_after_it] {
+        put(&engine, number, 11, b"x");
+        put(&engine, number, 12, b"y");
+    }
+    [old, absent, new].into_iter().for_each(|number| _ = remove(&engine, number, 13));
+    remove(&engine, deleted_at_second_departure, 22);
+    engine.set_departures(&[5..10, 20..25]);
+    put(&engine, overwritten_after_it, 26, b"z");
+    remove(&engine, overwritten_after_it, 27);
+    while 0 < engine.collect(Tombstone::Transient, u64::MAX) {}
+    assert_eq!((engine.usage().by_kind, engine.purged_until()), ([4, 0, 0, 0], 13));
+}
+
+#[test]
+fn unacknowledged_deletes_go_in_the_order_of_their_age() {
+    let (engine, _) = engine(16 << 20);
+    agree_on_all(&engine, u64::MAX);
+    (1..10).for_each(|number| _ = remove(&engine, number, u64::from(10 - number) * AGE_STEP_NANOS));
+    put(&engine, 9, u64::MAX, b"x");
+    while engine.purged_until() == 0 {
+        engine.collect(Tombstone::Delete, u64::MAX);
+    }
+    assert_eq!(engine.purged_until(), 2 * AGE_STEP_NANOS);
 }
 
 #[test]

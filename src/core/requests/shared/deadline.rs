@@ -5,24 +5,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The earliest requested time. It starts as due.
 #[derive(Debug, Default)]
-pub(super) struct Deadline(AtomicU64);
+pub(crate) struct Deadline(AtomicU64);
 
 impl Deadline {
     #[inline]
-    pub(super) fn get(&self) -> Instant {
+    pub(crate) fn get(&self) -> Instant {
         Instant::from_nanos(self.0.load(Ordering::SeqCst))
     }
 
     /// Brings it forward to `time`. Most calls change nothing, and a load does not take the cache line from other workers.
     #[inline]
-    pub(super) fn wake_at(&self, time: Instant) {
+    pub(crate) fn wake_at(&self, time: Instant) {
         if time < self.get() {
             self.0.fetch_min(time.as_nanos(), Ordering::SeqCst);
         }
     }
 
     /// Call it before the work that was due, so that a time that is requested meanwhile is not lost.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
     }
 }

@@ -1,0 +1,286 @@
+//! Moves the [lead](super::leads) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
+//!
+//! A holder that gets a write and does not lead asks all other holders. Each stops leading, and answers when its own writes are
+//! complete. Of two concurrent claims the earlier one goes first. A lead is kept until another member asks for it, so a stable
+//! cluster sends nothing.
+//!
+//! Invariant: members that reach each other never order writes of one partition at the same time, whatever their views are.
+//!
+//! A claim skips the members that are unavailable or run an earlier release, and its lead ends when one of them can answer again.
+
+use super::Coordinator;
+use super::leads::Permit;
+use crate::cluster::Turn;
+use crate::cluster::link::retry::Retry;
+use crate::ids::{MemberId, Token};
+use crate::metrics::Metric;
+use crate::peer::notice::Notice;
+use crate::peer::{HANDOVERS_SINCE, Message, PartitionSet};
+use crate::replica::state::Candidacy;
+use crate::requests::shared::deadline::Deadline;
+use crate::sorted::{VecMap, VecSet};
+use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// How often a handover checks whether writes have drained or a member has failed. A node that lags adds its delay.
+const POLL_EVERY: Duration = Duration::from_millis(3);
+/// The shortest interval for each member, because all nodes of a machine poll after the same failure.
+const POLL_PER_MEMBER: Duration = Duration::from_micros(300);
+
+/// The handovers in progress.
+#[derive(Debug, Default)]
+pub(super) struct Handovers {
+    /// Locked before the links.
+    state: Mutex<State>,
+    pub(super) due: Deadline,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// A Lamport clock that orders claims. It starts from the time, so that a restart repeats no value.
+    serial: u64,
+    claims: BTreeMap<u16, Claim>,
+    /// The unanswered claims of other members: the serial number for each partition and member.
+    requests: BTreeMap<(u16, MemberId), u64>,
+    /// The leads that were taken without each member.
+    skipped: VecMap<MemberId, PartitionSet>,
+    /// The layout, and whether it was settled, under which this node has claimed all partitions of which it is the first replica.
+    reviewed: Option<(u64, bool)>,
+}
+
+/// This node's claim to one partition.
+#[derive(Debug)]
+struct Claim {
+    serial: u64,
+    began: Instant,
+    waiting: VecSet<MemberId>,
+    retry: Retry,
+    /// The completion checks of the writes that wait for it, oldest first.
+    writes: Vec<Token>,
+}
+
+/// The partitions for one notice, by its receiver and serial number.
+type Notices = BTreeMap<(MemberId, u64), PartitionSet>;
+
+impl State {
+    fn next_serial(&mut self, now: Instant) -> u64 {
+        self.serial = self.serial.saturating_add(1).max(now.as_nanos());
+        self.serial
+    }
+}
+
+impl Coordinator {
+    /// Calls [`Self::on_permit`] as soon as this node leads the partition.
+    #[cold]
+    pub(super) fn await_lead(&self, turn: &mut Turn<'_>, partition: u16, token: Token) {
+        self.change_handovers(turn, |turn, state| {
+            let serial = state.next_serial(turn.now);
+            state
+                .claims
+                .entry(partition)
+                .or_insert_with(|| self.new_claim(turn, partition, serial))
+                .writes
+                .push(token);
+            vec![partition]
+        });
+    }
+
+    fn new_claim(&self, turn: &Turn<'_>, partition: u16, serial: u64) -> Claim {
+        let (view, mut others) = (turn.view, turn.view.completion_holders(partition));
+        others.extend(view.replicas_of(partition));
+        others.extend(self.shared.holders(turn, partition).as_slice().iter().map(|holder| holder.member));
+        // Another worker may just have ended a claim.
+        let must_ask =
+            !self.leads.has(partition) && !inject!(self.shared.replica, coordinators_do_not_hand_over);
+        let waiting = others
+            .into_iter()
+            .filter(|other| must_ask && *other != view.me())
+            .map(|other| view.member(other).id);
+        Claim {
+            serial,
+            began: turn.now,
+            waiting: waiting.collect(),
+            retry: Retry::default(),
+            writes: Vec::new(),
+        }
+    }
+
+    /// Claims the partitions of which this node is the first replica before a write needs them, and ends outdated leads.
+    pub(crate) fn review_leads(&self, turn: &mut Turn<'_>) {
+        self.change_handovers(turn, |turn, state| {
+            state.skipped.retain(|member, partitions| {
+                let is_back = self.can_answer(turn, *member);
+                if is_back {
+                    partitions.iter().for_each(|partition| _ = self.leads.release(partition));
+                    state.reviewed = None;
+                }
+                !is_back && turn.view.index_of(*member).is_some()
+            });
+            let (view, layout) = (turn.view, Some((turn.view.layout(), turn.view.is_settled())));
+            if state.reviewed == layout
+                || !self.shared.states.condition().is_serving()
+                || self.shared.is_stopping()
+                || self.shared.lags(turn)
+            {
+                return Vec::new();
+            }
+            state.reviewed = layout;
+            let (serial, mut claimed) = (state.next_serial(turn.now), Vec::new());
+            for partition in 0..view.partitions() {
+                match (self.leads.has(partition), view.replicas_of(partition).first() == Some(&view.me())) {
+                    // Later claims will not ask this node.
+                    (true, false) if !view.is_replica_of(partition, view.me()) => {
+                        _ = self.leads.release(partition)
+                    }
+                    (false, true) if self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder) => {
+                        state
+                            .claims
+                            .entry(partition)
+                            .or_insert_with(|| self.new_claim(turn, partition, serial));
+                        claimed.push(partition);
+                    }
+                    (false, true) => state.reviewed = None,
+                    _ => {}
+                }
+            }
+            claimed
+        });
+    }
+
+    /// Handles [`Notice::TakeOver`].
+    pub(crate) fn on_take_over(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        serial: u64,
+        partitions: &PartitionSet,
+    ) {
+        self.change_handovers(turn, |turn, state| {
+            state.serial = state.serial.max(serial);
+            let partitions: Vec<u16> =
+                partitions.iter().take_while(|it| *it < turn.view.partitions()).collect();
+            for &partition in &partitions {
+                let latest = state.requests.entry((partition, turn.view.member(from).id)).or_default();
+                *latest = serial.max(*latest);
+            }
+            partitions
+        });
+    }
+
+    /// Handles [`Notice::HandedOver`].
+    pub(crate) fn on_handed_over(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        serial: u64,
+        partitions: &PartitionSet,
+    ) {
+        let member = turn.view.member(from);
+        member.peer.reachability.reset();
+        self.change_handovers(turn, |_, state| {
+            let answer = |partition: &u16| {
+                state
+                    .claims
+                    .get_mut(partition)
+                    .is_some_and(|it| it.serial == serial && it.waiting.remove(&member.id))
+            };
+            partitions.iter().filter(answer).collect()
+        });
+    }
+
+    #[inline]
+    pub(super) fn tick_handovers(&self, turn: &mut Turn<'_>) {
+        if self.handovers.due.get() <= turn.now {
+            self.handovers.due.clear();
+            self.change_handovers(turn, |_, state| {
+                state.claims.keys().copied().chain(state.requests.keys().map(|key| key.0)).collect()
+            });
+        }
+    }
+
+    /// Other members may have taken over while this node was paused or cut off.
+    pub(super) fn abandon_leads(&self) {
+        let state = &mut *self.handovers.state.lock();
+        *state = State { serial: state.serial, ..State::default() };
+        self.leads.release_all();
+    }
+
+    fn can_answer(&self, turn: &Turn<'_>, member: MemberId) -> bool {
+        turn.view.index_of(member).is_some_and(|index| {
+            turn.is_available(index)
+                && self.shared.link.speaks(&turn.view.member(index).peer, HANDOVERS_SINCE)
+        })
+    }
+
+    /// Changes the state, and advances the handovers of the partitions that `change` returns.
+    fn change_handovers(&self, turn: &mut Turn<'_>, change: impl FnOnce(&Turn<'_>, &mut State) -> Vec<u16>) {
+        let (mut asks, mut answers, mut permits) = (Notices::new(), Notices::new(), Vec::new());
+        let mut state = self.handovers.state.lock();
+        for partition in change(turn, &mut state) {
+            self.advance_claim(turn, &mut state, partition, &mut asks, &mut permits);
+            self.answer_requests(turn, &mut state, partition, &mut answers);
+        }
+        if !(state.claims.is_empty() && state.requests.is_empty()) {
+            let interval = POLL_EVERY.max(POLL_PER_MEMBER * turn.view.members().len() as u32);
+            self.handovers.due.wake_at(turn.now + interval + self.shared.local_delay(turn));
+        }
+        drop(state);
+        self.send_notices(turn, answers, Notice::HandedOver);
+        self.send_notices(turn, asks, Notice::TakeOver);
+        permits.into_iter().for_each(|(token, permit)| self.on_permit(turn, token, permit));
+    }
+
+    fn send_notices(&self, turn: &mut Turn<'_>, notices: Notices, make: fn(u64, PartitionSet) -> Notice) {
+        for ((member, serial), partitions) in notices {
+            let (Some(to), notice) = (turn.view.index_of(member), make(serial, partitions)) else { continue };
+            if matches!(notice, Notice::TakeOver(..)) {
+                turn.view.member(to).peer.note_asked(turn.now);
+            }
+            self.shared.send(turn, to, &Message::Notice(&notice.encode()));
+        }
+    }
+
+    /// The writes that have waited get their permits before the next member can take over, so every handover makes progress.
+    fn advance_claim(
+        &self,
+        turn: &Turn<'_>,
+        state: &mut State,
+        partition: u16,
+        asks: &mut Notices,
+        permits: &mut Vec<(Token, Permit)>,
+    ) {
+        let Some(claim) = state.claims.get_mut(&partition) else { return };
+        let awaited = claim.waiting.iter().copied().filter(|member| self.can_answer(turn, *member));
+        let timeout = self.shared.settings.patience.max(2 * turn.suspect_after);
+        if awaited.clone().next().is_some() && turn.now.since(claim.began) < timeout {
+            if claim.retry.due() + self.shared.local_delay(turn) <= turn.now
+                && claim.retry.take(turn, awaited.clone())
+            {
+                awaited
+                    .for_each(|member| asks.entry((member, claim.serial)).or_default().extend([partition]));
+            }
+            return;
+        }
+        for member in claim.waiting.iter().filter(|member| !self.can_answer(turn, **member)) {
+            state.skipped.entry(*member).or_default().extend([partition]);
+        }
+        turn.outbox.count(Metric::Handovers);
+        let permit = self.leads.acquire(partition);
+        permits.extend(claim.writes.iter().map(|token| (*token, permit.clone())));
+        state.claims.remove(&partition);
+    }
+
+    fn answer_requests(&self, turn: &Turn<'_>, state: &mut State, partition: u16, answers: &mut Notices) {
+        let own =
+            state.claims.get(&partition).map(|claim| (claim.serial, turn.view.member(turn.view.me()).id));
+        let may_answer = |(_, member): &(u16, MemberId), serial: &mut u64| {
+            own.is_none_or(|own| (*serial, *member) < own)
+                && (self.leads.release(partition) || inject!(self.shared.replica, handovers_do_not_drain))
+        };
+        let range = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
+        for ((_, member), serial) in state.requests.extract_if(range, may_answer) {
+            answers.entry((member, serial)).or_default().extend([partition]);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! A reply is final: refused writes have no effect, and deleted keys stay deleted.
+
+use super::Bugs;
+use super::features::Draw;
+use super::profile::FaultProfile::{self, Churn, Expiry, Full, Rolling, Sick};
+use super::swarm::{self, Options};
+use super::tests::{check_changes, options};
+
+#[test]
+fn each_broken_rule_changes_its_scenario() {
+    let none = Bugs::default();
+    for (bugs, scenario) in [
+        (Bugs { writes_precede_admission: true, ..none }, include_str!("scenarios/out_of_space_final.txt")),
+        (
+            Bugs { acknowledgements_ignore_absences: true, ..none },
+            include_str!("scenarios/acknowledged_absence.txt"),
+        ),
+        (
+            Bugs { acknowledgements_skip_fsync: true, ..none },
+            include_str!("scenarios/acknowledged_fsync.txt"),
+        ),
+        (
+            Bugs { acknowledgements_ignore_backlog: true, ..none },
+            include_str!("scenarios/acknowledged_backlog.txt"),
+        ),
+    ] {
+        check_changes(bugs, scenario);
+    }
+}
+
+/// Of the first 500 seeds, runs only those that draw one of these profiles.
+fn check_is_found_at_random(bugs: Bugs, profiles: &[FaultProfile]) {
+    let violations = |seed, bugs| {
+        swarm::run(&Options { bugs, draw: Draw::All, ..options(seed, None) }).findings.violations
+    };
+    let find = |seed| {
+        Some((seed, violations(seed, bugs).first()?.claim))
+            .filter(|_| violations(seed, Bugs::default()).is_empty())
+    };
+    let (seed, claim) = (0..500)
+        .filter(|seed| profiles.contains(&swarm::profile_of(&options(*seed, None))))
+        .find_map(find)
+        .expect("one of 500 seeds");
+    println!("found by seed {seed}: {claim}");
+}
+
+#[test]
+#[ignore = "it searches 500 seeds"]
+fn random_seeds_find_rollbacks_long_run() {
+    check_is_found_at_random(
+        Bugs { writes_precede_admission: true, ..Bugs::default() },
+        &[Expiry, Full, Sick],
+    );
+}
+
+#[test]
+#[ignore = "it searches 500 seeds"]
+fn random_seeds_find_missing_handovers_long_run() {
+    check_is_found_at_random(
+        Bugs { coordinators_do_not_hand_over: true, ..Bugs::default() },
+        &[Churn, Rolling],
+    );
+}
+
+#[test]
+#[ignore = "it searches 500 seeds"]
+fn random_seeds_find_tombstones_that_go_by_age_long_run() {
+    check_is_found_at_random(Bugs { tombstones_go_by_age: true, ..Bugs::default() }, &[Expiry]);
+}
