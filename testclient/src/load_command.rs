@@ -119,7 +119,7 @@ pub struct LoadArguments {
     /// Skips the preload. A GET must then find nothing until the load has written its key.
     #[arg(long)]
     pub no_fill: bool,
-    /// Only preloads the keys and leaves them on the servers. Other runs remove their keys.
+    /// Only preloads the keys and leaves them on the servers; exits with 1 unless all are stored. Other runs remove their keys.
     #[arg(long, conflicts_with_all = ["no_fill", "rate", "clients", "search", "batch"])]
     pub fill_only: bool,
     /// Reads every key once after the load.
@@ -334,6 +334,9 @@ impl Run {
         if let Some(fill) = &plans.fill {
             self.phase(fill)?;
         }
+        if arguments.fill_only {
+            self.check_filled();
+        }
         match &plans.main {
             Some(Main::Phase(plan)) if self.goes_on() => self.phase(plan)?,
             Some(Main::Search(plan)) if self.goes_on() => self.search(plan)?,
@@ -347,6 +350,13 @@ impl Run {
             })?;
         }
         Ok(())
+    }
+
+    fn check_filled(&mut self) {
+        let (stored, keys) = (self.keys.surely_there(), self.keys.count());
+        let (name, seen) = ("fill: all keys are stored".to_owned(), format!("{stored} of {keys}"));
+        self.result.checks.push(Check { name, passed: Some(stored == keys), seen });
+        self.is_right &= stored == keys;
     }
 
     fn phase(&mut self, plan: &PhasePlan) -> Result<()> {

@@ -30,6 +30,14 @@ fn session_ids_work_with_a_server_that_has_no_sessions() {
 }
 
 #[test]
+fn a_fill_that_stores_half_of_its_keys_fails() {
+    let cluster = Reference::with_space(1, Defect::None, 10_000);
+    let loaded = Loaded::new(&cluster, "half", "--fill-only --keys 200 --value-bytes 100");
+    assert!(loaded.text.contains("100 of 200 keys are confirmed stored"), "{}", loaded.text);
+    assert_eq!(loaded.code, Some(1), "{}", loaded.text);
+}
+
+#[test]
 fn known_loss_is_measured() {
     let cluster = Reference::start(1, Defect::LosesDatagrams);
     let loaded =
