@@ -19,6 +19,18 @@ fn fault_profiles_are_linearizable() {
 }
 
 #[test]
+fn a_small_disk_stands_by_whenever_the_reports_arrive() {
+    for delay_ms in (2_000..2_500).step_by(50) {
+        let script = format!(
+            "nodes 3 spares=1 backups=2 durability=sync geometry=small\nputs 100*9000 via n0\nrun {delay_ms}ms\n\
+             segment-space n3 400000\njoin n3 via n0\nrun 5s\nready n3 within 0s\n"
+        );
+        let played = play(&script).unwrap();
+        assert!(played.contains("n3: standing by"), "{played}");
+    }
+}
+
+#[test]
 fn a_master_may_be_deposed_while_its_reply_is_in_flight() {
     let trouble = crate::time::Duration::from_secs(10);
     let options = Options { backups: 2, trouble, ..options(87, FarCrashes) };

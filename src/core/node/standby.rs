@@ -7,8 +7,8 @@ use super::Node;
 use crate::cluster::ClusterView;
 use crate::events::Level;
 use crate::outbox::Outbox;
-use crate::peer::PartitionSet;
 use crate::peer::notice::Report;
+use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::state::Leave;
 
 /// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
@@ -19,7 +19,7 @@ const ESTIMATE_ERROR_SLOTS: u64 = 2;
 /// The progress of the check. Locked before the reports.
 #[derive(Debug, Default)]
 pub(super) enum JoinCheck {
-    /// The node is copying its first partitions.
+    /// The node is copying its first partitions, or awaits the members' reports.
     #[default]
     Copying,
     /// These partitions did not fit.
@@ -78,12 +78,12 @@ impl Node {
         }
         let partitions: PartitionSet =
             (0..view.partitions()).filter(|it| view.replicas_of(*it).contains(&view.me())).collect();
-        if partitions.iter().all(|partition| self.is_complete(partition)) {
-            if self.states.condition().has_joined() && !partitions.is_empty() {
-                *check = JoinCheck::Ended;
-            }
+        let has_copied = partitions.iter().all(|partition| self.is_complete(partition));
+        if partitions.is_empty() || (has_copied && !self.states.condition().has_joined()) {
             return;
         }
+        // A small share can arrive before the reports. They are checked first, so that the estimate includes them all.
+        let is_final = has_copied && self.has_all_reports(&view);
         let needed = self.share_bytes(&view, &partitions);
         let mut others = self.reports(&view);
         others[usize::from(view.me())] = None;
@@ -97,7 +97,17 @@ impl Node {
                  {capacity:.1} MiB. It holds no partitions and is listed as leaving until you free space or raise disk-mib"
             );
             outbox.say(Level::Warn, "standby", text);
+        } else if is_final {
+            *check = JoinCheck::Ended;
         }
+    }
+
+    /// Whether every reachable member has reported its size, unless its release sends no reports.
+    fn has_all_reports(&self, view: &ClusterView) -> bool {
+        view.members().iter().zip(self.reports(view)).all(|(member, report)| {
+            let is_old = member.peer.newest_frames() != 0 && !self.link.speaks(&member.peer, NOTICES_SINCE);
+            is_old || report != Some(Report::default())
+        })
     }
 
     fn are_all_placed_there(&self, view: &ClusterView) -> bool {

@@ -50,13 +50,9 @@ fn a_node_whose_disk_is_too_small_stands_by_until_it_has_room() {
     let join_with_full_disk = |bugs| {
         let mut cluster = filled(2, Config::default().consistency, bugs);
         cluster.world.join(2, 0);
-        // These few records fit its log buffer, and could be copied before the members have reported their sizes.
-        cluster.world.hosts[2].is_tcp_blocked = true;
         cluster.world.run_for(Duration::from_millis(50));
         cluster.world.hosts[2].fill_disk(true);
         cluster.node(2).note_free_space(0);
-        cluster.world.run_for(Duration::from_secs(1));
-        cluster.world.hosts[2].is_tcp_blocked = false;
         cluster.rest(8);
         cluster
     };
