@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::dump_line::from_hex;
+use violet_cli_support::json;
 use violet_client::{Command, Counter, Entry, Format};
 
 /// A valid operation.
@@ -40,8 +41,10 @@ struct Fields(Map<String, Value>);
 
 impl BatchLine {
     pub fn parse(text: &str, format: Format) -> Result<Self, String> {
-        let mut fields =
-            Fields(serde_json::from_str(text).map_err(|error| format!("expected a JSON object: {error}"))?);
+        let invalid = |error| format!("expected a JSON object: {error}");
+        let value =
+            json::parse(text).map_err(|error| json::conflict(&error).unwrap_or_else(|| invalid(error)))?;
+        let mut fields = Fields(serde_json::from_value(value).map_err(invalid)?);
         fields.0.retain(|_, value| !value.is_null());
         let (op, key) = (fields.op()?, fields.bytes("key")?);
         let mut line = Self { op, key, value: Vec::new(), version: 0, ttl: None, delta: 0, initial: None };

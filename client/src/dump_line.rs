@@ -17,6 +17,7 @@ pub use reader::{BadLine, Reader};
 use record::Fields;
 pub use record::{Form, Record};
 use serde_json::{Map, Value as Json};
+use violet_cli_support::json;
 use violet_client::members::Version;
 use violet_client::members::dump_writer::FORM;
 pub use violet_client::members::dump_writer::{begin, end, push, push_found};
@@ -98,14 +99,14 @@ fn parse_json(text: &str, values: Values) -> Result<Line, String> {
     if text.trim_start().starts_with('[') {
         return Err("it is a JSON array; write one object per line, for example with jq -c '.[]'".into());
     }
-    let json: Json = serde_json::from_str(text).map_err(|error| match error.classify() {
+    let json = json::parse(text).map_err(|error| match error.classify() {
         serde_json::error::Category::Eof if text.trim_end().ends_with(['{', ',']) => {
             "the JSON object does not end on this line; write one object per line, for example with jq -c ."
                 .into()
         }
         serde_json::error::Category::Eof => "truncated JSON".to_owned(),
         _ if values == Values::Optional && !text.trim_start().starts_with('{') => EXPECTED_KEY.into(),
-        _ => format!("invalid JSON at column {}", error.column()),
+        _ => json::conflict(&error).unwrap_or_else(|| format!("invalid JSON at column {}", error.column())),
     })?;
     let Json::Object(fields) = json else {
         return Err(if values == Values::Optional { EXPECTED_KEY } else { "expected a JSON object" }.into());

@@ -4,6 +4,8 @@
 pub mod child;
 pub mod directory;
 #[cfg(feature = "cli")]
+pub mod json;
+#[cfg(feature = "cli")]
 pub mod manual;
 pub mod ports;
 mod print;

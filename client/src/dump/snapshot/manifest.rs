@@ -45,7 +45,7 @@ impl Manifest {
         }
         let text = std::str::from_utf8(bytes).map_err(|_| format!("is not UTF-8; {RECOPY}"))?;
         let text = text.trim_start_matches('\u{feff}').trim_ascii();
-        let json: Json = serde_json::from_str(text)
+        let json = violet_cli_support::json::parse(text)
             .map_err(|error| if error.is_eof() { format!("is truncated; {RECOPY}") } else { altered() })?;
         match json["violet_snapshot"].as_u64() {
             Some(FORMAT) => {}

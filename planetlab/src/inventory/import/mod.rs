@@ -48,7 +48,7 @@ pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported> {
         "csv" => csv::machines(text, &mut notes)?,
         "cloudlab" => cloudlab::machines(text, user, &mut notes)?,
         _ => {
-            let value = serde_json::from_str(text)
+            let value = violet_cli_support::json::parse(text)
                 .map_err(|error| anyhow!("invalid JSON: {error}; expected {}", source(kind)))?;
             match kind {
                 "terraform" => terraform::machines(&value, &mut notes),
