@@ -1,6 +1,6 @@
 //! `violet serve --check`, and the warnings that it shares with a real start.
 //!
-//! Invariant: it runs the validation of a real start, but binds no port and changes no file, so it works beside a running node.
+//! Invariant: it runs the validation of a real start, but contacts no member and changes no file, so it works beside a running node.
 
 use super::failure::Failure;
 use super::{resolve, settings};

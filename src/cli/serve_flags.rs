@@ -13,7 +13,7 @@ pub fn command() -> Command {
         .value_parser(home::path());
     let check = Arg::new("check")
         .long("check")
-        .help("Validate the settings and the files that they name, and exit.")
+        .help("Validate the settings, their files and the data directory, and exit.")
         .action(ArgAction::SetTrue);
     let parent = Arg::new("exit-with-parent")
         .long("exit-with-parent")

@@ -56,8 +56,16 @@ impl SegmentFiles {
 
     /// Creates the directory, and tells the node of the files in it. Files with other names are left alone.
     pub(super) fn load(&self, node: &Node, on_progress: &dyn Fn()) -> Result<(), DataError> {
+        create(&self.0).map_err(|error| DataError::io(&self.0, error))?;
+        self.load_existing(node, on_progress)
+    }
+
+    /// The same without creating anything.
+    pub(super) fn load_existing(&self, node: &Node, on_progress: &dyn Fn()) -> Result<(), DataError> {
+        if self.0.symlink_metadata().is_err() {
+            return Ok(());
+        }
         let fail = |error| DataError::io(&self.0, error);
-        create(&self.0).map_err(fail)?;
         for entry in fs::read_dir(&self.0).map_err(fail)? {
             let entry = entry.map_err(fail)?;
             let Some(name) = entry.file_name().to_str().and_then(Name::parse) else { continue };

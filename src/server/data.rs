@@ -121,6 +121,16 @@ pub(super) fn unlocked_files(directory: &Path) -> Result<Files, DataError> {
     Files::open(directory, false)
 }
 
+/// The same, even if slots are missing or unreadable.
+pub(super) fn unlocked_damaged_files(directory: &Path) -> Result<Files, DataError> {
+    Files::list(directory, false, MISSING_MAX)
+}
+
+/// Whether a running process has the directory.
+pub(super) fn is_in_use(directory: &Path) -> bool {
+    matches!(locks(directory), Err(DataError::Locked { .. } | DataError::LockRemoved(_)))
+}
+
 fn locks(directory: &Path) -> Result<Vec<File>, DataError> {
     let mut lock = open_file(&directory.join("lock"), false, false).ok();
     lock.as_mut().map_or(Ok(()), |lock| take(lock, directory))?;

@@ -17,7 +17,7 @@ mod replay_threads;
 mod scrub;
 mod zero_ahead;
 
-pub(super) use repair::repair;
+pub(super) use repair::{plan_repair, repair};
 
 use super::backups::SegmentFiles;
 use super::clock::Clock;
@@ -343,23 +343,17 @@ pub(super) struct Opening<'a> {
     pub(super) may_heal: &'a dyn Fn(&PersistedState) -> bool,
 }
 
-impl Disk {
-    /// Restores the node from its directory, and keeps its data there from now on. It calls `on_progress` after each step.
-    ///
-    /// # Errors
-    /// [`DataError`]; no slot was modified.
-    pub(super) fn start(
-        path: &Path,
+impl Opening<'_> {
+    /// Replays the slots into the node, and writes nothing.
+    pub(super) fn replay(
+        self,
+        (path, slots): (&Path, &mut dyn Slots),
         node: &Arc<Node>,
         log: &Arc<Log>,
-        Opening { config, seed, superseded, may_heal }: Opening<'_>,
         clock: Clock,
         on_progress: &dyn Fn(),
-    ) -> Result<(Self, Restored), DataError> {
-        let mut directory = Directory::open(path)?;
-        let fail = |error| DataError::io(path, error);
-        directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
-        directory.zero_ahead = log.is_sync().then(ZeroAhead::default);
+    ) -> Result<DiskPlane, DataError> {
+        let Self { config, seed, superseded, may_heal } = self;
         let threads = ReplayThreads::start(super::cores());
         let mut lines = ProgressLines::new(clock.now());
         let on_window = &mut |progress| {
@@ -374,13 +368,35 @@ impl Disk {
             superseded,
             on_progress: on_window,
         };
-        let slots = &mut ReportingSlots { slots: &mut directory.files, on_read: on_progress };
+        let slots = &mut ReportingSlots { slots, on_read: on_progress };
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);
-        let mut plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
+        let plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
         if log.is_salvaged() && !may_heal(&node.persisted()) {
             return Err(DataError::Damaged { path: path.to_owned(), source: Damage::Unrepaired });
         }
+        Ok(plane)
+    }
+}
+
+impl Disk {
+    /// Restores the node from its directory, and keeps its data there from now on. It calls `on_progress` after each step.
+    ///
+    /// # Errors
+    /// [`DataError`]; no slot was modified.
+    pub(super) fn start(
+        path: &Path,
+        node: &Arc<Node>,
+        log: &Arc<Log>,
+        opening: Opening<'_>,
+        clock: Clock,
+        on_progress: &dyn Fn(),
+    ) -> Result<(Self, Restored), DataError> {
+        let (config, mut directory) = (opening.config, Directory::open(path)?);
+        let fail = |error| DataError::io(path, error);
+        directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
+        directory.zero_ahead = log.is_sync().then(ZeroAhead::default);
+        let mut plane = opening.replay((path, &mut directory.files), node, log, clock, on_progress)?;
         if 0 < node.backups() {
             SegmentFiles::of(path).load(node, on_progress)?;
         }

@@ -7,55 +7,103 @@ use super::heartbeat::ReportingSlots;
 use super::warn;
 use crate::config::Config;
 use crate::control::{Control, Planes};
-use crate::log::{Damage, Geometry, ReplayError, SEGMENT_BYTES, Superseded};
+use crate::log::{Damage, Geometry, Log, ReplayError, SEGMENT_BYTES, Slots, Superseded};
 use crate::metrics::Metrics;
 use crate::node::disk::{Restored, new_log};
 use crate::node::healing::has_other_copies;
 use crate::node::persisted_state::PersistedState;
-use crate::node::{Boot, memory};
+use crate::node::{Boot, Node, memory};
+use std::path::Path;
 use std::sync::Arc;
 
 /// A node with its data.
-pub(super) struct Loaded {
+pub(super) struct Loaded<T> {
     pub(super) planes: Planes,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) disk: Option<(Disk, Restored)>,
+    pub(super) disk: Option<T>,
+}
+
+/// The steps of a load that touch the data directory. A start and its [dry run](super::dry_run) share all others.
+pub(super) trait Source {
+    /// What a replay leaves behind.
+    type Opened;
+
+    fn replay(
+        &self,
+        path: &Path,
+        node: &Arc<Node>,
+        log: &Arc<Log>,
+        opening: Opening<'_>,
+    ) -> Result<Self::Opened, DataError>;
+
+    /// Returns the number of repaired slots, or `cause` if there is no repair.
+    fn repair(&mut self, path: &Path, cause: DataError, opening: Opening<'_>) -> Result<usize, DataError>;
+
+    /// Lends the slots for reading.
+    fn read<T>(&self, path: &Path, read: impl FnOnce(&mut dyn Slots) -> T) -> Result<T, DataError>;
+}
+
+/// The source of a real start.
+pub(super) struct Startup<F> {
+    pub(super) clock: Clock,
+    pub(super) on_progress: F,
+}
+
+impl<F: Fn()> Source for Startup<F> {
+    type Opened = (Disk, Restored);
+
+    fn replay(
+        &self,
+        path: &Path,
+        node: &Arc<Node>,
+        log: &Arc<Log>,
+        opening: Opening<'_>,
+    ) -> Result<Self::Opened, DataError> {
+        Disk::start(path, node, log, opening, self.clock, &self.on_progress)
+    }
+
+    fn repair(&mut self, path: &Path, cause: DataError, opening: Opening<'_>) -> Result<usize, DataError> {
+        repair(path, cause, opening.seed, opening.may_heal, &self.on_progress)
+    }
+
+    fn read<T>(&self, path: &Path, read: impl FnOnce(&mut dyn Slots) -> T) -> Result<T, DataError> {
+        Ok(read(&mut ReportingSlots { slots: &mut data::files(path)?, on_read: &self.on_progress }))
+    }
 }
 
 /// Loads the node. If necessary it skips superseded records, and then lowers the settings that reserve memory for threads.
-pub(super) fn load_to_fit(
+pub(super) fn load_to_fit<S: Source>(
     config: &mut Config,
     boot: &mut Boot,
-    clock: Clock,
-    on_progress: impl Fn(),
-) -> Result<Loaded, DataError> {
+    source: &mut S,
+) -> Result<Loaded<S::Opened>, DataError> {
     let mut superseded = Superseded::default();
-    let mut loaded = load(config, boot, clock, (&superseded, &on_progress));
+    let mut loaded = load(config, boot, &superseded, source);
     // More memory means a larger log buffer, for which `values=disk` reserves more of the disk.
     if let Some(&ReplayError::DiskLimit { needed_mib }) = refusal(&loaded)
         && boot.log.as_ref().is_some_and(|log| SEGMENT_BYTES < log.limit_bytes())
     {
         boot.log = Some(Arc::new(new_log(config, Geometry::STANDARD, SEGMENT_BYTES)));
-        loaded = Ok(load(config, boot, clock, (&superseded, &on_progress))?);
+        loaded = Ok(load(config, boot, &superseded, source)?);
         warn(&format!(
             "the stored data leaves no disk space for the log buffer of this memory-mib, so the node runs with a smaller \
              one; raise disk-mib to at least {needed_mib} or delete keys, then restart it"
         ));
     }
     if let Some(path) = config.data.as_deref().filter(|_| exceeds_memory(&loaded)) {
-        let slots = &mut ReportingSlots { slots: &mut data::files(path)?, on_read: &on_progress };
+        let bytes_max = (config.memory_mib << 20) as usize / 2;
         // If even this fails, the first error stands.
-        superseded = Superseded::find(slots, (config.memory_mib << 20) as usize / 2).unwrap_or_default();
+        superseded = source.read(path, |slots| Superseded::find(slots, bytes_max).unwrap_or_default())?;
     }
     if !superseded.is_empty() {
-        loaded = load(config, boot, clock, (&superseded, &on_progress));
+        loaded = load(config, boot, &superseded, source);
     }
     let (wanted_workers, reserved_mib) = (config.workers, memory::reserved_bytes(config).div_ceil(1 << 20));
     if !exceeds_memory(&loaded) || reserved_mib == 0 {
         return loaded;
     }
     *config = memory::without_reservation(config);
-    let loaded = load(config, boot, clock, (&superseded, &on_progress))?;
+    let loaded = load(config, boot, &superseded, source)?;
     warn(&format!(
         "the stored data leaves no memory for workers={wanted_workers} and their buffers, so the node runs with one worker \
          and at most the default batch sizes; raise memory-mib by {} or delete keys, then restart it",
@@ -64,30 +112,30 @@ pub(super) fn load_to_fit(
     Ok(loaded)
 }
 
-fn exceeds_memory(loaded: &Result<Loaded, DataError>) -> bool {
+fn exceeds_memory<T>(loaded: &Result<T, DataError>) -> bool {
     matches!(refusal(loaded), Some(ReplayError::MemoryLimit))
 }
 
-fn refusal(loaded: &Result<Loaded, DataError>) -> Option<&ReplayError> {
+fn refusal<T>(loaded: &Result<T, DataError>) -> Option<&ReplayError> {
     match loaded {
         Err(DataError::Damaged { source: Damage::Refused { source, .. }, .. }) => Some(source),
         _ => None,
     }
 }
 
-fn load(
+fn load<S: Source>(
     config: &Config,
     boot: &mut Boot,
-    clock: Clock,
-    (superseded, on_progress): (&Superseded, &dyn Fn()),
-) -> Result<Loaded, DataError> {
+    superseded: &Superseded,
+    source: &mut S,
+) -> Result<Loaded<S::Opened>, DataError> {
     let seeds = boot.members.clone();
     let may_heal = &|stored: &PersistedState| has_other_copies(config, &seeds, stored);
     let opening = Opening { config, seed: boot.seed, superseded, may_heal };
-    match (replay(opening, boot, clock, on_progress), &config.data) {
+    match (replay(opening, boot, source), &config.data) {
         (Err(cause), Some(path)) if cause.is_repairable() => {
-            let slots = repair(path, cause, boot.seed, may_heal, on_progress)?;
-            let loaded = replay(opening, boot, clock, on_progress);
+            let slots = source.repair(path, cause, opening)?;
+            let loaded = replay(opening, boot, source);
             boot.log.iter().for_each(|log| log.note_startup_repairs(slots));
             loaded
         }
@@ -95,18 +143,17 @@ fn load(
     }
 }
 
-fn replay(
+fn replay<S: Source>(
     opening: Opening<'_>,
     boot: &mut Boot,
-    clock: Clock,
-    on_progress: &dyn Fn(),
-) -> Result<Loaded, DataError> {
+    source: &S,
+) -> Result<Loaded<S::Opened>, DataError> {
     let config = opening.config;
     // An earlier attempt has used the log.
     boot.log = boot.log.take().map(|log| Arc::new(new_log(config, Geometry::STANDARD, log.limit_bytes())));
     let metrics = Arc::new(Metrics::default());
     let planes = Control::start(config, boot, Arc::clone(&metrics));
-    let start = |(path, log)| Disk::start(path, &planes.node, log, opening, clock, on_progress);
+    let start = |(path, log)| source.replay(path, &planes.node, log, opening);
     let disk = config.data.as_deref().zip(boot.log.as_ref()).map(start).transpose()?;
     Ok(Loaded { planes, metrics, disk })
 }

@@ -1,17 +1,21 @@
-//! The checks of a start that `violet serve --check` can make beside a running node.
+//! The checks of a start that `violet serve --check` makes.
 //!
-//! Invariant: nothing is bound, locked or written. A log that cannot be read passes, because a start may repair it.
+//! Invariant: nothing is written, and a running node is not disturbed. Its log is not replayed, because that changes meanwhile and
+//! would double the memory in use.
 
 use super::data::{self, DataError};
-use super::{StartError, worker_count};
+use super::dry_run::DryRun;
+use super::loading::load_to_fit;
+use super::{StartError, warn, worker_count};
 use crate::config::{Config, Consistency};
 use crate::control::claim::Claim;
-use crate::log::{Damage, Entry, ReplayError, Slots, read_newest_entry};
+use crate::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
 use crate::node::Boot;
 use crate::node::persisted_state::PersistedState;
 use crate::requests::strict::has_backups;
+use rustix::fs::{Access, access, statvfs};
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
 /// Checks the memory, the ports and the data directory.
@@ -19,21 +23,52 @@ use std::path::Path;
 /// # Errors
 /// What a start would fail with.
 pub fn check(config: &Config, boot: &Boot) -> Result<(), StartError> {
-    worker_count(config)?;
-    check_ports(config)?;
-    let Some(path) = &config.data else { return Ok(()) };
-    // A start creates a missing directory. Permissions are not checked, since the node may run as another user.
-    if path.ancestors().find(|ancestor| ancestor.exists()).is_some_and(|existing| !existing.is_dir()) {
-        return Err(DataError::io(path, ErrorKind::NotADirectory.into()).into());
-    }
-    let Ok(mut files) = data::unlocked_files(path) else { return Ok(()) };
-    let stored = PersistedState::peek(&mut files).ok().flatten();
+    let workers = worker_count(config)?;
+    let is_running = config.data.as_deref().is_some_and(data::is_in_use);
+    check_ports(config, !is_running && config.data.as_deref().is_some_and(data::has_log))?;
+    let mut files = config
+        .data
+        .as_deref()
+        .and_then(|path| data::unlocked_files(path).or_else(|_| data::unlocked_damaged_files(path)).ok());
+    let stored = files.as_mut().and_then(|files| PersistedState::peek(files).ok().flatten());
     let has_state = stored.as_ref().is_some_and(|(state, _)| *state != PersistedState::default());
-    Claim::new(config, boot, stored, boot.now)?;
-    if has_state { Ok(check_mode(config, path, &mut files)?) } else { Ok(()) }
+    let claim = Claim::new(config, boot, stored, boot.now)?;
+    let Some(path) = &config.data else { return Ok(()) };
+    if is_running {
+        files.filter(|_| has_state).map_or(Ok(()), |mut files| check_mode(config, path, &mut files))?;
+        warn(&format!("data: a running process has {}, so the log was not replayed", path.display()));
+        return Ok(());
+    }
+    check_writable(path, files.is_none_or(|files| files.count() == 0))?;
+    if path.exists() {
+        let mut boot = boot.clone();
+        boot.set_identity(claim.conclude()?);
+        load_to_fit(&mut Config { workers, ..config.clone() }, &mut boot, &mut DryRun::default())?;
+    }
+    Ok(())
 }
 
-fn check_ports(config: &Config) -> Result<(), StartError> {
+/// Checks that this user could create the directory and its lock, and the first slot of a new log.
+fn check_writable(path: &Path, is_new: bool) -> Result<(), DataError> {
+    let existing = path.ancestors().find(|it| it.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+    if !existing.is_dir() {
+        return Err(DataError::NotADirectory(path.to_owned()));
+    }
+    access(existing, Access::WRITE_OK | Access::EXEC_OK)
+        .map_err(|error| DataError::io(path, error.into()))?;
+    if let Err(source) = data::open_file(&path.join("lock"), true, false)
+        && source.kind() != ErrorKind::NotFound
+    {
+        return Err(DataError::LockFile { path: path.to_owned(), source });
+    }
+    // Some filesystems report no size.
+    let is_full = statvfs(existing)
+        .is_ok_and(|it| 0 < it.f_blocks && it.f_bfree.saturating_mul(it.f_frsize) < SEGMENT_BYTES as u64);
+    if is_new && is_full { Err(DataError::DiskFull(path.to_owned())) } else { Ok(()) }
+}
+
+/// Unless the node is known to be stopped, it may hold the ports itself, so only their IP addresses are tried.
+fn check_ports(config: &Config, is_stopped: bool) -> Result<(), StartError> {
     let ports = [("listen", Some(config.listen)), ("admin", config.admin), ("memcached", config.memcached)];
     let ports: Vec<(&str, SocketAddr)> =
         ports.into_iter().filter_map(|(name, it)| Some((name, it?))).collect();
@@ -46,6 +81,13 @@ fn check_ports(config: &Config) -> Result<(), StartError> {
         if let Some((other, _)) = ports[..place].iter().find(|(_, other)| clashes(other)) {
             let text = format!("{name}: {one} is also the TCP port of {other}");
             return Err(StartError::System(io::Error::new(ErrorKind::AddrInUse, text)));
+        }
+        let mut probe = *one;
+        probe.set_port(if is_stopped { one.port() } else { 0 });
+        let udp = if *name == "listen" { UdpSocket::bind(probe).err() } else { None };
+        if let Some(error) = udp.or_else(|| TcpListener::bind(probe).err()) {
+            let text = format!("{name}: cannot listen on {one}: {error}");
+            return Err(StartError::System(io::Error::new(error.kind(), text)));
         }
     }
     Ok(())

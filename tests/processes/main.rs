@@ -6,6 +6,7 @@ mod alerts;
 mod command_line;
 mod contention;
 #[cfg(target_os = "linux")]
+mod dry_run;
 mod dump_and_load;
 mod encryption;
 #[path = "../fixture/mod.rs"]

@@ -275,7 +275,11 @@ impl Claim {
         (self.holder, self.ask_at, self.deadline) = (None, now, now + self.timeout);
     }
 
-    fn conclude(&self) -> Result<Identity, Refusal> {
+    /// The result if no further member answers.
+    ///
+    /// # Errors
+    /// The process must not start.
+    pub fn conclude(&self) -> Result<Identity, Refusal> {
         let mut identity = self.identity.clone();
         if self.has_met_old_release && identity.mode == IdMode::Available {
             identity.mode = IdMode::Derived;

@@ -27,11 +27,7 @@ pub(crate) fn repair(
 ) -> Result<usize, DataError> {
     let mut files = damaged_files(path)?;
     let slots = &mut ReportingSlots { slots: &mut files, on_read };
-    let Ok(plan) = RepairPlan::plan(slots, new_id) else { return Err(cause) };
-    let stored = PersistedState::peek(&mut plan.over(slots));
-    if !stored.is_ok_and(|stored| may_heal(&stored.unwrap_or_default().0)) {
-        return Err(cause);
-    }
+    let Some(plan) = plan_repair(slots, new_id, may_heal) else { return Err(cause) };
     crate::server::logging::stderr::write(format!("violet: data: {cause}\n"));
     let mut spares = plan.free.clone();
     for slot in plan.changed_slots() {
@@ -43,6 +39,17 @@ pub(crate) fn repair(
         if plan.is_lossless() { "no entry was lost" } else { "other replicas must restore the lost entries" };
     report(path, &format!("rewrote {}; {result}. Check the disk", names.join(", ")));
     Ok(names.len())
+}
+
+/// The repair, if the damage allows one and the node `may_heal`.
+pub(crate) fn plan_repair(
+    slots: &mut dyn Slots,
+    new_id: u64,
+    may_heal: &dyn Fn(&PersistedState) -> bool,
+) -> Option<RepairPlan> {
+    let plan = RepairPlan::plan(slots, new_id).ok()?;
+    let (stored, _) = PersistedState::peek(&mut plan.over(slots)).ok()?.unwrap_or_default();
+    may_heal(&stored).then_some(plan)
 }
 
 /// Replaces one slot. On a full disk it takes the space of spare slots, which the node allocates again later.
