@@ -27,6 +27,30 @@ fn counters_and_expiry_hold_under_faults() {
 }
 
 #[test]
+fn an_empty_node_that_lists_two_clusters_does_not_activate_the_older_one() {
+    // It hears both at once, the older one first, or the newer one first.
+    for apart in ["", "partition n0 n1 n4|n2 n3\n", "partition n0 n1|n2 n3 n4\n"] {
+        for network in ["", "delay=5ms", "loss=10%"] {
+            let script = format!(
+                "nodes 2 spares=3 n0:format=1 n1:format=1 {network}\nputs 20*10 via n0\n\
+                 list n2 n2-n3\nlist n3 n2-n3\nstart n2-n3\nready n2-n3 within 20s\nsets 20 via n2\nrun 1s\n\
+                 list n4 n0-n4\n{apart}start n4\nrun 400ms\nheal\nrun 30s\nready n4 within 0s\nformats n0-n1\nformats n2-n3\n"
+            );
+            let played = play(&script).unwrap();
+            let expected = "within 0s\nformats n0-n1\n  not new, no items\nformats n2-n3\n  new, activated\n";
+            assert!(played.ends_with(expected), "{played}");
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_without_most_of_its_seeds_logs_why_it_has_no_items() {
+    let played =
+        play("nodes 1 spares=4\nlist n1 n1-n4\nlist n2 n1-n4\nstart n1-n2\nrun 15s\nsaid n1\n").unwrap();
+    assert!(played.contains("only 2 of 4 seeds have started"), "{played}");
+}
+
+#[test]
 fn each_node_of_a_new_cluster_has_items_as_soon_as_it_is_ready() {
     let modes =
         ["", "data=yes", "data=yes values=disk", "when-full=evict", "consistency=strict", "backups=2"];

@@ -103,6 +103,7 @@ impl From<Error> for ItemError {
 impl fmt::Display for ItemError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NEEDS: &str = "TTLs, conditional writes, counters, long keys and large values need";
+        const UNFOUNDED: &str = "If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect";
         match self {
             Self::KeyLength(bytes) => {
                 write!(f, "the key has {bytes} bytes; 1 to {NAME_BYTES_MAX} are allowed")
@@ -129,7 +130,9 @@ impl fmt::Display for ItemError {
             Self::NumberLost => f.write_str(
                 "the counter was changed, but the result was lost; read the key instead of retrying",
             ),
-            Self::NotActivated => write!(f, "{NEEDS} record format 2; run 'violet-client activate'"),
+            Self::NotActivated => {
+                write!(f, "{NEEDS} record format 2; run 'violet-client activate'. {UNFOUNDED}")
+            }
             Self::Unsupported(server) => write!(f, "{NEEDS} a newer release than {server} runs"),
             Self::Request(error) => error.fmt(f),
             Self::ValueLimit { bytes, bytes_max } => {
@@ -152,7 +155,7 @@ impl fmt::Display for ItemError {
                 write!(f, "scan needs a newer release than {server} or another node of its cluster runs")
             }
             Self::ScanDisabled => {
-                f.write_str("the cluster does not allow scans; its nodes need the setting scan=on")
+                write!(f, "the cluster does not allow scans; its nodes need the setting scan=on. {UNFOUNDED}")
             }
             Self::ScanIncomplete => {
                 f.write_str("the scan cannot be completed, because some keys may be on no reachable node")

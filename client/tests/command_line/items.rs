@@ -132,7 +132,7 @@ fn failed_conditions_and_bad_input_have_their_exit_codes() {
         incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number, or the key has siblings\n" exit: 5
         replace k v => Replace Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
-        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need record format 2; run 'violet-client activate'\n" exit: 4
+        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need record format 2; run 'violet-client activate'. If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect\n" exit: 4
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need a newer release than SERVER runs\n" exit: 4
         put k v --ttl 0 => out: "" err: "violet-client: invalid value '0' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
         put k v --ttl -5s => out: "" err: "violet-client: invalid value '-5s' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2

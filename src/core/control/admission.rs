@@ -145,11 +145,6 @@ impl Control {
         }
         let is_same_cluster = self.membership.is_same_cluster(now, sender.address, start, theirs)
             || inject!(self.node.replica(), addresses_make_members);
-        if is_same_cluster && self.refuses_older_cluster(sender, theirs) {
-            let outcome = self.applicants.refuse_older_cluster(now, datagram.from);
-            self.apply_admission(now, datagram.from, outcome, outbox);
-            return false;
-        }
         if is_same_cluster {
             self.admitted.insert(sender.id, start);
         } else {
@@ -162,7 +157,13 @@ impl Control {
         is_same_cluster
     }
 
-    fn apply_admission(&mut self, now: Instant, from: SocketAddr, outcome: Outcome, outbox: &mut Outbox) {
+    pub(super) fn apply_admission(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        outcome: Outcome,
+        outbox: &mut Outbox,
+    ) {
         for (to, greeting) in &outcome.greetings {
             self.greet(*to, greeting, outbox);
         }

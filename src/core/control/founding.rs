@@ -5,15 +5,16 @@
 //!
 //! Invariant: the workers know what the cluster ID says before this node joins, and before it adds another cluster's members.
 
+mod format_check;
+
 use super::Control;
 use crate::cluster::MemberState;
-use crate::cluster::membership::cluster_id::{ClusterTag, Founded};
-use crate::cluster::membership::{Known, Name, Standing};
+use crate::cluster::membership::cluster_id::Founded;
+use crate::cluster::membership::{Known, Standing};
 use crate::config::{Config, RecordFormat};
 use crate::peer::FOUNDING_SINCE;
-use crate::sorted::VecSet;
 use crate::time::Instant;
-use std::net::SocketAddr;
+use format_check::FormatCheck;
 
 /// The controller's state for the founding.
 #[derive(Debug)]
@@ -22,8 +23,7 @@ pub(super) struct Founder {
     bootstrap_expect: usize,
     /// The log had records but no cluster ID, so their age is unknown.
     pub(super) has_unnamed_data: bool,
-    /// Seeds that belong to a refused cluster. They get no gossip, or they would keep placing this node.
-    pub(super) refused_seeds: VecSet<SocketAddr>,
+    check: FormatCheck,
 }
 
 impl Founder {
@@ -32,7 +32,7 @@ impl Founder {
             format: config.format,
             bootstrap_expect: config.bootstrap_expect,
             has_unnamed_data: false,
-            refused_seeds: VecSet::new(),
+            check: FormatCheck::default(),
         }
     }
 }
@@ -68,18 +68,15 @@ impl Control {
         }
     }
 
-    /// Whether to refuse the sender of gossip, because this cluster's items would spread to an older one. A known member with an
-    /// older ID only shows that the two have merged already.
-    pub(super) fn refuses_older_cluster(&mut self, sender: Name, theirs: ClusterTag) -> bool {
-        let is_refused = self.node.refuses_older_clusters()
-            && Founded::of(theirs.cluster) == Founded::WithoutItems
-            && self.membership.known().get(&sender.id).is_none_or(|known| known.standing.is_guess());
-        if is_refused && self.membership.is_listed(sender.address) {
-            self.founder.refused_seeds.insert(sender.address);
-        } else {
-            self.founder.refused_seeds.remove(&sender.address);
-        }
-        is_refused
+    /// Why items are refused, while too few seeds have answered to decide the founding.
+    pub(super) fn founding_warning(&self) -> Option<String> {
+        (self.founded() == Founded::Undecided && !self.node.has_items()).then(|| {
+            let (reached, seeds) = self.membership.reached_seeds();
+            format!(
+                "items are refused, and so are scans with scan=auto: only {reached} of {seeds} seeds have started, and the \
+                 others may belong to a cluster without items; start a majority, or set bootstrap-expect"
+            )
+        })
     }
 
     fn founded(&self) -> Founded {

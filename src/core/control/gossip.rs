@@ -48,7 +48,9 @@ impl Control {
         let Some(sender) = Membership::sender_of(packet).filter(|name| name.id == envelope.sender) else {
             return outbox.count(Metric::GossipRejected);
         };
-        if !self.admit(now, datagram, (sender, envelope.generation), theirs, outbox) {
+        if !self.admit(now, datagram, (sender, envelope.generation), theirs, outbox)
+            || !self.admits_format(now, (datagram.from, sender), theirs, packet, outbox)
+        {
             return outbox.count(Metric::PeerUnknown);
         }
         // Frames of unknown members go straight to gossip, which decides whether they join.
@@ -78,6 +80,9 @@ impl Control {
         self.merge_cluster_id(theirs.cluster);
         self.node.hear_replicas(theirs.replicas);
         let (mut sends, generation) = (Vec::new(), self.membership.own_name().generation);
+        if let Some(held) = self.take_held_packet(sender.id) {
+            self.membership.handle(now, &held, &mut sends);
+        }
         if !self.membership.handle(now, packet, &mut sends) {
             outbox.count(Metric::GossipRejected);
         }
@@ -91,7 +96,7 @@ impl Control {
     pub(super) fn send(&mut self, now: Instant, sends: Vec<(SocketAddr, Vec<u8>)>, outbox: &mut Outbox) {
         let member_status = self.node.link().member_status();
         for (to, packet) in sends {
-            if self.founder.refused_seeds.contains(&to) && self.node.refuses_older_clusters() {
+            if self.is_refused_seed(now, to) {
                 continue;
             }
             self.sequence += 1;

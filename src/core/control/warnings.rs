@@ -92,6 +92,7 @@ impl Control {
                 no_capacity,
                 "the other members have the capacity for this node's data",
             ),
+            ("founding", CHECK_EVERY, self.founding_warning(), "the record format of the cluster is decided"),
             ("voter-sites", VOTER_GRACE, self.majority_site(), "no site has a majority of the voters"),
             ("timeouts", CHECK_EVERY, self.node.timeout_warning(), "fence-after-ms applies as configured"),
             ("clock", CHECK_EVERY, self.wrong_clock(), "all clocks are within max-clock-offset-ms"),

@@ -266,7 +266,9 @@ fn server_error(status: Status) -> &'static str {
         Status::OutOfSpace => "out of memory storing object",
         Status::InvalidValue => "object too large for cache",
         Status::Overload => "timeout; the command may or may not have been executed",
-        NOT_ACTIVATED => "record format 2 is not activated, because a member runs an older release",
+        NOT_ACTIVATED => {
+            "record format 2 is not activated, because a member runs an older release or a seed has not started; upgrade or start it"
+        }
         OLD_MEMBER => "not executed, because a member runs an older release that lacks one of these flags",
         READ_ONLY => "this user is read-only",
         BUSY => "not executed, because this node or one of its links is overloaded",

@@ -43,6 +43,11 @@ impl Node {
         self.requests.shared.refuses_older_clusters()
     }
 
+    /// Whether it does so once it has items.
+    pub(crate) fn protects_older_clusters(&self) -> bool {
+        self.requests.shared.protects_older_clusters()
+    }
+
     /// Takes what the cluster ID says, and whether the settings and the members' releases allow items.
     pub(crate) fn set_founding(&self, founded: Founded, may_offer_items: bool) {
         let (shared, is_with_items) = (&self.requests.shared, founded == Founded::WithItems);

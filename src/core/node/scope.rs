@@ -154,7 +154,8 @@ impl Node {
     pub(super) fn send_floors(&self, turn: &mut Turn<'_>, to: u16) {
         let (member, eviction, scope) = (turn.view.member(to), &self.replica.eviction, self.scope.lock());
         let floors = eviction.floors();
-        let may_be_older = member.peer.heard_at() == Instant::ZERO && self.refuses_older_clusters();
+        let may_be_older = (member.peer.is_guess() || member.peer.heard_at() == Instant::ZERO)
+            && self.refuses_older_clusters();
         let notice = if !self.has_floors() || may_be_older || inject!(self.replica, syncs_ignore_the_floor) {
             return;
         } else if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) && !floors.is_empty() {

@@ -98,8 +98,14 @@ impl Membership {
     /// Whether a member was seen at most seed addresses. This node counts as one of them.
     #[must_use]
     pub fn has_reached_most_seeds(&self) -> bool {
-        let reached = 1 + self.seeds.values().filter(|generation| **generation != 0).count();
-        1 + self.seeds.len() < 2 * reached
+        let (reached, seeds) = self.reached_seeds();
+        seeds < 2 * reached
+    }
+
+    /// The number of seed addresses at which a member was seen, and of all. Both include this node.
+    #[must_use]
+    pub fn reached_seeds(&self) -> (usize, usize) {
+        (1 + self.seeds.values().filter(|generation| **generation != 0).count(), 1 + self.seeds.len())
     }
 
     /// How often [`Membership::known`] has changed, not counting generations.

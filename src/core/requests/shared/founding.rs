@@ -22,8 +22,12 @@ impl Shared {
 
     /// Whether a merge would activate an older cluster although no setting asks for that.
     pub(crate) fn refuses_older_clusters(&self) -> bool {
+        self.is_activated() && self.protects_older_clusters()
+    }
+
+    /// Whether that holds from the activation on.
+    pub(crate) fn protects_older_clusters(&self) -> bool {
         self.is_founded_with_items()
-            && self.is_activated()
             && !self.settings.starts_with_items
             && !self.settings.activates
             && !inject!(self.replica, items_spread_to_older_clusters)
