@@ -143,6 +143,8 @@ public final class Violet implements AutoCloseable {
     static final int ITEM = 0x2b;
     static final int SCAN = 0x2c;
     static final int HELLO = 0x2d;
+    /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
+    private static final byte[] SCAN_REPORT_KEY = utf8("unreachable");
     private static final int CONTEXT_BYTES_MAX = 1_000;
     private static final int ID_BYTES = 16;
     private static final int DATAGRAM_BYTES_MAX = 65_507;
@@ -418,8 +420,19 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #scan(String)}. */
     public Iterable<byte[]> scan(byte[] prefix) {
+        Iterable<Page> pages = scanPages(prefix);
+        return () -> new ScanIterator(pages.iterator());
+    }
+
+    /** The pages of {@link #scan(String)}, each with the unreachable members that could have further keys. */
+    public Iterable<Page> scanPages(String prefix) {
+        return scanPages(utf8(prefix));
+    }
+
+    /** As {@link #scanPages(String)}. */
+    public Iterable<Page> scanPages(byte[] prefix) {
         Operation<Page> firstPage = Page.operation(prefix.clone(), new byte[0]);
-        return () -> new ScanIterator(firstPage);
+        return () -> new PageIterator(firstPage);
     }
 
     /**
@@ -1123,6 +1136,7 @@ public final class Violet implements AutoCloseable {
     public static final class Page {
         private final List<byte[]> keys = new ArrayList<>();
         private final Operation<Page> next;
+        private final List<String> unreachable;
 
         private Page(byte[] prefix, Reply reply) {
             succeed(reply);
@@ -1130,12 +1144,29 @@ public final class Violet implements AutoCloseable {
             try {
                 byte[] cursor = take(field, field.get() & 0xff);
                 next = cursor.length == 0 ? null : operation(prefix, cursor);
-                while (field.hasRemaining()) {
+                while (field.hasRemaining() && field.get(field.position()) != 0) {
                     keys.add(take(field, field.get() & 0xff));
                 }
+                unreachable = field.hasRemaining() ? readReport(reply, field) : null;
             } catch (BufferUnderflowException truncated) {
                 throw malformed(reply);
             }
+        }
+
+        private static List<String> readReport(Reply reply, ByteBuffer field) {
+            byte[] head = take(field, 3);
+            if (head[1] != 1) {
+                throw malformed(reply);
+            }
+            List<String> members = new ArrayList<>();
+            while (field.hasRemaining()) {
+                members.add(new String(take(field, field.get() & 0xff), StandardCharsets.UTF_8));
+            }
+            if (head[2] != 0) {
+                reply.status = Status.SCAN_INCOMPLETE;
+                throw new RefusedException(reply, "unreachable: " + members);
+            }
+            return members;
         }
 
         private static Operation<Page> operation(byte[] prefix, byte[] cursor) {
@@ -1149,6 +1180,14 @@ public final class Violet implements AutoCloseable {
         /** The keys, which may be none even if more pages follow. */
         public List<byte[]> keys() {
             return keys;
+        }
+
+        /**
+         * The "IP:PORT" of the members that did not answer. Behind a network partition they may have further keys.
+         * Absent if the node runs an earlier release, which does not tell.
+         */
+        public Optional<List<String>> unreachable() {
+            return Optional.ofNullable(unreachable);
         }
 
         /** Whether {@link Async#nextPage} has more. */
@@ -1522,6 +1561,9 @@ public final class Violet implements AutoCloseable {
             "invalid key", "invalid value",
         };
 
+        private static final String UNFOUNDED =
+            ". If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect";
+
         private Status() {}
 
         static String name(int code) {
@@ -1532,10 +1574,10 @@ public final class Violet implements AutoCloseable {
                 return "conflict: the key has siblings, or a counter's value is not a number";
             }
             if (code == NOT_ACTIVATED) {
-                return "record format 2 is not active; run `violet-client activate`, or set format=2";
+                return "record format 2 is not active; run `violet-client activate`, or set format=2" + UNFOUNDED;
             }
             if (code == SCAN_DISABLED) {
-                return "scans are disabled; set scan=on";
+                return "scans are disabled; set scan=on" + UNFOUNDED;
             }
             if (code == SCAN_INCOMPLETE) {
                 return "the scan cannot be completed, because some keys may be on no reachable node";
@@ -1841,20 +1883,42 @@ public final class Violet implements AutoCloseable {
     }
 
     /** Fetches the pages of a scan as they are needed. */
-    private final class ScanIterator implements Iterator<byte[]> {
-        private Iterator<byte[]> keys = Collections.emptyIterator();
+    private final class PageIterator implements Iterator<Page> {
         private Operation<Page> nextPage;
 
-        ScanIterator(Operation<Page> firstPage) {
+        PageIterator(Operation<Page> firstPage) {
             nextPage = firstPage;
         }
 
         @Override
         public boolean hasNext() {
-            while (!keys.hasNext() && nextPage != null) {
-                Page page = ask(nextPage);
-                keys = page.keys.iterator();
-                nextPage = page.next;
+            return nextPage != null;
+        }
+
+        @Override
+        public Page next() {
+            if (!hasNext()) {
+                throw new NoSuchElementException("the scan has ended");
+            }
+            Page page = ask(nextPage);
+            nextPage = page.next;
+            return page;
+        }
+    }
+
+    /** The keys of those pages. */
+    private static final class ScanIterator implements Iterator<byte[]> {
+        private final Iterator<Page> pages;
+        private Iterator<byte[]> keys = Collections.emptyIterator();
+
+        ScanIterator(Iterator<Page> pages) {
+            this.pages = pages;
+        }
+
+        @Override
+        public boolean hasNext() {
+            while (!keys.hasNext() && pages.hasNext()) {
+                keys = pages.next().keys.iterator();
             }
             return keys.hasNext();
         }
@@ -2228,7 +2292,7 @@ public final class Violet implements AutoCloseable {
         }
 
         byte[] payload() {
-            return Wire.payload(code, code == ITEM || code == SCAN ? null : key.array(), field);
+            return Wire.payload(code, code == ITEM ? null : code == SCAN ? SCAN_REPORT_KEY : key.array(), field);
         }
     }
 

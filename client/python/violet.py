@@ -78,6 +78,8 @@ __all__ = [
     "Refused",
     "SCAN_DISABLED",
     "SCAN_INCOMPLETE",
+    "ScanIncomplete",
+    "ScanPage",
     "ServersError",
     "Siblings",
     "SomeFailed",
@@ -165,6 +167,8 @@ _STREAM_BYTES_PER_SECOND = 1 << 20
 _PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
 _IS_ALIVE, _GET_PLACEMENT, _SCAN, _HELLO = 6, 0x28, 0x2C, 0x2D
+# The key of a scan that asks for the unreachable members. Earlier releases ignore it.
+_SCAN_REPORT_KEY = b"unreachable"
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
 
@@ -242,11 +246,12 @@ _REFUSALS = {
     _CANNOT_ENCRYPT: "the node cannot encrypt: it has no client-key-file, or runs a release without encryption",
 }
 
+_UNFOUNDED = ". If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect"
 _EXPLANATIONS = {
     **_REFUSALS,
     CONFLICT: "conflict: the key has siblings, or a counter's value is not a number",
-    NOT_ACTIVATED: "record format 2 is not active; run `violet-client activate`, or set format=2",
-    SCAN_DISABLED: "scans are not allowed; set scan=on on the nodes",
+    NOT_ACTIVATED: "record format 2 is not active; run `violet-client activate`, or set format=2" + _UNFOUNDED,
+    SCAN_DISABLED: "scans are not allowed; set scan=on on the nodes" + _UNFOUNDED,
     SCAN_INCOMPLETE: "the scan cannot be completed, because some keys may be on no reachable node",
 }
 
@@ -328,6 +333,17 @@ class CasResult(NamedTuple):
         return self.outcome is Cas.STORED
 
 
+class ScanPage(NamedTuple):
+    """A part of a scan, which may have no keys.
+
+    `unreachable` has the "IP:PORT" of the members that did not answer. Behind a network partition they may have
+    further keys. It is None if the node runs an earlier release, which does not tell.
+    """
+
+    keys: List[bytes]
+    unreachable: Optional[List[str]]
+
+
 class Siblings(NamedTuple):
     """The concurrent values of a key, newest first, and the context with which a write replaces them."""
 
@@ -379,6 +395,15 @@ class Refused(VioletError):
         status = self.status
         name = status.name.lower().replace("_", " ") if isinstance(status, Status) else "code %d" % status
         return "%s answered: %s" % (self.server, _EXPLANATIONS.get(status, name))
+
+
+class ScanIncomplete(Refused):
+    """Some keys may be on no reachable node. `unreachable` is as in `ScanPage`."""
+
+    unreachable: Optional[List[str]] = None
+
+    def __str__(self) -> str:
+        return super().__str__() + ("; unreachable: " + ", ".join(self.unreachable) if self.unreachable else "")
 
 
 class _ScanUnknown(Refused):
@@ -673,11 +698,16 @@ class Client(_BaseClient):
 
         Each page is one call, with its own deadline.
         """
-        page = _Page(b"", [])
-        while True:
-            page = self._ask(_scan_op(prefix, page.cursor))
+        for page in self.scan_pages(prefix):
             yield from page.keys
-            if not page.cursor:
+
+    def scan_pages(self, prefix: Text = b"") -> Iterator[ScanPage]:
+        """Yields the pages of `scan`, each with the unreachable members that could have further keys."""
+        cursor = b""
+        while True:
+            cursor, page = self._ask(_scan_op(prefix, cursor))
+            yield page
+            if not cursor:
                 return
 
     def get_item(self, key: Text) -> Optional[Item]:
@@ -812,12 +842,16 @@ class AsyncClient(_BaseClient):
         return (await self._run(_Call, _requests(operations))).results_or_errors()
 
     async def scan(self, prefix: Text = b"") -> AsyncIterator[bytes]:
-        page = _Page(b"", [])
-        while True:
-            page = await self._ask(_scan_op(prefix, page.cursor))
+        async for page in self.scan_pages(prefix):
             for key in page.keys:
                 yield key
-            if not page.cursor:
+
+    async def scan_pages(self, prefix: Text = b"") -> AsyncIterator[ScanPage]:
+        cursor = b""
+        while True:
+            cursor, page = await self._ask(_scan_op(prefix, cursor))
+            yield page
+            if not cursor:
                 return
 
     async def get_item(self, key: Text) -> Optional[Item]:
@@ -1584,7 +1618,7 @@ class _Call:
         request.id = id
         if not request.is_streamed:
             # An item's key, or a scan's prefix, is inside the value field.
-            key = None if request.command in (_ITEM, _SCAN) else request.key
+            key = None if request.command == _ITEM else _SCAN_REPORT_KEY if request.command == _SCAN else request.key
             request.datagram = _envelope(id, _payload(request.command, key, request.value))
 
     def wait(self, attempt: int) -> float:
@@ -2869,18 +2903,14 @@ def _new_context(reply: _Reply) -> bytes:
 # Scans
 
 
-class _Page(NamedTuple):
-    """Keys of a scan, and where it continues. The last cursor is empty."""
-
-    cursor: bytes
-    keys: List[bytes]
-
-
-def _scan_op(prefix: Text, cursor: bytes) -> Op[_Page]:
+def _scan_op(prefix: Text, cursor: bytes) -> Op[Tuple[bytes, ScanPage]]:
     return Op(_SCAN, b"", bytes([len(cursor)]) + cursor + _checked_value(prefix, ITEM_KEY_BYTES_MAX, "prefix"), _page)
 
 
-def _page(reply: _Reply) -> _Page:
+def _page(reply: _Reply) -> Tuple[bytes, ScanPage]:
+    """The next cursor, which is empty at the end, and the page."""
+    if reply.status == SCAN_INCOMPLETE:
+        raise ScanIncomplete(reply.server, reply.status)
     if reply.status == Status.UNKNOWN_COMMAND:
         raise _ScanUnknown(reply.server, reply.status)
     _succeed(reply)
@@ -2890,7 +2920,18 @@ def _page(reply: _Reply) -> _Page:
         at += 1 + value[at]
     if not fields or at != len(value):
         raise _malformed(reply)
-    return _Page(fields[0], fields[1:])
+    if b"" not in fields[1:]:
+        return fields[0], ScanPage(fields[1:], None)
+    end = fields.index(b"", 1)
+    report = fields[end + 1 :]
+    if not report or len(report[0]) != 1:
+        raise _malformed(reply)
+    unreachable = [member.decode(errors="replace") for member in report[1:]]
+    if report[0][0]:
+        error = ScanIncomplete(reply.server, SCAN_INCOMPLETE)
+        error.unreachable = unreachable
+        raise error
+    return fields[0], ScanPage(fields[1:end], unreachable)
 
 
 # Many requests in one datagram

@@ -60,7 +60,8 @@ Exit codes:
      recover needs --accept-loss
   5  a condition failed and nothing changed: the key exists, has another token
      or siblings, or is not a number
-  6  incr or decr was applied, but its result was lost; do not retry";
+  6  incr or decr was applied, but its result was lost; do not retry
+  141  the pipe was closed before scan or dump had written everything";
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]
@@ -183,8 +184,8 @@ pub enum Command {
     },
     /// List the keys that start with a prefix, as JSON lines (Violet only)
     ///
-    /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. A cluster that
-    /// was upgraded from 0.1.0 needs the setting scan=on.
+    /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. Unreachable
+    /// members that could have further keys are named on standard error. A cluster that was upgraded from 0.1.0 needs the setting scan=on.
     Scan {
         /// Up to 250 bytes; all keys if omitted
         #[arg(allow_negative_numbers = true)]

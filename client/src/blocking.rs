@@ -37,7 +37,7 @@ use crate::cookies::{Cookies, Keys};
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
 use crate::ids::{MessageIds, Session, random_number};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
-use crate::prepared::{Kind, Prepared};
+use crate::prepared::Prepared;
 pub(crate) use crate::results::parse_key;
 pub use crate::results::{Error, Stored};
 use crate::timing::{Pace, Rtt};
@@ -555,7 +555,7 @@ impl Client {
             Some(item) if item.kind.is_item() => {
                 item.with_item(format, |command| Exchange::of_item(command, format, id, policy))
             }
-            Some(scan) if scan.kind == Kind::Scan => {
+            Some(scan) if scan.kind.is_scan() => {
                 let mut datagram = Vec::new();
                 scan.encode(&request, &mut datagram);
                 Exchange::of_datagram(format, scan.kind.number(), id, datagram, policy)

@@ -59,6 +59,13 @@ pub enum Command<'a> {
     },
     /// Any other item command, such as an append. A success is an [`Output::Item`].
     Item(item::Command<'a>),
+    /// Like `Scan`, and asks for [`ScanPage::report`]. Check its `is_incomplete`, which replaces [`ItemError::ScanIncomplete`].
+    ScanWithReport {
+        /// What the keys start with.
+        prefix: &'a [u8],
+        /// That of the previous page; empty for the first.
+        cursor: &'a [u8],
+    },
 }
 
 /// An item to store.

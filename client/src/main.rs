@@ -281,12 +281,11 @@ impl<'a> Session<'a> {
     }
 
     fn scan(&mut self, prefix: &[u8]) -> Result<(), Failure> {
-        for key in self.client.scan(prefix) {
-            if !self.report.listed(&key.map_err(|error| Failure::of_item(prefix, error))?)? {
-                break;
-            }
-        }
-        Ok(())
+        let mut scan = self.client.scan(prefix);
+        let result = scan
+            .try_for_each(|key| self.report.listed(&key.map_err(|error| Failure::of_item(prefix, error))?));
+        self.report.unreachable(scan.unreachable().unwrap_or_default());
+        result
     }
 
     fn list(&mut self) -> Result<(), Failure> {

@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     Get,
     Remove,
     Item { verb: Verb, has_token: bool, shape: Shape },
-    Scan,
+    Scan { wants_report: bool },
 }
 
 /// Which [`Output`] a successful item command has.
@@ -81,7 +81,8 @@ impl<'a> Prepared<'a> {
             Command::Increment(counter) => (count(Verb::Increment, counter)?, Shape::Number),
             Command::Decrement(counter) => (count(Verb::Decrement, counter)?, Shape::Number),
             Command::Item(command) => (command, Shape::Item),
-            Command::Scan { prefix, cursor } => return Self::of_scan(prefix, cursor),
+            Command::Scan { prefix, cursor } => return Self::of_scan(prefix, cursor, false),
+            Command::ScanWithReport { prefix, cursor } => return Self::of_scan(prefix, cursor, true),
         };
         if !(1..=NAME_BYTES_MAX).contains(&arguments.name.len()) {
             return Err(ItemError::KeyLength(arguments.name.len()));
@@ -95,14 +96,14 @@ impl<'a> Prepared<'a> {
         })
     }
 
-    fn of_scan(prefix: &'a [u8], cursor: &'a [u8]) -> Result<Self, ItemError> {
+    fn of_scan(prefix: &'a [u8], cursor: &'a [u8], wants_report: bool) -> Result<Self, ItemError> {
         if NAME_BYTES_MAX < prefix.len() {
             return Err(ItemError::PrefixLength(prefix.len()));
         }
         if CURSOR_BYTES_MAX < cursor.len() {
             return Err(ItemError::CursorLength(cursor.len()));
         }
-        Ok(Self { kind: Kind::Scan, arguments: valued(Verb::Get, prefix, cursor, 0) })
+        Ok(Self { kind: Kind::Scan { wants_report }, arguments: valued(Verb::Get, prefix, cursor, 0) })
     }
 
     /// The item Get that replaces a plain GET whose value is too long.
@@ -114,7 +115,7 @@ impl<'a> Prepared<'a> {
     /// The plain request with the same key, which decides the route. A scan has no key.
     #[inline(always)]
     pub(crate) fn operation(&self, format: Format) -> Operation<'a> {
-        if self.kind == Kind::Scan {
+        if self.kind.is_scan() {
             return Operation::Unknown(scan::COMMAND);
         }
         let key = stored_key(format, &item::key_of(self.arguments.name).expect("the name was checked"));
@@ -131,9 +132,13 @@ impl<'a> Prepared<'a> {
         match self.kind {
             Kind::Put | Kind::Get | Kind::Remove => wire::encode_request(request, out),
             Kind::Item { .. } => self.encode_item(request.format, request.id, out),
-            Kind::Scan => {
+            Kind::Scan { wants_report } => {
                 let query = scan::Query { prefix: self.arguments.name, cursor: self.arguments.value.bytes };
-                query.encode(request.format, request.id, out);
+                if wants_report {
+                    query.encode_for_report(request.format, request.id, out);
+                } else {
+                    query.encode(request.format, request.id, out);
+                }
             }
         }
     }
@@ -190,13 +195,18 @@ impl Kind {
             Self::Get => 2,
             Self::Remove => 3,
             Self::Item { .. } => item::COMMAND,
-            Self::Scan => scan::COMMAND,
+            Self::Scan { .. } => scan::COMMAND,
         }
     }
 
     #[inline]
     pub(crate) fn is_read(self) -> bool {
-        matches!(self, Self::Get | Self::Item { verb: Verb::Get, .. } | Self::Scan)
+        matches!(self, Self::Get | Self::Item { verb: Verb::Get, .. } | Self::Scan { .. })
+    }
+
+    #[inline]
+    pub(crate) fn is_scan(self) -> bool {
+        matches!(self, Self::Scan { .. })
     }
 
     #[inline]
@@ -207,7 +217,7 @@ impl Kind {
     /// Whether this status says that the stored value is too long for the reply.
     #[inline]
     pub(crate) fn is_outgrown(self, status: Status) -> bool {
-        status == Status::InvalidValue && self.is_read() && self != Self::Scan
+        status == Status::InvalidValue && self.is_read() && !self.is_scan()
     }
 
     /// Reads the reply in a datagram.
@@ -226,7 +236,9 @@ impl Kind {
             (Self::Get | Self::Remove, Status::NoSuchKey) => Ok(Output::NoSuchKey),
             (Self::Get | Self::Put | Self::Remove, _) => Err(Error::Refused { server, status }),
             (Self::Item { .. }, _) => self.item_output(server, status, item::Reply::decode(value.bytes)),
-            (Self::Scan, _) => scan_output(server, status, value.bytes).map_err(|error| error.at(server)),
+            (Self::Scan { .. }, _) => {
+                scan_output(server, status, value.bytes).map_err(|error| error.at(server))
+            }
         }
     }
 
@@ -319,9 +331,9 @@ impl Owned {
 fn scan_output(server: SocketAddr, status: Status, payload: &[u8]) -> Result<Output, ItemError> {
     match status {
         Status::Success => {
-            let page = scan::Page::decode(payload).ok_or(Error::Incomplete(server))?;
+            let (page, report) = scan::Page::decode_with_report(payload).ok_or(Error::Incomplete(server))?;
             let keys = page.names.into_iter().map(Vec::from).collect();
-            Ok(Output::Page(ScanPage { keys, cursor: page.cursor.into() }))
+            Ok(Output::Page(ScanPage { keys, cursor: page.cursor.into(), report }))
         }
         Status::UnknownCommand => Err(ItemError::ScanUnsupported(server)),
         scan::DISABLED => Err(ItemError::ScanDisabled),

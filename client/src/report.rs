@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::dump_line;
 use serde_json::{Map, Value, json};
 use violet_cli_support::text::{bytes_shown, json_shown, lines_shown, shown as in_one_line};
+use violet_cli_support::usage::CLOSED_PIPE;
 use violet_client::{
     Error, Item, ItemError, Operation, Output, Refusal, Reply, ServersError, SiblingValues, Status, Stored,
 };
@@ -61,6 +62,8 @@ pub enum Failure {
     Conflict(String),
     /// A counter has changed, but its result is unknown.
     NumberLost,
+    /// The reader of standard output has gone before the end of a listing. Only the exit code reports it.
+    ClosedPipe,
 }
 
 impl From<Error> for Failure {
@@ -95,6 +98,14 @@ impl Failure {
         }
     }
 
+    /// A failed write of a listing to standard output.
+    pub fn of_output(error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Self::ClosedPipe,
+            _ => Self::Usage(format!("cannot write to standard output: {error}")),
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => EXIT_USAGE,
@@ -104,6 +115,7 @@ impl Failure {
             Self::LastMember(_) | Self::NoRoom(_) | Self::Refused(_) | Self::NotReady => EXIT_REFUSED,
             Self::Conflict(_) => EXIT_CONFLICT,
             Self::NumberLost => EXIT_NUMBER_LOST,
+            Self::ClosedPipe => CLOSED_PIPE,
         }
     }
 
@@ -132,6 +144,7 @@ impl Failure {
             | Self::Conflict(message)
             | Self::Refused(message) => message.clone(),
             Self::NumberLost => ItemError::NumberLost.to_string(),
+            Self::ClosedPipe => "standard output was closed".into(),
             Self::NoSuchKey(_) => "no such key".into(),
             Self::Server(error @ Error::TimedOut { .. }) => format!("{error}; is it running?"),
             Self::Server(error) => explain(error),
@@ -284,10 +297,20 @@ impl Report {
         self.done_with(key, &number.to_string(), json!({ "value": number.to_string() }))
     }
 
-    /// Prints a key as `dump --keys` does. Returns whether the output still has a reader.
-    pub fn listed(&self, key: &[u8]) -> Result<bool, Failure> {
+    /// Prints a key as `dump --keys` does.
+    pub fn listed(&self, key: &[u8]) -> Result<(), Failure> {
         let object = if self.is_json { json!({ "outcome": "success" }) } else { json!({}) };
         deliver(&[json_shown(&with_bytes(object, "key", key).to_string()).as_bytes(), b"\n"])
+    }
+
+    /// Names the members that could hide keys from a scan. It uses standard error also with `--json`, where each line is a key.
+    pub fn unreachable(&self, members: &[SocketAddr]) {
+        if !members.is_empty() {
+            let members = Vec::from_iter(members.iter().map(SocketAddr::to_string)).join(", ");
+            complain(&format!(
+                "warning: the scan did not reach {members}; keys that exist only there are not listed"
+            ));
+        }
     }
 
     /// A failure that concerns one key of many.
@@ -468,6 +491,9 @@ impl Report {
 
     fn failure_of(&mut self, server: Option<&str>, failure: &Failure) {
         let mut object = self.failed(failure);
+        if matches!(failure, Failure::ClosedPipe) {
+            return;
+        }
         if !self.is_json {
             complain(&failure.message());
             return;
@@ -569,19 +595,17 @@ fn print_json(object: &Value) -> Result<(), Failure> {
 
 /// Writes to standard output. A reader that has gone away wants no more, which is no failure.
 fn print(parts: &[&[u8]]) -> Result<(), Failure> {
-    deliver(parts).map(drop)
+    match deliver(parts) {
+        Err(Failure::ClosedPipe) => Ok(()),
+        result => result,
+    }
 }
 
-/// Like [`print`], and returns whether the reader is still there.
-fn deliver(parts: &[&[u8]]) -> Result<bool, Failure> {
+/// Like [`print`], but a closed pipe is a failure.
+fn deliver(parts: &[&[u8]]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     let written = parts.iter().try_for_each(|part| out.write_all(part)).and_then(|()| out.flush());
-    match written {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::Usage(format!("cannot write to standard output: {error}")))
-        }
-        written => Ok(written.is_ok()),
-    }
+    written.map_err(|error| Failure::of_output(&error))
 }
 
 /// One line on standard error. A failed write changes no exit code.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::wire::item::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::siblings::{CONTEXT_BYTES_MAX, PUT_WITH_CONTEXT_BYTES_MAX};
-use crate::wire::{Key, Status};
+use crate::wire::{Key, Status, scan};
 pub use item_error::ItemError;
 
 /// Why an operation failed.
@@ -147,6 +147,8 @@ pub struct ScanPage {
     pub keys: Vec<Vec<u8>>,
     /// Where to continue; empty after the last page.
     pub cursor: Vec<u8>,
+    /// Only for [`crate::Command::ScanWithReport`], and not from nodes of earlier releases.
+    pub report: Option<scan::Report>,
 }
 
 #[inline]

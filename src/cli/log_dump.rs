@@ -10,17 +10,19 @@ use std::path::Path;
 use std::process::ExitCode;
 use violet::log::{Damage, Entry, Loaded, Log, load};
 use violet::server::data::Files;
+use violet_cli_support::usage::CLOSED_PIPE;
 use violet_client::members::dump_writer;
 use violet_client::members::questions::Copied;
 use violet_client::members::snapshot::Index;
 
-/// Dumps a directory: status 0 when the dump is complete, 1 when the log is damaged.
+/// Dumps a directory: status 0 when the dump is complete, 1 when the log is damaged, 141 when the pipe was closed.
 pub fn run(directory: &Path, slots: &mut Files) -> Result<ExitCode, Failure> {
     match dump(slots) {
         Ok(Err(error)) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::Stdout { reason: format!("cannot write to standard output: {error}") })
         }
-        Ok(_) => Ok(ExitCode::SUCCESS),
+        Ok(Err(_)) => Ok(ExitCode::from(CLOSED_PIPE)),
+        Ok(Ok(())) => Ok(ExitCode::SUCCESS),
         Err(damage) => {
             eprintln!("violet: {}: {damage}; --accept-loss salvages the rest", directory.display());
             Ok(ExitCode::from(DAMAGED_STATUS))

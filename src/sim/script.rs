@@ -129,7 +129,8 @@ impl Script {
     /// snapshots TIME                       takes snapshots for so long, and names an earlier write that one lacks
     /// batch k=v k … via NODE               PUTs and GETs in one datagram; only 'batch' and 'mc' know these values
     /// sets COUNT [prefix=P] [length=N] [size=N] [partitions=N] via NODE    items, in the first N partitions
-    /// scan [prefix=P] [pages=N] via NODES  how many of those it lists; after 'pages', the next 'scan' continues
+    /// scan [prefix=P] [pages=N] via NODES  how many of those it lists; after 'pages', the next 'scan' continues;
+    ///                                      'report=yes' adds the members that it did not reach
     /// send-scans COUNT via NODE            requests so many first pages without waiting
     /// activate NODE                        activates record format 2
     /// formats NODES                        whether their cluster is new, has items and is activated

@@ -9,6 +9,8 @@ use crate::text;
 
 /// Exit status of a program that does nothing, because it was called wrongly.
 pub const WRONG_USAGE: u8 = 2;
+/// The exit code for output that a closed pipe has cut short. A shell reports the same for SIGPIPE.
+pub const CLOSED_PIPE: u8 = 141;
 
 /// Ends a program that could not read its command line, or was only asked about it.
 pub fn end(program: &str, error: &clap::Error) -> ExitCode {

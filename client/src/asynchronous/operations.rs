@@ -1,10 +1,12 @@
 //! The operations of [`AsyncClient`]. Each has the results and errors of its namesake in [`crate::Client`].
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{AsyncClient, Call};
 use crate::command::{Command, Counter, Entry, Output};
 use crate::results::{Cas, Error, Item, ItemError, Stored};
+use crate::scan::Progress;
 
 /// A result per command, unless an argument is invalid and nothing was sent.
 type Checked<T> = Result<Vec<Result<T, ItemError>>, ItemError>;
@@ -125,7 +127,7 @@ impl AsyncClient {
 
     /// Lists the keys with a prefix, like [`crate::Client::scan`], a page at a time.
     pub fn scan(&self, prefix: &[u8]) -> Pages {
-        Pages { client: self.clone(), prefix: prefix.into(), cursor: Some(Vec::new()) }
+        Pages { client: self.clone(), progress: Progress::new(prefix) }
     }
 
     fn call_checked<T>(
@@ -144,9 +146,7 @@ impl AsyncClient {
 #[must_use = "a scan sends nothing until a page is awaited"]
 pub struct Pages {
     client: AsyncClient,
-    prefix: Vec<u8>,
-    /// `None` after the last page.
-    cursor: Option<Vec<u8>>,
+    progress: Progress,
 }
 
 impl Pages {
@@ -155,14 +155,20 @@ impl Pages {
     /// # Errors
     /// [`ItemError::ScanDisabled`], [`ItemError::ScanIncomplete`], and those that all calls share.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Vec<u8>>>, ItemError> {
-        while let Some(cursor) = &self.cursor {
-            let page = self.client.execute(Command::Scan { prefix: &self.prefix, cursor }).await?.into_page();
-            self.cursor = Some(page.cursor).filter(|cursor| !cursor.is_empty());
-            if !page.keys.is_empty() {
-                return Ok(Some(page.keys));
+        while let Some(command) = self.progress.next_command() {
+            let output = self.client.execute(command).await?;
+            let keys = self.progress.advance(output)?;
+            if !keys.is_empty() {
+                return Ok(Some(keys));
             }
         }
         Ok(None)
+    }
+
+    /// As [`crate::Scan::unreachable`].
+    #[must_use]
+    pub fn unreachable(&self) -> Option<&[SocketAddr]> {
+        self.progress.unreachable()
     }
 }
 

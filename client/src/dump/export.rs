@@ -59,16 +59,13 @@ pub fn dump(client: &mut Client, list: &str, arguments: &DumpArguments) -> Resul
     let (unread, summary) = (unread.into_inner(), output.progress.summary());
     output.frame(|line| dump_line::end(output.progress.keys(), unread, line));
     match (output.error.get(), cause.get()) {
-        (Some(error), _) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::Usage(format!("cannot write to standard output: {error}")))
-        }
+        (Some(error), _) if error.kind() != ErrorKind::BrokenPipe => Err(Failure::of_output(error)),
         (_, Some(cause)) => Err(Failure::NotReached(format!(
             "the dump is incomplete: {unread} of {} partitions could not be read in full: {cause}. Wrote {summary}. \
              Dump again when all nodes are up and 'top' shows a settled cluster, or raise --wait-seconds",
             partitions.len()
         ))),
-        // The reader closed the pipe, as `head` does.
-        (Some(_), None) => Ok(()),
+        (Some(_), None) => Err(Failure::ClosedPipe),
         (None, None) => {
             say(&summary);
             Ok(())

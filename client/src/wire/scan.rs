@@ -6,9 +6,17 @@
 //! ```
 //!
 //! A cursor is opaque, and any node accepts it. The first request and the last page have an empty one. A page may have no names.
+//!
+//! A request with the key [`REPORT_KEY`] asks for a [`Report`] behind the names. Earlier releases ignore the key and send none.
+//!
+//! ```text
+//! report                 0(1) 1(1) incomplete(1), then for each member: length(1) "IP:PORT"
+//! ```
+
+use std::net::SocketAddr;
 
 use super::item::NAME_BYTES_MAX;
-use super::{Format, MessageId, Operation, Request, Status, protobuf, raw};
+use super::{Format, MESSAGE_ID_BYTES, MessageId, Operation, Request, Status, protobuf, raw};
 
 /// The command number.
 pub const COMMAND: u32 = 0x2c;
@@ -16,6 +24,12 @@ pub const COMMAND: u32 = 0x2c;
 pub const DISABLED: Status = Status::Other(0x42);
 /// Some keys may exist on no reachable node, so the scan cannot be completed.
 pub const INCOMPLETE: Status = Status::Other(0x43);
+/// The key of a request that asks for a [`Report`].
+pub const REPORT_KEY: &[u8] = b"unreachable";
+/// A report names no further member once it has this size, so that a full page stays below macOS's 9,216 bytes.
+const REPORT_BYTES_MAX: usize = 1_024;
+/// The offset of the key in a raw request.
+const RAW_KEY_AT: usize = MESSAGE_ID_BYTES + 1;
 
 /// The request for one page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,9 +49,27 @@ pub struct Page<'a> {
     pub names: Vec<&'a [u8]>,
 }
 
+/// The members that could hide keys from a page.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Replaces the status [`INCOMPLETE`], because a raw error reply has no value. The page then has no names and no cursor.
+    pub is_incomplete: bool,
+    /// Their advertised addresses.
+    pub unreachable: Vec<SocketAddr>,
+}
+
 impl<'a> Query<'a> {
     /// Appends the request.
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        self.encode_with_key(format, id, &[], out);
+    }
+
+    /// Appends a request that also asks for a [`Report`].
+    pub fn encode_for_report(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        self.encode_with_key(format, id, REPORT_KEY, out);
+    }
+
+    fn encode_with_key(&self, format: Format, id: MessageId, key: &[u8], out: &mut Vec<u8>) {
         let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
         let bytes = 1 + self.cursor.len() + self.prefix.len();
         let value = |out: &mut Vec<u8>| {
@@ -45,8 +77,12 @@ impl<'a> Query<'a> {
             out.extend_from_slice(self.prefix);
         };
         match format {
-            Format::Raw => raw::encode_with_value(&request, bytes, out, value),
-            Format::Protobuf => protobuf::encode_with_value(&request, &[], bytes, out, value),
+            Format::Raw => {
+                let key_at = out.len() + RAW_KEY_AT;
+                raw::encode_with_value(&request, bytes, out, value);
+                out[key_at..][..key.len()].copy_from_slice(key);
+            }
+            Format::Protobuf => protobuf::encode_with_value(&request, key, bytes, out, value),
         }
     }
 
@@ -82,6 +118,43 @@ impl<'a> Page<'a> {
         }
         Some(Self { cursor, names })
     }
+
+    /// Decodes the value of a reply that may end with a report.
+    #[must_use]
+    pub fn decode_with_report(bytes: &'a [u8]) -> Option<(Self, Option<Report>)> {
+        let mut page = Self::decode(bytes)?;
+        let Some(end) = page.names.iter().position(|name| name.is_empty()) else { return Some((page, None)) };
+        let fields = page.names.split_off(end);
+        let [_, [incomplete], members @ ..] = &fields[..] else { return None };
+        let members = members.iter().map(|text| std::str::from_utf8(text).ok()?.parse().ok());
+        Some((
+            page,
+            Some(Report { is_incomplete: *incomplete != 0, unreachable: members.collect::<Option<_>>()? }),
+        ))
+    }
+}
+
+impl Report {
+    /// Whether a request asks for one.
+    #[must_use]
+    pub fn is_requested(format: Format, datagram: &[u8]) -> bool {
+        let key = match format {
+            Format::Raw => datagram.get(RAW_KEY_AT..RAW_KEY_AT + REPORT_KEY.len()),
+            Format::Protobuf => protobuf::key_of_request(datagram),
+        };
+        key == Some(REPORT_KEY)
+    }
+
+    /// Appends it to an encoded page.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let end = out.len() + REPORT_BYTES_MAX;
+        out.extend([0, 1, self.is_incomplete.into()]);
+        for member in &self.unreachable {
+            if out.len() < end {
+                push_field(member.to_string().as_bytes(), out);
+            }
+        }
+    }
 }
 
 fn push_field(bytes: &[u8], out: &mut Vec<u8>) {
@@ -100,6 +173,29 @@ mod tests {
     use crate::wire::{Response, Value, decode_response, encode_response};
 
     const ID: MessageId = MessageId([0xf5; 16]);
+
+    #[test]
+    fn a_request_for_a_report_is_also_a_plain_query() {
+        for format in [Format::Raw, Format::Protobuf] {
+            let (query, mut plain, mut asking) =
+                (Query { cursor: b"c", prefix: b"p" }, Vec::new(), Vec::new());
+            query.encode(format, ID, &mut plain);
+            query.encode_for_report(format, ID, &mut asking);
+            assert_eq!(Query::decode(format, &asking), Ok(query));
+            assert_eq!([plain, asking].map(|it| Report::is_requested(format, &it)), [false, true]);
+        }
+    }
+
+    #[test]
+    fn a_report_is_bounded_and_checked() {
+        let (member, mut bytes) = ("[::1]:4410".parse().unwrap(), b"\0\x01a".to_vec());
+        Report { is_incomplete: false, unreachable: vec![member; 500] }.encode(&mut bytes);
+        let (page, report) = Page::decode_with_report(&bytes).unwrap();
+        assert_eq!((page.names, report.unwrap().unreachable), (vec![&b"a"[..]], vec![member; 93]));
+        for malformed in [&b"\0\0"[..], b"\0\0\0", b"\0\0\x01\0\x01x"] {
+            assert_eq!(Page::decode_with_report(malformed), None);
+        }
+    }
 
     #[test]
     fn queries_and_pages_survive_both_formats() {

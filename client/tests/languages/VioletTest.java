@@ -105,6 +105,7 @@ final class VioletTest {
         tests.put("without streams, only what fits a datagram is sent", VioletTest::noStreams);
         tests.put("items go alone to a node that rejects them in batches", VioletTest::noItemsInBatches);
         tests.put("a scan follows its cursor, and its errors name the cause", VioletTest::scans);
+        tests.put("the pages of a scan name the unreachable members", VioletTest::scanReports);
         tests.put("interrupts and close end a call", VioletTest::interruptions);
         tests.put("neither cancelled calls nor blocked callbacks delay others", VioletTest::cancellation);
         tests.put("the queue of futures is bounded", VioletTest::queueLimits);
@@ -1182,6 +1183,20 @@ final class VioletTest {
                     Violet violet = new Violet(server.address(), PATIENT)) {
                 says(fails(Violet.VioletException.class, () -> violet.scan("").iterator().next()), cause.getValue());
             }
+        }
+    }
+
+    private static void scanReports() throws Exception {
+        Map<Integer, String> pages = Map.of(0, "0101 0161 000100 03683a31", 1, "0102", 2, "00 000101 03683a32");
+        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 11])), null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            var scan = violet.scanPages("p").iterator();
+            Violet.Page first = scan.next();
+            equal(List.of(first.keys().size(), first.unreachable().get()), List.of(1, List.of("h:1")));
+            equal(scan.next().unreachable().isPresent(), false);
+            Violet.RefusedException refused = fails(Violet.RefusedException.class, scan::next);
+            equal(refused.code(), Violet.Status.SCAN_INCOMPLETE);
+            says(refused, "h:2");
         }
     }
 

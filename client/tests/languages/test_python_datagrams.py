@@ -231,6 +231,20 @@ class Commands(unittest.TestCase):
         Network(self, {1: lambda request: [reply(request, value=pages[fields(request)[3]])]})
         self.assertEqual(list(violet.Client(ONE).scan("p")), [b"p1", b"p2", b"p3"])
 
+    def test_scan_pages_name_the_unreachable_members(self):
+        replies = {b"\0": b"\1x\1a\0\1\0\3h:1", b"\1x": b"\1y\1b", b"\1y": b"\0\0\1\1\3h:2"}
+
+        def node(request):
+            self.assertEqual(fields(request)[2], b"unreachable")
+            return [reply(request, value=replies[fields(request)[3]])]
+
+        Network(self, {1: node})
+        pages = violet.Client(ONE).scan_pages()
+        self.assertEqual([next(pages), next(pages)], [([b"a"], ["h:1"]), ([b"b"], None)])
+        with self.assertRaisesRegex(violet.Refused, "unreachable: h:2") as raised:
+            next(pages)
+        self.assertEqual((raised.exception.status, raised.exception.unreachable), (violet.SCAN_INCOMPLETE, ["h:2"]))
+
     def test_a_failed_scan_names_its_cause(self):
         network, client = Network(self, {}), violet.Client(ONE)
         self.assertRaises(violet.LengthError, list, client.scan("p" * 251))

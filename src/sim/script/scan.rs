@@ -4,6 +4,7 @@ use super::{Output, PATIENCE, REPEAT_WAIT, Script};
 use crate::sim::client::ClientProfile;
 use crate::time::Duration;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use violet_client::wire::scan::{COMMAND, DISABLED, INCOMPLETE, Page, Query};
 use violet_client::wire::{self, item};
 use violet_client::{Format, MessageId, RetryPolicy, Status};
@@ -18,6 +19,8 @@ const PAGES_MAX: usize = 2_000;
 pub(super) struct Scans {
     written: BTreeSet<Vec<u8>>,
     open: Option<OpenScan>,
+    /// The latest `scan` command asks for the unreachable members.
+    wants_report: bool,
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +30,7 @@ struct OpenScan {
     /// What was written before it began.
     expected: BTreeSet<Vec<u8>>,
     found: Vec<Vec<u8>>,
+    unreachable: BTreeSet<SocketAddr>,
 }
 
 impl OpenScan {
@@ -68,10 +72,11 @@ impl Script {
         Ok(if failed == 0 { Vec::new() } else { vec![format!("{failed} failed")] })
     }
 
-    /// `[prefix=P] [pages=N] via NODES`. Begins a scan, or continues the one that `pages` has paused.
+    /// `[prefix=P] [pages=N] [report=yes] via NODES`. Begins a scan, or continues the one that `pages` has paused.
     pub(super) fn scan(&mut self, rest: &str) -> Output {
         let (options, nodes) = rest.split_once("via ").ok_or("expected 'via NODES'")?;
         let (nodes, prefix) = (self.nodes(nodes)?, option(options, "prefix").unwrap_or_default().as_bytes());
+        self.scans.wants_report = option(options, "report") == Some("yes");
         let mut scan = self.scans.open.take().unwrap_or_else(|| OpenScan {
             prefix: prefix.to_vec(),
             expected: self.scans.written.iter().filter(|name| name.starts_with(prefix)).cloned().collect(),
@@ -88,17 +93,22 @@ impl Script {
             }
             let response =
                 wire::decode_response(Format::Raw, COMMAND, &reply).map_err(|_| "a malformed reply")?;
-            let page = match response.status {
-                Status::Success => {
-                    response.value.and_then(|it| Page::decode(it.bytes)).ok_or("a malformed page")?
-                }
+            let (page, report) = match response.status {
+                Status::Success => response
+                    .value
+                    .and_then(|it| Page::decode_with_report(it.bytes))
+                    .ok_or("a malformed page")?,
                 DISABLED => return Ok(vec!["not allowed".into()]),
                 INCOMPLETE => return Ok(vec!["cannot be completed".into()]),
                 status => return Ok(vec![status.to_string()]),
             };
+            let report = report.unwrap_or_default();
+            scan.unreachable.extend(report.unreachable);
             scan.found.extend(page.names.iter().map(|name| name.to_vec()));
             if page.cursor.is_empty() {
-                return Ok(vec![scan.summary()]);
+                let missed: String = scan.unreachable.iter().map(|it| format!(", without {it}")).collect();
+                let result = if report.is_incomplete { "cannot be completed".into() } else { scan.summary() };
+                return Ok(vec![result + &missed]);
             }
             scan.cursor = page.cursor.to_vec();
         }
@@ -143,7 +153,8 @@ impl Script {
 
     fn send_query(&mut self, client: usize, node: usize, query: Query<'_>) -> Result<(), String> {
         let mut datagram = Vec::new();
-        query.encode(Format::Raw, MessageId((client as u128).to_be_bytes()), &mut datagram);
+        let encode = if self.scans.wants_report { Query::encode_for_report } else { Query::encode };
+        encode(&query, Format::Raw, MessageId((client as u128).to_be_bytes()), &mut datagram);
         self.world()?.send_by_hand(client, 7_000, node, datagram);
         Ok(())
     }

@@ -64,6 +64,7 @@ pub fn check(input: &[u8]) -> Option<()> {
         [SCAN, datagram @ ..] => check_scan(Format::Raw, datagram),
         [SCAN_PAYLOAD, payload @ ..] => check_scan(Format::Protobuf, &envelope(payload)),
         [SCAN_PAGE, field @ ..] => {
+            let _ = scan::Page::decode_with_report(field);
             scan::Page::decode(field).map(|page| assert_eq!(encoded(|out| page.encode(out)), field))
         }
         _ => None,

@@ -7,6 +7,7 @@ mod capacity;
 mod failures;
 mod leaves;
 mod node;
+mod partial;
 mod restarts;
 mod restores;
 mod snapshots;

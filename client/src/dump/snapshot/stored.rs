@@ -70,7 +70,10 @@ pub fn verify(directory: &Path, is_json: bool) -> Result<(), Failure> {
 /// `violet-client dump --snapshot`.
 pub fn dump(directory: &Path, arguments: &DumpArguments) -> Result<(), Failure> {
     let reader = Reader::new(BufReader::with_capacity(READ_BYTES, Verified::open(directory)?.into_records()));
-    printed(print_records(reader, arguments))
+    match print_records(reader, arguments) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::ClosedPipe),
+        result => printed(result),
+    }
 }
 
 fn print_records(mut reader: Reader<BufReader<File>>, arguments: &DumpArguments) -> io::Result<()> {

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Engine, Kind};
+use super::Engine;
 use crate::pipeline::Ticket;
 use crate::results::Error;
 use crate::timing::Pace;
@@ -39,7 +39,7 @@ impl Engine {
     pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize) {
         let attempts = &self.slots[index].attempts;
         if let Some(started_at) = attempts.started_at
-            && self.slots[index].kind != Kind::Scan
+            && !self.slots[index].kind.is_scan()
             && (attempts.sent == 1 || from == self.router.address(attempts.first_server))
         {
             self.rtt.record(now.saturating_sub(started_at));

@@ -142,7 +142,7 @@ impl Engine {
                     Kind::Item { .. } => {
                         now < self.items_alone_until || slot.transport == Transport::Fragments
                     }
-                    Kind::Scan => true,
+                    Kind::Scan { .. } => true,
                 };
             let request = request_bytes + LENGTH_BYTES + slot.datagram.len();
             let expected = if slot.kind.is_read() { self.reply_bytes } else { REPLY_OVERHEAD_BYTES };

@@ -21,8 +21,9 @@ use crate::requests::shared::batch::Batch;
 use crate::requests::shared::pending::Next;
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
 use violet_client::wire::batch::pieces::{self, Overflow};
-use violet_client::wire::scan::{DISABLED, INCOMPLETE, Page, Query};
+use violet_client::wire::scan::{DISABLED, INCOMPLETE, Page, Query, Report};
 use violet_client::{Status, Value, wire};
 
 /// The pages in progress on one node. Further requests are shed.
@@ -45,6 +46,9 @@ pub(super) struct PageOp {
     waiting: VecMap<MemberId, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
     required: u64,
+    wants_report: bool,
+    /// The members that the latest survey did not reach.
+    unreachable: Vec<SocketAddr>,
 }
 
 #[derive(Debug)]
@@ -101,6 +105,8 @@ impl Scanner<'_> {
             step,
             waiting,
             required: 0,
+            wants_report: Report::is_requested(client.format, datagram),
+            unreachable: Vec::new(),
         };
         self.end_step(turn, Box::new(op));
     }
@@ -163,6 +169,7 @@ impl Scanner<'_> {
             }
             Step::Idle => self.begin_survey(turn, op),
             Step::Survey(surveys) => {
+                op.unreachable = self.unreachable(turn, &surveys);
                 match self.plan(turn, op.cursor.window(turn.view.partitions()), &surveys) {
                     Ok(plan) => {
                         let requests = list_requests(&op, &plan);
@@ -249,16 +256,30 @@ impl Scanner<'_> {
             Obstacle::Incomplete => INCOMPLETE,
         };
         turn.outbox.count(Metric::ScansFailed);
+        if obstacle == Obstacle::Incomplete && op.wants_report {
+            return self.send_page(turn, &op, &Page::default(), true);
+        }
         self.shared.answer_status(turn, &op.client, status);
     }
 
     fn answer(&self, turn: &mut Turn<'_>, op: &PageOp, Merged { names, next }: Merged<'_>) {
-        let (client, mut bytes) = (&op.client, Vec::new());
-        Page { cursor: &next.encode(turn.view.partitions()), names }.encode(&mut bytes);
-        let value = Some(Value { bytes: &bytes, version: 0 });
-        let response = wire::Response { value, ..wire::Response::of_status(client.id, Status::Success) };
         turn.outbox.require(op.required);
         turn.outbox.count(Metric::ScanPages);
+        let cursor = &next.encode(turn.view.partitions());
+        self.send_page(turn, op, &Page { cursor, names }, false);
+    }
+
+    fn send_page(&self, turn: &mut Turn<'_>, op: &PageOp, page: &Page<'_>, is_incomplete: bool) {
+        let (client, mut bytes) = (&op.client, Vec::new());
+        page.encode(&mut bytes);
+        if op.wants_report {
+            // In strict mode, no member outside a chain has keys that the chain lacks.
+            let may_hide_keys = is_incomplete || self.strict.is_none();
+            let unreachable = if may_hide_keys { op.unreachable.clone() } else { Vec::new() };
+            Report { is_incomplete, unreachable }.encode(&mut bytes);
+        }
+        let value = Some(Value { bytes: &bytes, version: 0 });
+        let response = wire::Response { value, ..wire::Response::of_status(client.id, Status::Success) };
         if pieces::batch_id_of(client.id).is_none() {
             return self.shared.answer(turn, client, &response);
         }

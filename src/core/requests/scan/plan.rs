@@ -19,6 +19,7 @@ use crate::peer::scan::{CopyReport, Coverage, Survey};
 use crate::replica::state::Network;
 use crate::requests::strict::Strict;
 use crate::sorted::{CompactSort, VecMap, VecSet};
+use std::net::SocketAddr;
 use std::ops::Range;
 
 /// The sources of consecutive partitions. Each has at least one.
@@ -45,6 +46,16 @@ impl Scanner<'_> {
             }
             None => turn.view.members().iter().map(|member| member.id).collect(),
         }
+    }
+
+    /// The members that may have data and were not reached. Evicted ones count, since they may run behind a network partition.
+    pub(super) fn unreachable(&self, turn: &Turn<'_>, surveys: &Surveys) -> Vec<SocketAddr> {
+        let missed = (0..).zip(turn.view.members()).filter(|(index, member)| {
+            let is_skipped = self.strict.is_some() || member.peer.member_status().ejected;
+            let is_reached = surveys.contains_key(&member.id) || (is_skipped && turn.is_usable(*index));
+            !is_reached && !member.has_left()
+        });
+        missed.map(|(_, member)| member.address).collect()
     }
 
     /// Plans the window up to its first obstacle, which is an error only at the start.
