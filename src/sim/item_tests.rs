@@ -46,7 +46,7 @@ fn an_empty_node_that_lists_two_clusters_does_not_activate_the_older_one() {
 #[test]
 fn a_new_cluster_without_most_of_its_seeds_logs_why_it_has_no_items() {
     let played =
-        play("nodes 1 spares=4\nlist n1 n1-n4\nlist n2 n1-n4\nstart n1-n2\nrun 15s\nsaid n1\n").unwrap();
+        play("nodes 1 spares=4\nlist n1 n1-n4\nlist n2 n1-n4\nstart n1-n2\nrun 15s\nwarnings n1\n").unwrap();
     assert!(played.contains("only 2 of 4 seeds have started"), "{played}");
 }
 

@@ -53,7 +53,7 @@ impl Stopped {
 
 #[test]
 fn the_check_replays_the_log() {
-    let node = Stopped::with_keys(3_000, &[]);
+    let node = Stopped::with_keys(4_000, &[]);
     let (slot, seeds) =
         (node.directory.path().join("0002.slot"), format!("--servers={},{}", node.address, free_address()));
     node.check(&[], 0, "");

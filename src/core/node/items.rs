@@ -48,6 +48,11 @@ impl Node {
         self.requests.shared.protects_older_clusters()
     }
 
+    /// Makes it do so before the activation, or ends that.
+    pub(crate) fn presume_items(&self, presumes: bool) {
+        self.requests.shared.founding.presumes_items.store(presumes, SeqCst);
+    }
+
     /// Takes what the cluster ID says, and whether the settings and the members' releases allow items.
     pub(crate) fn set_founding(&self, founded: Founded, may_offer_items: bool) {
         let (shared, is_with_items) = (&self.requests.shared, founded == Founded::WithItems);

@@ -85,6 +85,9 @@ impl Node {
         // A small share can arrive before the reports. They are checked first, so that the estimate includes them all.
         let is_final = has_copied && self.has_all_reports(&view);
         let needed = self.share_bytes(&view, &partitions);
+        // The capacity of a full log is its live bytes, even if they fit only its buffer.
+        let has_overflowed = has_copied && self.backups() == 0 && self.replica.is_disk_full();
+        let capacity = if has_overflowed { capacity.min(needed.saturating_sub(1)) } else { capacity };
         let mut others = self.reports(&view);
         others[usize::from(view.me())] = None;
         if is_too_small(capacity, needed, self.slot_bytes(), &others) && self.check_leave().is_ok() {

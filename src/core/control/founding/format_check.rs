@@ -43,6 +43,9 @@ impl Control {
             self.membership.known().get(&sender.id).is_none_or(|known| known.standing.is_guess());
         let is_seed = self.membership.is_listed(sender.address);
         self.founder.check.refused_seeds.remove(&sender.address);
+        if !self.may_have_items(now) {
+            self.node.presume_items(false);
+        }
         match (self.founded(), Founded::of(theirs.cluster)) {
             (Founded::Undecided, Founded::WithItems) => {
                 self.founder.check.adopted_at = Some(now);
@@ -85,11 +88,9 @@ impl Control {
         self.send(now, sends, outbox);
     }
 
-    /// An empty node accepts the frames of all its seeds. Once it has items, those that gossip has not named must be admitted again.
+    /// An empty node accepts the frames of all its seeds. From now on, those that gossip has not named must be admitted again.
     fn disconnect_seeds(&mut self, now: Instant, outbox: &Outbox) {
-        if !self.node.is_activated() {
-            return;
-        }
+        self.node.presume_items(true);
         let (known, count) = (self.membership.known(), self.peers.len());
         let is_guess = |id: &MemberId| known.get(id).is_some_and(|known| known.standing.is_guess());
         self.peers.retain(|id, peer| !is_guess(id) || peer.generation() == 0);

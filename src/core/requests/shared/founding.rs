@@ -10,6 +10,8 @@ pub(crate) struct Founding {
     pub(crate) is_with_items: AtomicBool,
     /// Item commands are allowed before record format 2 is activated.
     pub(crate) offers_items: AtomicBool,
+    /// This node has refused an older cluster before it could know whether its own is activated.
+    pub(crate) presumes_items: AtomicBool,
 }
 
 impl Shared {
@@ -22,7 +24,7 @@ impl Shared {
 
     /// Whether a merge would activate an older cluster although no setting asks for that.
     pub(crate) fn refuses_older_clusters(&self) -> bool {
-        self.is_activated() && self.protects_older_clusters()
+        (self.is_activated() || self.founding.presumes_items.load(SeqCst)) && self.protects_older_clusters()
     }
 
     /// Whether that holds from the activation on.
