@@ -53,9 +53,9 @@ impl Stopped {
 
 #[test]
 fn the_check_replays_the_log() {
-    let node = Stopped::with_keys(4_000, &[]);
+    let node = Stopped::with_keys(3_000, &[]);
     let (slot, seeds) =
-        (node.directory.path().join("0002.slot"), format!("--servers={},{}", node.address, free_address()));
+        (node.directory.path().join("0001.slot"), format!("--servers={},{}", node.address, free_address()));
     node.check(&[], 0, "");
     node.check(&["--memory-mib=32"], 2, "needs more memory");
     fs::File::options().write(true).open(&slot).unwrap().write_all_at(&[1; 100_000], 1 << 20).unwrap();
