@@ -1,5 +1,7 @@
 //! The operations that all clients share, and their results.
 
+pub(crate) mod scan_progress;
+
 use std::time::Duration;
 
 use crate::results::{Cas, Item, ItemError, ScanPage, Stored};

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{AsyncClient, Call};
+use crate::command::scan_progress::Progress;
 use crate::command::{Command, Counter, Entry, Output};
 use crate::results::{Cas, Error, Item, ItemError, Stored};
-use crate::scan::Progress;
 
 /// A result per command, unless an argument is invalid and nothing was sent.
 type Checked<T> = Result<Vec<Result<T, ItemError>>, ItemError>;
