@@ -54,6 +54,7 @@ pub struct Peer {
     /// 0 until its current process has reported it.
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
+    predecessor_heard_at: AtomicU64,
     /// Its last report had it more than half full.
     is_half_full: AtomicBool,
     /// Its typical read latency.
@@ -239,6 +240,9 @@ impl Peer {
             if !self.may_begin(inbound.latest, envelope.generation, is_home) {
                 return Err(Metric::PeerUnknown);
             }
+            if self.member_status().joined {
+                self.predecessor_heard_at.store(self.heard_at().as_nanos(), Ordering::Relaxed);
+            }
             inbound.begin(envelope.generation);
             self.generation.store(envelope.generation, Ordering::Relaxed);
             self.current_gossip.store(0, Ordering::Relaxed);
@@ -323,6 +327,13 @@ impl Peer {
     pub fn unreachable_since(&self, now: Instant) -> Option<Instant> {
         let since = Instant::from_nanos(self.unreachable_since.load(Ordering::Relaxed));
         self.was_unreachable(now, BACK_AFTER).then_some(since)
+    }
+
+    /// When an earlier process of it was last heard as a member, if one was.
+    #[must_use]
+    pub fn predecessor_heard_at(&self) -> Option<Instant> {
+        Some(Instant::from_nanos(self.predecessor_heard_at.load(Ordering::Relaxed)))
+            .filter(|at| Instant::ZERO < *at)
     }
 
     /// When its current process was last unreachable.

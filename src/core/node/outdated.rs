@@ -185,6 +185,16 @@ impl Node {
             if is_late && history.seen_at == 0 {
                 history.seen_at = self.persisted.lock().returned.get(&writer).map_or(0, |at| at.as_nanos());
             }
+            // A quick restart leaves no record of an absence, but the last contact shows whether the directory is an old copy.
+            if history.seen_at == 0
+                && let Some(heard_at) = turn
+                    .view
+                    .index_of(writer)
+                    .and_then(|index| turn.view.member(index).peer.predecessor_heard_at())
+                && Instant::from_nanos(synced_until) + DEPARTURE_MARGIN < self.last_contact(heard_at)
+            {
+                history.seen_at = self.last_contact(heard_at).as_nanos();
+            }
         }
         history
     }
