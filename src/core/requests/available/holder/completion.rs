@@ -47,6 +47,10 @@ impl Holder {
             return;
         }
         self.reply_cache.record_or_count(turn, request, Progress::Done(status));
+        if status == Status::OutOfSpace {
+            // Refusals must not use up the reserve of a full disk.
+            return;
+        }
         // Log it: a retry may arrive after this node restarts, while the coordinator is down.
         self.shared.replica.note_done(
             self.shared.clock.latest(turn.now),
