@@ -321,7 +321,7 @@ impl KeyChecker<'_> {
         if self.model.is_quorum
             || self.is_wiped_between(Some(id), op)
             || self.retries[id].is_some()
-            || op.version.is_none()
+            || op.versions_seen() == 0
             || self.history.is_dropped(op, op.window().until)
         {
             return;

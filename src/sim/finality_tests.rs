@@ -4,11 +4,12 @@ use super::Bugs;
 use super::features::Draw;
 use super::profile::FaultProfile::{self, Churn, Expiry, Full, Rolling, Sick};
 use super::swarm::{self, Options};
-use super::tests::{check_changes, options};
+use super::tests::{check_changes_beside, options};
 
 #[test]
 fn each_broken_rule_changes_its_scenario() {
-    let none = Bugs::default();
+    // A member that withdrew would count as absent, which hides the other rules.
+    let none = Bugs { stalls_are_ignored: true, ..Bugs::default() };
     for (bugs, scenario) in [
         (Bugs { writes_precede_admission: true, ..none }, include_str!("scenarios/out_of_space_final.txt")),
         (
@@ -24,7 +25,7 @@ fn each_broken_rule_changes_its_scenario() {
             include_str!("scenarios/acknowledged_backlog.txt"),
         ),
     ] {
-        check_changes(bugs, scenario);
+        check_changes_beside(none, bugs, scenario);
     }
 }
 

@@ -404,11 +404,15 @@ impl History {
             };
             let is_deleted =
                 during(partition.recovered).any(|op| op.action == Action::Remove && leaves_no_tombstone(op));
-            during(partition.reconnected).filter(is_apart).any(|op| match op.action {
-                Action::Put { .. } => is_deleted,
-                Action::Get => self.is_cache && op.seen != Seen::Missing,
-                Action::Remove | Action::Wipe { .. } => false,
-            })
+            // Until the sides have merged, a read through any node can find the older value.
+            let is_stale_hit =
+                |op: &Op| matches!(op.seen, Seen::Found(put) if self.ops[put].version < write.version);
+            (self.is_cache && during(partition.recovered).any(is_stale_hit))
+                || during(partition.reconnected).filter(is_apart).any(|op| match op.action {
+                    Action::Put { .. } => is_deleted,
+                    Action::Get => self.is_cache && op.seen != Seen::Missing,
+                    Action::Remove | Action::Wipe { .. } => false,
+                })
         })
     }
 

@@ -236,6 +236,10 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let mut limits = limits_of(options.seed, &mut config);
+        if profile == FaultProfile::Sick {
+            // Its deadlines hold only if the healthy nodes shed nothing.
+            config.pending_max = Config::default().pending_max;
+        }
         let features = Features::of(options, profile);
         features.apply(&mut config);
         let is_strict = features.consistency == Consistency::Strict;

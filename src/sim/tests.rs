@@ -264,7 +264,7 @@ pub(super) fn check_changes(bugs: Bugs, scenario: &str) {
 }
 
 /// The same of a bug that shows only beside others.
-fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
+pub(super) fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
     let play = |bugs| play_with(scenario, bugs).expect("every scenario can be played");
     assert_ne!(play(bugs), play(others), "{bugs:?}");
 }
@@ -313,7 +313,9 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     let late = include_str!("scenarios/late_forward.txt");
     check_changes(Bugs { long_waits_do_not_count: true, ..none }, late);
     let latency_jump = include_str!("scenarios/latency_jump.txt");
-    check_changes(Bugs { forwards_have_the_pause_limit: true, ..none }, latency_jump);
+    // A handover also prevents this one, except beside earlier releases.
+    let earlier = Bugs { coordinators_do_not_hand_over: true, ..none };
+    check_changes_beside(earlier, Bugs { forwards_have_the_pause_limit: true, ..earlier }, latency_jump);
     let repeat = include_str!("scenarios/wan_repeat.txt");
     check_changes(Bugs { retries_are_witnessed: true, ..none }, repeat);
     let bug = Bugs { wiped_writes_start_over: true, ..none };
@@ -423,12 +425,14 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
 #[test]
 fn bugs_of_pruning_after_a_restart_are_found() {
     let (none, sole) = (Bugs::default(), include_str!("scenarios/restart_keeps_sole_writes.txt"));
+    // After a reservation that times out, the write and its mark share an fsync.
+    let unreserved = Bugs { memory_is_not_reserved: true, ..none };
+    check_changes_beside(unreserved, Bugs { marks_skip_fsync: true, ..unreserved }, sole);
     let unmarked = Bugs { skipped_writes_are_not_marked: true, ..none };
     let scenarios = [
         (unmarked, sole),
         (unmarked, include_str!("scenarios/restart_twice_keeps_sole_writes.txt")),
         (unmarked, include_str!("scenarios/restart_keeps_minority_writes.txt")),
-        (Bugs { marks_skip_fsync: true, ..none }, sole),
         (
             Bugs { old_copies_keep_their_marks: true, ..none },
             include_str!("scenarios/restore_with_sole_writes.txt"),

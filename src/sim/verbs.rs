@@ -92,7 +92,7 @@ impl VerbLoad {
             .for_each(|it| it.on_datagram(now, port, bytes));
     }
 
-    /// Sends rounds without pauses until then, so that they meet a change of coordinators.
+    /// Sends increments without pauses until then, so that they meet a change of coordinators.
     pub fn hurry(&mut self, until: Instant) {
         self.hurry_until = until;
         self.lanes.iter_mut().for_each(|lane| lane.idle_until = Instant::ZERO);
@@ -135,6 +135,15 @@ impl VerbLoad {
         {
             return None;
         }
+        if world.now < self.hurry_until && self.features.has_items() {
+            let is_usable = |it: &KeyHistory| {
+                it.kind == Kind::Counter && it.calls.len() < CALLS_PER_KEY && it.unknown_writes() == 0
+            };
+            let key =
+                own.filter(|key| is_usable(&self.keys[*key])).unwrap_or_else(|| self.add_key(Kind::Counter));
+            self.lanes[lane].own = Some(key);
+            return Some((key, vec![Command::Increment; CALLS_MAX]));
+        }
         // Mostly a recent key, whose item may have only just expired.
         let recent = if self.rng.index(4) == 0 { self.keys.len() } else { 3 * LANES };
         let old = self.keys.len().saturating_sub(1 + self.rng.index(recent.max(1)));
@@ -147,15 +156,16 @@ impl VerbLoad {
             return Some((old, touch.into_iter().chain([Command::Get]).collect()));
         }
         let is_usable = |it: &KeyHistory| it.calls.len() < CALLS_PER_KEY && it.unknown_writes() < UNKNOWN_MAX;
-        let key =
-            self.lanes[lane].own.filter(|key| is_usable(&self.keys[*key])).unwrap_or_else(|| self.add_key());
+        let key = self.lanes[lane].own.filter(|key| is_usable(&self.keys[*key])).unwrap_or_else(|| {
+            let kind = self.draw_kind();
+            self.add_key(kind)
+        });
         self.lanes[lane].own = Some(key);
-        let count =
-            if world.now < self.hurry_until { CALLS_MAX } else { [1, 1, 2, CALLS_MAX][self.rng.index(4)] };
+        let count = [1, 1, 2, CALLS_MAX][self.rng.index(4)];
         Some((key, (0..count).map(|_| self.draw_command(key)).collect()))
     }
 
-    fn add_key(&mut self) -> usize {
+    fn draw_kind(&mut self) -> Kind {
         let kinds = [
             (Kind::Lasting, self.features.has_items()),
             (Kind::Expiring, self.features.has(Verb::Touch)),
@@ -164,7 +174,10 @@ impl VerbLoad {
             (Kind::Siblings, self.features.has(Verb::Siblings)),
         ];
         let kinds: Vec<Kind> = kinds.into_iter().filter_map(|(kind, is_on)| is_on.then_some(kind)).collect();
-        let kind = kinds[self.rng.index(kinds.len())];
+        kinds[self.rng.index(kinds.len())]
+    }
+
+    fn add_key(&mut self, kind: Kind) -> usize {
         let is_long = kind != Kind::Siblings && self.rng.index(2) == 0;
         let suffix = if is_long { "-with-a-name-that-is-longer-than-a-key" } else { "" };
         self.keys.push(KeyHistory::new(format!("item{}{suffix}", self.keys.len()), kind));
