@@ -427,7 +427,15 @@ fn bugs_of_pruning_after_a_restart_are_found() {
     let (none, sole) = (Bugs::default(), include_str!("scenarios/restart_keeps_sole_writes.txt"));
     // After a reservation that times out, the write and its mark share an fsync.
     let unreserved = Bugs { memory_is_not_reserved: true, ..none };
-    check_changes_beside(unreserved, Bugs { marks_skip_fsync: true, ..unreserved }, sole);
+    // A power cut may keep an entry that was not fsynced, so several are tried.
+    let loses_key = |bugs, seconds| {
+        !play_with(&sole.replace("run 6s", &format!("run {seconds}s")), bugs).unwrap().contains("  alone")
+    };
+    assert!(
+        (6..20)
+            .any(|it| loses_key(Bugs { marks_skip_fsync: true, ..unreserved }, it)
+                && !loses_key(unreserved, it))
+    );
     let unmarked = Bugs { skipped_writes_are_not_marked: true, ..none };
     let scenarios = [
         (unmarked, sole),
