@@ -130,7 +130,9 @@ impl Stage {
         } else {
             nodes.iter().for_each(|node| self.world.stop(*node));
         }
-        if ward.sickness == Sickness::Damaged {
+        // Only the end of its log shows that a backup node's segments are complete, and a sole backup has none to compare with.
+        let has_redundancy = self.config.backups != 1 || self.config.durability == Durability::Sync;
+        if ward.sickness == Sickness::Damaged && has_redundancy {
             self.damage(ward.node);
         }
         while !nodes.is_empty() {
