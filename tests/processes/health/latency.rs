@@ -14,17 +14,19 @@ fn slow_samples(cluster: &Cluster, histogram: &str) -> f64 {
     all - cluster.total(&format!("violet_{histogram}_duration_seconds_bucket{{le=\"{FAST}\"}}"))
 }
 
-/// One member's fsync delays the writes of a few keys.
+/// One member's fsync delays the writes of a few keys. The members take turns, because one may be no master's backup.
 fn check_slow_fsync(count: usize, flags: &str) {
     let cluster = Cluster::healthy(count, flags);
     let before = ["commit", "fsync"].map(|histogram| slow_samples(&cluster, histogram));
     let (mut client, mut keys) = (cluster.client(), 0_u32..);
+    let mut faults = (0..count).cycle().map(|member| format!("fsync{member}"));
     wait_until("slow samples", || {
-        cluster.set_fault("fsync0", true);
+        let fault = faults.next().expect("they cycle");
+        cluster.set_fault(&fault, true);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 std::thread::sleep(STALL);
-                cluster.set_fault("fsync0", false);
+                cluster.set_fault(&fault, false);
             });
             keys.by_ref().take(8).for_each(|key| _ = client.put(&key.to_le_bytes(), b"value", 0));
         });
