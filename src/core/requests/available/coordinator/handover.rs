@@ -254,6 +254,7 @@ impl Coordinator {
         let awaited = claim.waiting.iter().copied().filter(|member| self.can_answer(turn, *member));
         let timeout = self.shared.settings.patience.max(2 * turn.suspect_after);
         if awaited.clone().next().is_some() && turn.now.since(claim.began) < timeout {
+            // It goes whatever the resend budget says: a member that is not asked in time is skipped.
             if claim.retry.due() + self.shared.local_delay(turn) <= turn.now
                 && claim.retry.take(turn, awaited.clone())
             {
@@ -266,7 +267,7 @@ impl Coordinator {
             state.skipped.entry(*member).or_default().extend([partition]);
         }
         turn.outbox.count(Metric::Handovers);
-        let permit = self.leads.acquire(partition);
+        let permit = self.leads.acquire(partition, turn.now + self.shared.settings.reply_window);
         permits.extend(claim.writes.iter().map(|token| (*token, permit.clone())));
         state.claims.remove(&partition);
     }
@@ -276,7 +277,7 @@ impl Coordinator {
             state.claims.get(&partition).map(|claim| (claim.serial, turn.view.member(turn.view.me()).id));
         let may_answer = |(_, member): &(u16, MemberId), serial: &mut u64| {
             own.is_none_or(|own| (*serial, *member) < own)
-                && (self.leads.release(partition) || inject!(self.shared.replica, handovers_do_not_drain))
+                && (self.leads.hand_over(partition) || inject!(self.shared.replica, handovers_do_not_drain))
         };
         let range = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
         for ((_, member), serial) in state.requests.extract_if(range, may_answer) {

@@ -2,16 +2,33 @@
 //!
 //! Invariant: once [`Leads::release`] has reported a partition as drained, no write has or gets a permit for it.
 
+use crate::time::Instant;
+use crossbeam_utils::atomic::AtomicCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// A flag for each partition. Its reference count tells how many permits there are.
+/// The lead of each partition. Its reference count tells how many permits there are.
 #[derive(Debug)]
 pub(super) struct Leads(Box<[Permit]>);
 
 /// The right to order a write, which keeps it until all its holders have answered.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Permit(Arc<AtomicBool>);
+pub(super) struct Permit(Arc<Lead>);
+
+#[derive(Debug, Default)]
+struct Lead {
+    is_held: AtomicBool,
+    /// Until when clients may retry what a member executed after this node had handed over to it.
+    retries_until: AtomicCell<Instant>,
+}
+
+impl Permit {
+    /// Whether another member has led the partition so recently that it may have the only record of a request.
+    #[inline]
+    pub(super) fn is_regained(&self, now: Instant) -> bool {
+        now < self.0.retries_until.load()
+    }
+}
 
 impl Leads {
     pub(super) fn new(partitions: usize) -> Self {
@@ -24,28 +41,38 @@ impl Leads {
         let permit = self.0[usize::from(partition)].clone();
         // Either this thread sees a concurrent release, or that one sees the permit.
         fence(Ordering::SeqCst);
-        permit.0.load(Ordering::Acquire).then_some(permit)
+        permit.0.is_held.load(Ordering::Acquire).then_some(permit)
     }
 
     pub(super) fn has(&self, partition: u16) -> bool {
-        self.0[usize::from(partition)].0.load(Ordering::Acquire)
+        self.0[usize::from(partition)].0.is_held.load(Ordering::Acquire)
     }
 
-    pub(super) fn acquire(&self, partition: u16) -> &Permit {
+    /// Begins to lead a partition. The requests of the previous leader are retried until `retries_until`.
+    pub(super) fn acquire(&self, partition: u16, retries_until: Instant) -> &Permit {
         let permit = &self.0[usize::from(partition)];
-        permit.0.store(true, Ordering::Release);
+        let _ = permit.0.retries_until.compare_exchange(Instant::FAR, retries_until);
+        permit.0.is_held.store(true, Ordering::Release);
         permit
     }
 
     /// Stops leading a partition. Returns whether its writes have drained.
     pub(super) fn release(&self, partition: u16) -> bool {
-        let Permit(flag) = &self.0[usize::from(partition)];
-        flag.store(false, Ordering::Release);
+        let Permit(lead) = &self.0[usize::from(partition)];
+        lead.is_held.store(false, Ordering::Release);
         fence(Ordering::SeqCst);
-        Arc::strong_count(flag) == 1
+        Arc::strong_count(lead) == 1
+    }
+
+    /// The same for the sake of another member.
+    pub(super) fn hand_over(&self, partition: u16) -> bool {
+        if self.has(partition) {
+            self.0[usize::from(partition)].0.retries_until.store(Instant::FAR);
+        }
+        self.release(partition)
     }
 
     pub(super) fn release_all(&self) {
-        self.0.iter().for_each(|Permit(flag)| flag.store(false, Ordering::Release));
+        self.0.iter().for_each(|Permit(lead)| lead.is_held.store(false, Ordering::Release));
     }
 }

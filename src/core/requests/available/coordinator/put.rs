@@ -69,12 +69,14 @@ impl Coordinator {
             }
             Verdict::Store | Verdict::Shed | Verdict::RefuseAll => Reservation::NotNeeded,
         };
+        let permit = self.leads.permit(partition);
         let may_be_known = self.has_waited_long(arrival.waited, arrival.hops)
+            || permit.as_ref().is_some_and(|permit| permit.is_regained(turn.now))
             || self.took_over_recently(turn, partition)
             || self.holder.may_have_missed_requests(turn, partition, holders);
         let needs_check =
             (may_be_known || reservation.room().is_some()) && !members_to_query(turn, mutation).is_empty();
-        match (self.leads.permit(partition), reservation) {
+        match (permit, reservation) {
             (Some(_), Reservation::Refused) if !needs_check => {
                 self.refuse_space(turn, partition, &arrival.op.client, arrival.request)
             }
