@@ -11,6 +11,7 @@ use super::{Replica, listing};
 use crate::cluster::Turn;
 use crate::ids::{Generation, MemberId};
 use crate::peer::PartitionSet;
+use crate::peer::progress::Impairment;
 use crate::peer::transfer::{self, Listed};
 use crate::sorted::VecMap;
 use crate::storage::digest::ALL_LEAVES;
@@ -92,7 +93,10 @@ impl Prune {
         while let Some(voucher) = self.vouchers.last() {
             let member = turn.view.index_of(voucher.member).filter(|index| turn.is_usable(*index));
             let member = member.map(|index| turn.view.member(index)).filter(|member| {
-                member.peer.generation() == voucher.generation && self.failures < FAILURES_MAX
+                let is_blocked = member.peer.impairment.load() == Some(Impairment::ReplicationStalled);
+                member.peer.generation() == voucher.generation
+                    && self.failures < FAILURES_MAX
+                    && !(is_blocked && self.is_redundant(voucher))
             });
             let Some(member) = member.filter(|_| !voucher.partitions.is_empty()) else {
                 let Self { mut vouchers, pruned, dropped, .. } = std::mem::take(self);
@@ -113,6 +117,14 @@ impl Prune {
             return false;
         }
         true
+    }
+
+    /// Whether another voucher has listed or will list each of this one's partitions.
+    fn is_redundant(&self, voucher: &Voucher) -> bool {
+        let mut covered = self.pruned.clone();
+        let others = self.vouchers.iter().filter(|other| other.member != voucher.member);
+        covered.extend(others.flat_map(|other| other.partitions.iter().copied()));
+        voucher.partitions.iter().all(|partition| covered.contains(*partition))
     }
 
     /// Handles the response to a bulk request, or its failure, if the ticket is this comparison's.
