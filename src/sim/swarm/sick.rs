@@ -90,8 +90,17 @@ impl Stage {
         }
         let filler = if sickness.is_full() { self.fill_up(&ward) } else { Vec::new() };
         self.check_progress(&ward, OUTAGE_MAX, "requests succeed while one node is sick");
-        self.start_cold(&ward);
-        self.check_progress(&ward, COLD_START_MAX, "a cluster with one sick node starts");
+        // A cold start loses the masters' memory, so a sole backup must be reachable and must have recorded its clean stop.
+        let loses_sole_copy = self.config.backups == 1
+            && match sickness {
+                Sickness::Disk(_) | Sickness::BlockedTcp => true,
+                Sickness::Damaged => self.config.durability != Durability::Sync,
+                Sickness::SlowFsync | Sickness::FullDisk | Sickness::FullMemory => false,
+            };
+        if !loses_sole_copy {
+            self.start_cold(&ward);
+            self.check_progress(&ward, COLD_START_MAX, "a cluster with one sick node starts");
+        }
         for keys in filler {
             self.check_round(&ward, &keys, &Action::Remove, "a full node can shrink");
         }
@@ -130,9 +139,7 @@ impl Stage {
         } else {
             nodes.iter().for_each(|node| self.world.stop(*node));
         }
-        // Only the end of its log shows that a backup node's segments are complete, and a sole backup has none to compare with.
-        let has_redundancy = self.config.backups != 1 || self.config.durability == Durability::Sync;
-        if ward.sickness == Sickness::Damaged && has_redundancy {
+        if ward.sickness == Sickness::Damaged {
             self.damage(ward.node);
         }
         while !nodes.is_empty() {
