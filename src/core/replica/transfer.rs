@@ -209,12 +209,10 @@ impl Pull {
             Some(mine) => {
                 mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
             }
-            // The other replicas keep a tombstone unless they are told that it was reclaimed.
             None if listed.removed => {
                 self.purged_until < time
                     || (Tombstone::of(listed.version) == Tombstone::Delete
-                        && !(replica.has_agreed_on(listed.partition, time)
-                            && time < replica.reclaimed_until()))
+                        && !replica.has_agreed_on(listed.partition, time))
             }
             None => {
                 self.partitions.get(&listed.partition).is_none_or(|transfer| transfer.deleted_until < time)
