@@ -5,7 +5,7 @@
 //! message ID. Administrative requests name their server; [`Client::ask_each`] sends to several concurrently.
 //!
 //! Unless a policy is set, timeouts follow the measured RTT and the deadline, and a silent server is asked last until it answers
-//! a probe. Values that do not fit a datagram go on the TCP streams of the client's [`Pipeline`].
+//! a probe. Values that do not fit a datagram go through the client's [`Pipeline`].
 //!
 //! # At-most-once execution
 //!

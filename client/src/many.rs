@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::blocking::{Client, Error, Stored};
 use crate::command::Entry;
-use crate::pipeline::{Command, Completion, Options, OptionsError, Output, Pipeline};
+use crate::pipeline::{Command, Completion, Engine, Options, OptionsError, Output, Pipeline, Ticket};
 use crate::prepared::Prepared;
 use crate::results::ItemError;
 
@@ -76,10 +76,13 @@ impl Client {
         Ok(results.into_iter().map(|result| Ok(result?)).collect())
     }
 
-    /// Runs an item command on a stream, within the deadline of the current call.
-    pub(crate) fn run_on_stream(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
+    /// Runs the command that `submit` queues, within the deadline of the current call.
+    pub(crate) fn run_on_pipeline(
+        &mut self,
+        submit: impl FnOnce(&mut Engine) -> Ticket,
+    ) -> Result<Output, Error> {
         let mut pipeline = self.take_pipeline();
-        pipeline.engine.submit_to_stream(prepared);
+        submit(&mut pipeline.engine);
         let result = pipeline.wait().expect("one operation is pending").result;
         self.asked.clear();
         self.keep_pipeline(pipeline);

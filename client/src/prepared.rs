@@ -158,7 +158,7 @@ impl<'a> Prepared<'a> {
 
     /// Whether it is an item command that exceeds a datagram, or this limit on one.
     #[inline]
-    pub(crate) fn needs_stream(&self, datagram_bytes: Option<usize>, keys: &Keys) -> bool {
+    pub(crate) fn exceeds_datagram(&self, datagram_bytes: Option<usize>, keys: &Keys) -> bool {
         let item::Command { name, value, .. } = self.arguments;
         let exceeds = |limit| {
             limit

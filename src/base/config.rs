@@ -269,7 +269,7 @@ settings! {
     send_buffer_kib "send-buffer-kib": usize, "KiB", "1024", range(16, 1_048_576),
         "Requested send buffer (SO_SNDBUF) per socket. The node warns at startup if net.core.wmem_max is lower.";
     send_segments "send-segments": Switch, "switch", "on", ANY,
-        "Send small replies to one client with UDP GSO, and pack frames to one member into one datagram. \
+        "Send the datagrams for one client or member together, with UDP GSO. \
          Requires Linux and steered lanes.";
     receive_segments "receive-segments": Switch, "switch", "on", ANY,
         "Receive bursts of datagrams with UDP GRO. Requires Linux and steered lanes.";

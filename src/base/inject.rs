@@ -550,4 +550,24 @@ pub struct Bugs {
     pub summaries_always_match: bool,
     /// A difference is repaired at first sight, although writes are in flight.
     pub writes_in_flight_are_repaired: bool,
+    /// A new member is not told of the members that were absent before it started.
+    pub newcomers_ignore_absences: bool,
+    /// An old message joins the bundle of a newer one, and takes its time.
+    pub bundles_renew_old_messages: bool,
+    /// A batch runs before all its pieces have arrived, and its checksum is not verified.
+    pub pieces_may_be_missing: bool,
+    /// One replica answers a miss although writes do not wait for all.
+    pub misses_ignore_the_write_rule: bool,
+    /// One replica answers a miss although reads need a quorum.
+    pub misses_ignore_the_read_rule: bool,
+    /// A replica that has refused a write answers a miss.
+    pub misses_ignore_refusals: bool,
+    /// A replica that was wiped answers a miss.
+    pub misses_ignore_wipeouts: bool,
+    /// A replica answers a miss although another one has been unreachable since they were compared.
+    pub misses_ignore_absences: bool,
+    /// A replica answers a miss without having been compared with the others since its start or its last gap.
+    pub misses_need_no_comparison: bool,
+    /// A replica answers a miss while it syncs.
+    pub misses_ignore_syncs: bool,
 }

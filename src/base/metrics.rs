@@ -76,6 +76,7 @@ metrics! {
     Settled {
         Answered "answered" "requests" "Requests answered by this node, errors included."
         Forwarded "forwarded" "requests" "Requests forwarded to another member."
+        RequestPieces "request_pieces" "datagrams" "Pieces of a batch, other than the one that completed it."
         Delegated "delegated" "requests" "Reads that another member answered directly."
     }
     Lost {
@@ -155,6 +156,9 @@ metrics! {
         WritesUndone "writes_undone" "writes" "Writes that a coordinator of an earlier release has rolled back here."
         Handovers "handovers" "partitions" "Partitions whose coordination this node has taken over."
         ReadsHedged "reads_hedged" "requests" "Reads sent to a second replica because the first was late."
+        Bundles "bundles" "frames" "Frames that carried several messages."
+        PiecedBatches "pieced_batches" "batches" "Batches that arrived in several pieces."
+        PiecesAbandoned "pieces_abandoned" "batches" "Batches whose remaining pieces did not arrive in time or found no memory."
         FramesCut "frames_cut" "frames" "Frames sent as fragments."
         FramesMended "frames_mended" "frames" "Frames reassembled from parity after a fragment was lost."
         Retransmissions "retransmissions" "frames" "Reads, writes and deduplication queries resent to a member after a missing or inconclusive reply. Excludes background repair."

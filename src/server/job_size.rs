@@ -53,13 +53,19 @@ fn weight(datagram: &[u8]) -> usize {
         return 1;
     }
     let operations = if super::is_peer(datagram) {
-        let operations_of = |frame| match glance(frame) {
-            Some((_, Message::Strict(body))) => Bundled(body).count().max(1),
-            Some((_, message)) => message.operations(),
-            None if is_encrypted(frame) => guess_operations(frame),
-            None => 1,
+        let operations_of = |(_, message)| match message {
+            Message::Strict(body) => Bundled(body).count().max(1),
+            message => message.operations(),
         };
-        frames(datagram).map(operations_of).sum()
+        frames(datagram)
+            .map(|frame| {
+                if is_encrypted(frame) {
+                    guess_operations(frame)
+                } else {
+                    glance(frame).map(operations_of).sum()
+                }
+            })
+            .sum()
     } else if EncryptedRequest::claims(datagram) {
         guess_operations(datagram)
     } else {

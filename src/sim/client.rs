@@ -301,11 +301,18 @@ impl Client {
         history.note_reachable(running.op, now, hosts);
         self.last_sent = Some(bytes.clone());
         let (op, node) = (Some(running.op), running.node);
-        let bytes = match self.batches.as_mut().filter(|_| !is_wipe) {
+        let wrapped = match self.batches.as_mut().filter(|_| !is_wipe) {
             Some(batches) => batches.wrap(self.profile.format, bytes, node, hosts),
-            None => bytes,
+            None => vec![bytes],
         };
-        datagrams.push(ClientDatagram { op, node, port: PORT, bytes });
+        // The pieces of a batch are one copy of the request.
+        let pieces = wrapped.into_iter().enumerate();
+        datagrams.extend(pieces.map(|(index, bytes)| ClientDatagram {
+            op: op.filter(|_| index == 0),
+            node,
+            port: PORT,
+            bytes,
+        }));
         if is_first && !is_wipe {
             self.plan_repeats(now, hosts);
         }

@@ -11,6 +11,10 @@ fn each_broken_rule_changes_its_scenario() {
     // A member that withdrew would count as absent, which hides the other rules.
     let none = Bugs { stalls_are_ignored: true, ..Bugs::default() };
     for (bugs, scenario) in [
+        (
+            Bugs { newcomers_ignore_absences: true, ..none },
+            include_str!("scenarios/acknowledged_newcomer.txt"),
+        ),
         (Bugs { writes_precede_admission: true, ..none }, include_str!("scenarios/out_of_space_final.txt")),
         (
             Bugs { acknowledgements_ignore_absences: true, ..none },

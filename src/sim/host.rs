@@ -35,7 +35,7 @@ use crate::limits::Limits;
 use crate::log::{Geometry, Slots};
 use crate::metrics::{Metric, Metrics};
 use crate::node::Node;
-use crate::outbox::{Datagram, Outbox};
+use crate::outbox::{Bundling, Datagram, Outbox};
 use crate::peer::FrameVersions;
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use crate::release::Release;
@@ -559,7 +559,9 @@ impl Host {
             process.outbox.count(if is_peer { Metric::PeerDatagrams } else { Metric::ClientDatagrams });
             let Queued { from, received_at, ref bytes } = *queued;
             let datagram = Datagram { from, to: OwnAddress::default(), received_at, bytes };
+            process.outbox.set_bundling(Bundling::Bursts);
             process.node.handle(local, &datagram, &mut process.outbox);
+            process.seal();
             done_at = now + cost;
         }
         let tick_moment = process.node.next_deadline().max(process.data.ticked_at + TICK_INTERVAL_MIN);
@@ -588,5 +590,13 @@ impl Host {
             }
             _ => self.peers.pop(),
         }
+    }
+}
+
+impl Process {
+    /// Ends a pass as a real node does before it sends.
+    pub fn seal(&mut self) {
+        self.node.seal(&mut self.outbox);
+        self.outbox.set_bundling(Bundling::Packets);
     }
 }

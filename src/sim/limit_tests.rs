@@ -3,6 +3,8 @@
 //! Datagrams are handed to the nodes directly while virtual time stands still, so that nothing expires.
 
 mod batches;
+mod bundles;
+mod misses;
 mod pacing;
 mod sessions;
 mod slices;
@@ -21,7 +23,7 @@ use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
-use crate::peer::{ClientAddress, Message, Write, WriteOutcome, frames, glance};
+use crate::peer::{ClientAddress, Message, Write, WriteOutcome, glance};
 use crate::time::Duration;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -92,6 +94,7 @@ impl Cluster {
         let process = self.0.hosts[node].process.as_mut().unwrap();
         let outbox = &mut process.outbox;
         action(&process.node, outbox);
+        process.node.seal(outbox);
         let sent = outbox
             .sends()
             .iter()
@@ -173,8 +176,11 @@ pub(super) fn status(sent: &Sent) -> Option<Status> {
 }
 
 fn messages(sent: &Sent) -> Vec<Message<'_>> {
-    let frames = sent.iter().filter(|(to, _)| *to != CLIENT).flat_map(|(_, bytes)| frames(bytes));
-    frames.map(|frame| glance(frame).unwrap().1).collect()
+    sent.iter()
+        .filter(|(to, _)| *to != CLIENT)
+        .flat_map(|(_, bytes)| glance(bytes))
+        .map(|(_, message)| message)
+        .collect()
 }
 
 #[test]

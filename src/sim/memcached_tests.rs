@@ -141,6 +141,25 @@ fn only_the_commands_that_the_order_allows_overlap() {
 }
 
 #[test]
+fn replies_are_held_for_at_most_a_millisecond_and_only_while_more_are_expected() {
+    let mut world = cluster("");
+    run(&mut world, &text(&format!("set a 0 0 1; x; set long 0 0 50000; {}", "x".repeat(50_000))));
+    for lines in
+        ["get a", "get a; get a; get absent", "get a; set b 0 0 1 noreply; x", "get long; set b 0 0 1; x"]
+    {
+        let mut connection = unanswered(&world, &text(lines)).0;
+        assert!(connection.hold_output(world.now).is_none() && !connection.output().is_empty(), "{lines}");
+    }
+    let mut connection = unanswered(&world, &text("get a; set b 0 0 1; x")).0;
+    let until = connection.hold_output(world.now).unwrap();
+    assert!(until.since(world.now) < Duration::from_millis(1));
+    assert_eq!(
+        [until - Duration::from_micros(1), until].map(|now| connection.hold_output(now)),
+        [Some(until), None]
+    );
+}
+
+#[test]
 fn merged_commands_get_the_replies_of_separate_ones() {
     let input = text(
         "incr a 1; incr a 1; set a 1 0 1; x; set b 0 0 1; y; set a 2 0 1 noreply; 4; set a 3 0 1; 5; \

@@ -53,7 +53,8 @@ fn every_fault_profile_meets_the_frames_of_batches() {
     let profiles =
         if runs_all_seeds() { &FaultProfile::ALL[..] } else { &[FaultProfile::Rough, FaultProfile::Crashes] };
     for &profile in profiles {
-        let mut missing = vec!["Forwards", "Replies", "Reads", "ReadResults", "Writes", "Outcomes"];
+        let mut missing =
+            vec!["Forwards", "Replies", "Reads", "ReadResults", "Writes", "Outcomes", "bundles", "pieces"];
         // These seeds send batches.
         let is_complete = [10, 0, 30, 20, 50, 40, 70, 60, 90, 80].into_iter().any(|seed| {
             let options = options(seed, Some(profile));

@@ -2,7 +2,7 @@
 
 use super::network::Place;
 use crate::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
-use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, frames, glance};
+use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, glance};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use violet_client::wire::{self, Accept};
@@ -60,7 +60,7 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
     if !bytes.starts_with(&PEER_MAGIC) {
         return Kind::Request;
     }
-    match frames(bytes).next().and_then(glance) {
+    match glance(bytes).next() {
         Some((_, Message::Forward { .. } | Message::Forwards { .. })) => Kind::Forward,
         Some((_, Message::Write { .. } | Message::Writes { .. } | Message::Chained { .. })) => Kind::Write,
         Some((_, Message::Stored { .. } | Message::WritesStored { .. })) => Kind::Stored,
@@ -99,9 +99,10 @@ pub fn datagram(from: SocketAddr, to: SocketAddr, bytes: &[u8]) -> String {
     let result = if bytes.starts_with(&GOSSIP_MAGIC) {
         write!(line, "gossip, {} bytes", bytes.len())
     } else if bytes.starts_with(&PEER_MAGIC) {
-        frames(bytes).enumerate().try_for_each(|(number, bytes)| {
+        line += if glance(bytes).next().is_none() { "damaged frame" } else { "" };
+        glance(bytes).enumerate().try_for_each(|(number, message)| {
             line += if number == 0 { "" } else { " + " };
-            frame(&mut line, bytes)
+            describe(&mut line, message)
         })
     } else if to_client {
         write!(line, "answer, {} bytes, {}", bytes.len(), bytes.escape_ascii())
@@ -113,37 +114,35 @@ pub fn datagram(from: SocketAddr, to: SocketAddr, bytes: &[u8]) -> String {
     line
 }
 
-fn frame(line: &mut String, bytes: &[u8]) -> std::fmt::Result {
-    let message = glance(bytes);
-    if let Some((answered @ 1.., _)) = message {
+fn describe(line: &mut String, (answered, message): (usize, Message<'_>)) -> std::fmt::Result {
+    if 0 < answered {
         write!(line, "{answered} answered; ")?;
     }
-    match message.map(|(_, message)| message) {
-        Some(Message::Forward { client, hops, datagram, .. }) => {
+    match message {
+        Message::Forward { client, hops, datagram, .. } => {
             write!(line, "forward (hop {hops}) for {}: {}", name(client.address), request(datagram))
         }
-        Some(Message::Reply { client, datagram, .. }) => {
+        Message::Reply { client, datagram, .. } => {
             write!(line, "reply for {}, {} bytes", name(client), datagram.len())
         }
-        Some(Message::Writes { token, entries }) => {
+        Message::Writes { token, entries } => {
             write!(line, "group {token}: {:?}", GroupEntry::decode_all(entries).collect::<Vec<_>>())
         }
-        Some(Message::Forwards { entries, .. }) => {
+        Message::Forwards { entries, .. } => {
             let requests: Vec<_> = SlotEntry::decode_all(entries).map(|it| request(it.datagram)).collect();
             write!(line, "forwards: {}", requests.join("; "))
         }
-        Some(replies @ Message::Replies { .. }) => write!(line, "{} replies", replies.operations()),
-        Some(Message::Reads { token, entries }) => {
+        replies @ Message::Replies { .. } => write!(line, "{} replies", replies.operations()),
+        Message::Reads { token, entries } => {
             write!(line, "reads {token}: {:?}", ReadEntry::decode_all(entries).collect::<Vec<_>>())
         }
-        Some(Message::ReadResults { token, entries }) => {
+        Message::ReadResults { token, entries } => {
             write!(line, "results {token}: {:?}", ReadResult::decode_all(entries).collect::<Vec<_>>())
         }
-        Some(Message::Outcomes { entries }) => {
+        Message::Outcomes { entries } => {
             write!(line, "{:?}", OutcomeEntry::decode_all(entries).collect::<Vec<_>>())
         }
-        Some(message) => write!(line, "{message:?}"),
-        None => write!(line, "damaged frame"),
+        message => write!(line, "{message:?}"),
     }
 }
 

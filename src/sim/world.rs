@@ -27,7 +27,7 @@ use super::disk::{Harm, Spot};
 use super::fault_log::{Outage, OutageKind, Window};
 use super::faults;
 use super::history::{Action, History, Op, OpId};
-use super::host::{DiskState, Host, Plan, Plane, Preemption, Report, State};
+use super::host::{DiskState, Host, Plan, Plane, Preemption, Process, Report, State};
 use super::item_load::ItemLoad;
 use super::message_count;
 use super::network::{Network, Place};
@@ -37,10 +37,11 @@ use crate::backup::message::Request;
 use crate::config::Consistency;
 use crate::ids::MemberId;
 use crate::log::Geometry;
+use crate::outbox::Lane;
 use crate::peer::PEER_MAGIC;
 use crate::time::{Duration, Instant};
 use bulk::{Ask, bulk_time};
-use datagrams::{damaged, joined, note_duplicate, revealed};
+use datagrams::{damaged, inspect, note_duplicate, revealed};
 use events::{Entry, Event};
 use snapshots::Snapshots;
 use std::cmp::Reverse;
@@ -499,6 +500,7 @@ impl World {
         let wiped_at = self.hosts[node].wiped_at();
         let logged = (self.hosts[node].news.len(), self.hosts[node].events.len());
         let Some(mut stepped) = self.hosts[node].step(plane, self.now) else { return };
+        self.hosts[node].process.iter_mut().for_each(Process::seal);
         let has_worked = matches!(plane, Plane::Data | Plane::Control) && self.now < stepped.leaves_at;
         if has_worked && let Some(done_at) = self.use_cpu(node, stepped.handled) {
             self.hosts[node].stall(plane, done_at);
@@ -554,15 +556,17 @@ impl World {
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
         self.history.floors.observe(self.now, &self.hosts[node]);
+        self.hosts[node].process.iter_mut().for_each(Process::seal);
         self.note_self_addressed(node);
         self.start_cold_reads(node, leaves_at);
         self.divert(node, leaves_at);
         let Self { hosts, network, events, sequence, history, .. } = self;
         let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };
-        for (address, bytes) in joined(process, hosts, history) {
+        inspect(process, hosts, history);
+        for (address, send) in process.outbox.datagrams(&Lane::ALL) {
             let Some(to) = place_of(hosts, address) else { continue };
-            let bytes = &bytes[..];
+            let bytes = process.outbox.bytes(send);
             let deliveries =
                 network.send(resources.send(leaves_at, bytes.len()), Place::Node(node), to, bytes);
             for (copy, delivery) in deliveries.enumerate() {

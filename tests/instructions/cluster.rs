@@ -12,14 +12,13 @@ use std::sync::Arc;
 use violet_base::config::Config;
 use violet_base::ids::OwnAddress;
 use violet_base::metrics::Metric;
-use violet_base::peer::{GroupEntry, Message, glance};
 use violet_base::time::{Duration, Instant};
 use violet_client::wire;
 use violet_client::wire::batch::{Batch, REQUESTS_MAX};
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, Key, Operation, Request, Value};
 use violet_core::node::Node;
-use violet_core::outbox::{Datagram, Outbox};
+use violet_core::outbox::{Bundling, Datagram, Outbox};
 use violet_sim::Bugs;
 use violet_sim::host::Plan;
 use violet_sim::network::{Place, quiet};
@@ -166,6 +165,8 @@ impl Stage {
                 let datagram = Datagram { from, to: OwnAddress::default(), received_at: *now, bytes };
                 handler.handle(*now, &datagram, outbox);
             }
+            handler.seal(outbox);
+            outbox.set_bundling(Bundling::Off);
             outbox.end_requests(*now);
         };
         match row {
@@ -205,12 +206,8 @@ impl Stage {
 
     /// Hands each letter to the node that it is for, node by node.
     fn deliver_all(&mut self, datagrams: Vec<ClientDatagram>, row: &Row<'_>) -> Sent {
-        let mut by_node: BTreeMap<usize, Vec<ClientDatagram>> = BTreeMap::new();
-        for datagram in datagrams {
-            by_node.entry(datagram.to).or_default().push(datagram);
-        }
         let mut all = Sent::default();
-        for (node, datagrams) in by_node {
+        for (node, datagrams) in by_node(datagrams) {
             let sent = self.deliver(node, &datagrams, datagrams.len(), row);
             all.datagrams.extend(sent.datagrams);
             all.replies += sent.replies;
@@ -338,17 +335,14 @@ impl Stage {
             let sent =
                 self.deliver(0, &[puts], keys.len(), &row("batched PUT at its coordinator: the request"));
             let (mut replies, mut responses) = (sent.replies, Vec::new());
-            for frame in sent.datagrams {
-                let receiver = &self.nodes[frame.to];
-                let address = receiver.view().member(receiver.view().me()).address;
-                let revealed = receiver.reveal(address, &frame.bytes).into_owned();
-                let Some((_, Message::Writes { entries, .. })) = glance(&revealed) else {
-                    panic!("not a write group")
-                };
-                let writes = GroupEntry::decode_all(entries).count();
-                responses.extend(
-                    self.deliver(frame.to, &[frame], writes, &row("batched PUT at a replica")).datagrams,
-                );
+            for (to, frames) in by_node(sent.datagrams) {
+                let view = self.nodes[to].view();
+                let writes = keys
+                    .iter()
+                    .filter(|key| view.is_replica_of(view.partition_of(key.as_bytes()), view.me()))
+                    .count();
+                responses
+                    .extend(self.deliver(to, &frames, writes, &row("batched PUT at a replica")).datagrams);
             }
             if !responses.is_empty() {
                 replies += self
@@ -395,4 +389,10 @@ impl Stage {
             }
         });
     }
+}
+
+fn by_node(datagrams: Vec<ClientDatagram>) -> BTreeMap<usize, Vec<ClientDatagram>> {
+    let mut by_node = BTreeMap::<_, Vec<_>>::new();
+    datagrams.into_iter().for_each(|datagram| by_node.entry(datagram.to).or_default().push(datagram));
+    by_node
 }

@@ -11,7 +11,7 @@ use violet_base::metrics::Metric;
 use violet_base::time::Instant;
 use violet_client::Key;
 use violet_core::memcached::{Connection, Context, Options, Room};
-use violet_core::outbox::{ColdRead, Datagram};
+use violet_core::outbox::{Bundling, ColdRead, Datagram};
 use violet_sim::host::{Host, Plan, Plane, Process};
 use violet_sim::network::{Place, quiet};
 use violet_sim::world::World;
@@ -125,11 +125,14 @@ impl Driver {
             match input {
                 Input::Datagram { from, to, bytes } => {
                     let Process { node, outbox, .. } = process_of(&mut self.hosts[*to]);
+                    // Each datagram is a pass of its own.
+                    outbox.set_bundling(Bundling::Off);
                     node.handle(
                         now,
                         &Datagram { from: *from, to: OwnAddress::default(), received_at: now, bytes },
                         outbox,
                     );
+                    node.seal(outbox);
                 }
                 Input::Commands(bytes) => {
                     self.connection.receive(now, bytes);
@@ -147,7 +150,9 @@ impl Driver {
         if has_connection_input {
             let Process { node, outbox, .. } = process_of(&mut self.hosts[FRONT_END]);
             let context = Context { node, options: &self.options, connections: 1, room: Room::Ample };
+            outbox.set_bundling(Bundling::Bursts);
             self.connection.advance(&context, now, outbox, &mut self.scratch);
+            node.seal(outbox);
         }
     }
 
@@ -175,6 +180,7 @@ impl Driver {
                 inputs.push(Input::DiskRead { node, bytes: host.read_cold(&read), read });
             }
             let from = host.address;
+            process_of(host).seal();
             let outbox = &mut process_of(host).outbox;
             for send in outbox.sends() {
                 let bytes = outbox.bytes(send).to_vec();

@@ -1,4 +1,4 @@
-//! Runs one [`Command`] by the cheapest means that can carry its value: a plain request, an item command or a stream.
+//! Runs one [`Command`] by the cheapest means that can carry its value: a plain request, an item command, pieces or a stream.
 
 use super::{Client, Error, Query};
 use crate::command::{Command, Output};
@@ -21,8 +21,8 @@ impl Client {
     }
 
     fn run_prepared(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
-        if prepared.needs_stream(self.options.single_bytes_max(&self.servers), &self.options.keys) {
-            return self.run_on_stream(prepared);
+        if prepared.exceeds_datagram(self.options.single_bytes_max(&self.servers), &self.options.keys) {
+            return self.run_on_pipeline(|engine| engine.submit_prepared(prepared));
         }
         let operation = prepared.operation(self.options.format);
         let (server, reply) = self.route(Query { operation, prepared: Some(prepared) })?;
@@ -33,7 +33,7 @@ impl Client {
         } else if prepared.kind == Kind::Get {
             self.run_prepared(Prepared::long_get(prepared.arguments.name))
         } else {
-            self.run_on_stream(prepared)
+            self.run_on_pipeline(|engine| engine.submit_to_stream(prepared))
         }
     }
 }

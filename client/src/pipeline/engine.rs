@@ -1,11 +1,12 @@
 //! The sans-I/O core of the pipeline.
 //!
 //! An operation is encoded once, so every retry has the same bytes. It waits for its key, joins a server's
-//! queue and leaves in a *flight*: one datagram with one timer. A timeout dissolves the flight and routes its
+//! queue and leaves in a *flight*: one request or batch with one timer. A timeout dissolves the flight and routes its
 //! operations again. Replies are matched by the operation's own ID, so a late one still counts. Queues and
 //! flights hold sequence numbers, which stop resolving once the operation is complete.
 
 mod access;
+mod cutting;
 mod deadlines;
 mod large;
 mod receive;
@@ -31,8 +32,8 @@ use crate::ids::Session;
 use crate::placement::Placement;
 use crate::prepared::{Kind, Owned, Prepared};
 use crate::timing::{Pace, Rtt};
-use crate::wire::batch::REQUESTS_MAX;
 use crate::wire::batch::pieces::Reassembly;
+use crate::wire::batch::{Batch, REQUESTS_MAX, request_pieces};
 use crate::wire::{MessageId, Operation, Request};
 use deadlines::Expiry;
 pub(crate) use retry::Outage;
@@ -114,6 +115,10 @@ pub struct Engine {
     read_salt: u64,
     /// A node refused an item command in a batch, so they go alone until this time.
     items_alone_until: Duration,
+    /// A node refused request pieces, so none are sent until this time.
+    uncut_until: Duration,
+    /// The batch that is being cut.
+    long_batch: Batch,
     has_streams: bool,
     /// By sequence number, the commands that the streams have yet to take.
     stream_commands: BTreeMap<u32, Owned>,
@@ -178,11 +183,13 @@ struct Attempts {
     backoff: Backoff,
 }
 
-/// A datagram that awaits replies.
+/// A request or batch that awaits replies.
 #[derive(Debug, Default)]
 struct Flight {
     /// `None` for a single request.
     batch_id: Option<MessageId>,
+    /// It went in pieces, which a single request does as a batch of one.
+    is_cut: bool,
     server: usize,
     sequences: Vec<u32>,
     /// Operations still in this flight; 0 if the entry is free.
@@ -190,11 +197,19 @@ struct Flight {
     /// A bit for each request whose reply the server omitted.
     omitted: u64,
     bytes: usize,
+    /// The length of its longest datagram.
     request_bytes: usize,
     /// The space reserved in the receive buffer.
     charge: usize,
     sent_at: Duration,
     deadline: Duration,
+}
+
+impl Flight {
+    /// Whether it has several requests, which can be retried alone.
+    fn is_shared(&self) -> bool {
+        1 < self.sequences.len()
+    }
 }
 
 /// The sending state for one server.
@@ -205,6 +220,8 @@ struct Link {
     sent_at: Duration,
     /// It does not split replies, so GET batches must be small enough for one reply datagram.
     ignores_reply_limit: bool,
+    /// A batch in pieces has timed out, so batches fill only one datagram until this time.
+    lossy_until: Duration,
     /// Why the last datagram could not be sent.
     send_error: Option<io::Error>,
 }
@@ -257,6 +274,8 @@ impl Engine {
             single_bytes_max: options.single_bytes_max(servers),
             read_salt: scramble(scramble(seed)),
             items_alone_until: Duration::ZERO,
+            uncut_until: Duration::ZERO,
+            long_batch: Batch::default(),
             has_streams: false,
             stream_commands: BTreeMap::new(),
             stream_queue: VecDeque::new(),
@@ -295,7 +314,10 @@ impl Engine {
     /// Queues an operation. The window must have room.
     #[inline(always)]
     pub(crate) fn submit_prepared(&mut self, prepared: Prepared<'_>) -> Ticket {
-        if prepared.needs_stream(self.single_bytes_max, &self.options.keys) && self.has_streams {
+        if request_pieces::ITEM_BYTES_MAX < prepared.arguments.value.bytes.len()
+            && prepared.exceeds_datagram(self.single_bytes_max, &self.options.keys)
+            && self.has_streams
+        {
             return self.submit_to_stream(prepared);
         }
         let format = self.options.format;

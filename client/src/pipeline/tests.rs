@@ -75,6 +75,22 @@ fn batches_go_to_coordinators_stay_full_and_fit_the_mtu() {
 }
 
 #[test]
+fn a_pipeline_is_one_batch_and_falls_back_at_once_for_an_old_node() {
+    for (dialect, batches) in [(Dialect::Current, 1), (Dialect::Old, 8)] {
+        let mut world = routed(1);
+        (world.cluster.dialect, world.cluster.batches) = (dialect, 0);
+        (0..16).for_each(|key| world.submit(put(&[key], &[key; 500])));
+        let started = world.now;
+        world.check();
+        assert_eq!(world.cluster.batches, batches);
+        assert!(
+            world.now - started < FIRST_TIMEOUT
+                && world.sent.iter().all(|sent| sent.1 <= NETWORK_DATAGRAM_BYTES)
+        );
+    }
+}
+
+#[test]
 fn loopback_batches_are_large_unless_configured() {
     for (datagram_bytes, expected) in [(None, 1), (Some(512), 6)] {
         let options = Options { datagram_bytes, ..Options::default() };

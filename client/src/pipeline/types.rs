@@ -46,7 +46,7 @@ pub struct Options {
     /// Sending pauses at this many bytes of unanswered requests or expected replies, or sooner if the socket's
     /// buffers are too small for that. Default: 256 KiB.
     pub in_flight_bytes: usize,
-    /// The size limit of datagrams, 512 to 59,000. A larger item goes on a stream, and a larger PUT alone. Default:
+    /// The size limit of datagrams, 512 to 59,000. A larger batch goes in pieces, and an item above 16 KiB on a stream. Default:
     /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.
     pub datagram_bytes: Option<usize>,
     /// The keys for nodes with access control, and whether to encrypt. Default: none.

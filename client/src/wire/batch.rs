@@ -12,7 +12,8 @@
 //! Replies are in completion order, and `place` is the index of the request. A length of 0 means that the
 //! reply did not fit or was not ready in time; retry that request.
 //!
-//! [`crate::Client::get_many`] and the other multi-key methods build batches automatically.
+//! [`crate::Client::get_many`] and the other multi-key methods build batches automatically, and send long ones in
+//! [`request_pieces`].
 //!
 //! At their coordinator, requests for one key start in batch order, though a retry can be overtaken. At any other node,
 //! and in strict mode, they may take effect in either order: a read usually misses the write before it. A batch is
@@ -36,6 +37,7 @@
 //! batch becomes "invalid value". Servers without these features see an ordinary ID, and ignore the key.
 
 pub mod pieces;
+pub mod request_pieces;
 
 use super::{Format, MessageId, Operation, Request, Status, protobuf, raw};
 
@@ -122,12 +124,27 @@ impl Batch {
 
     /// Appends the batch as a datagram of this format.
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
-        encode_with(format, id, &[], self.value.len(), out, |out| out.extend_from_slice(&self.value));
+        encode_with((format, COMMAND), id, &[], self.value.len(), out, |out| {
+            out.extend_from_slice(&self.value)
+        });
     }
 
-    /// The same for a client that reassembles [`pieces`].
+    /// Its pieces, for datagrams of this size.
+    pub fn cut(&self, datagram_bytes: usize) -> impl Iterator<Item = request_pieces::Piece<'_>> {
+        request_pieces::cut(&self.value, datagram_bytes)
+    }
+
+    /// Removes all requests.
+    pub fn clear(&mut self) {
+        self.value.clear();
+        self.count = 0;
+    }
+
+    /// Like [`Self::encode`], for a client that reassembles [`pieces`].
     pub fn encode_for_pieces(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
-        encode_with(format, id, pieces::KEY, self.value.len(), out, |out| out.extend_from_slice(&self.value));
+        encode_with((format, COMMAND), id, pieces::KEY, self.value.len(), out, |out| {
+            out.extend_from_slice(&self.value)
+        });
     }
 }
 
@@ -139,7 +156,7 @@ pub(crate) fn encode<'a>(
     bytes: usize,
     out: &mut Vec<u8>,
 ) {
-    encode_with(format, id, pieces::KEY, bytes, out, |out| {
+    encode_with((format, COMMAND), id, pieces::KEY, bytes, out, |out| {
         for request in requests {
             out.extend_from_slice(&(request.len() as u16).to_le_bytes());
             out.extend_from_slice(request);
@@ -148,14 +165,14 @@ pub(crate) fn encode<'a>(
 }
 
 fn encode_with(
-    format: Format,
+    (format, command): (Format, u32),
     id: MessageId,
     key: &[u8],
     bytes: usize,
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
-    let request = Request { format, id, operation: Operation::Unknown(COMMAND) };
+    let request = Request { format, id, operation: Operation::Unknown(command) };
     match format {
         Format::Raw => {
             let key_at = out.len() + pieces::RAW_KEY_AT;
@@ -179,18 +196,31 @@ pub(crate) fn pad(bytes: usize, out: &mut Vec<u8>) {
 /// # Errors
 /// [`Status::Malformed`] if the batch is empty, exceeds a limit or has invalid framing.
 pub fn requests(format: Format, datagram: &[u8]) -> Result<impl Iterator<Item = &[u8]> + Clone, Status> {
-    let value = match format {
+    requests_in(value_of(format, datagram).unwrap_or_default())
+}
+
+/// The value field of a batch datagram.
+#[must_use]
+#[inline]
+pub fn value_of(format: Format, datagram: &[u8]) -> Option<&[u8]> {
+    match format {
         Format::Raw => raw::value_behind_key(datagram),
         Format::Protobuf => protobuf::value_of_request(datagram),
-    };
-    let value = value.filter(|value| value.len() <= BYTES_MAX).ok_or(Status::Malformed)?;
+    }
+}
+
+/// Iterates over the requests in such a value.
+///
+/// # Errors
+/// As for [`requests`].
+pub fn requests_in(value: &[u8]) -> Result<impl Iterator<Item = &[u8]> + Clone, Status> {
     let all = Datagrams { rest: value };
     let (mut count, mut bytes) = (0, 0);
     for datagram in all.clone() {
         count += 1;
         bytes += LENGTH_BYTES + datagram.len();
     }
-    let is_whole = bytes == value.len() && (1..=REQUESTS_MAX).contains(&count);
+    let is_whole = bytes == value.len() && bytes <= BYTES_MAX && (1..=REQUESTS_MAX).contains(&count);
     if is_whole { Ok(all) } else { Err(Status::Malformed) }
 }
 

@@ -216,11 +216,25 @@ impl<'a> Command<'a> {
 
 impl<'a> Reply<'a> {
     /// Appends the value of the reply.
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.token.to_le_bytes());
         out.extend_from_slice(&self.ttl_ms.to_le_bytes());
         out.extend_from_slice(&self.value.version.to_le_bytes());
         out.extend_from_slice(self.value.bytes);
+    }
+
+    /// Appends the whole response, without an intermediate copy.
+    #[inline]
+    pub fn encode_response(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        let bytes = 2 * size_of::<u64>() + size_of::<i32>() + self.value.bytes.len();
+        match format {
+            Format::Raw => {
+                raw::push_success(&id, bytes, out);
+                self.encode(out);
+            }
+            Format::Protobuf => protobuf::encode_success_with(&id, bytes, out, |out| self.encode(out)),
+        }
     }
 
     /// Decodes the value of a reply.

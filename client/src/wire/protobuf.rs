@@ -310,6 +310,22 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     });
 }
 
+/// Appends a success whose value, of this length and version 0, `value` appends.
+#[inline]
+pub(super) fn encode_success_with(
+    id: &MessageId,
+    bytes: usize,
+    out: &mut Vec<u8>,
+    value: impl FnOnce(&mut Vec<u8>),
+) {
+    encode_envelope(id, number_bytes(0) + bytes_bytes(bytes) + i32_bytes(0), out, |out| {
+        push_number(out, 1, 0);
+        push_tagged(out, 2 << 3 | WIRE_BYTES, bytes as u64);
+        value(out);
+        push_i32(out, 4, 0);
+    });
+}
+
 /// Writes the envelope around a payload of this length.
 fn encode_envelope(
     id: &MessageId,

@@ -143,10 +143,7 @@ pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
 pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     // The reply to a GET has its own branch, which checks the capacity twice instead of four times.
     if let (Status::Success, Some(value)) = (response.status, response.value) {
-        let mut head = [0; MESSAGE_ID_BYTES + 3];
-        head[..MESSAGE_ID_BYTES].copy_from_slice(&response.id.0);
-        head[MESSAGE_ID_BYTES + 1..].copy_from_slice(&long_length(value.bytes.len()));
-        out.extend_from_slice(&head);
+        push_success(&response.id, value.bytes.len(), out);
         return out.extend_from_slice(value.bytes);
     }
     out.extend_from_slice(&response.id.0);
@@ -157,6 +154,15 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     if let Some(number) = response.pid.or(response.membership_count) {
         push_value(&number.to_le_bytes(), out);
     }
+}
+
+/// Appends what precedes the value of a success.
+#[inline(always)]
+pub(super) fn push_success(id: &MessageId, bytes: usize, out: &mut Vec<u8>) {
+    let mut head = [0; MESSAGE_ID_BYTES + 3];
+    head[..MESSAGE_ID_BYTES].copy_from_slice(&id.0);
+    head[MESSAGE_ID_BYTES + 1..].copy_from_slice(&long_length(bytes));
+    out.extend_from_slice(&head);
 }
 
 #[inline]

@@ -3,7 +3,7 @@
 use super::{Metrics, Sheet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// What a frame is for. A fragment or part has the kind of its message.
+/// What a frame is for. A fragment or part has the kind of its message, and a bundled message counts as a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
     /// A forwarded request.
@@ -18,7 +18,7 @@ pub enum FrameKind {
     Ack,
     /// A query or report that keeps a request from executing twice.
     Completion,
-    /// Several messages of strict mode.
+    /// What a bundle adds to its messages, and a list of messages in strict mode.
     Bundle,
     /// Hinted handoff and read repair.
     Hint,

@@ -7,7 +7,7 @@
 //! Invariant: a body can be reassembled if each group loses at most one fragment. Each fragment is an authenticated frame, so
 //! only members can occupy the buffer. Fragments are not retransmitted: the sender retries the whole request.
 //!
-//! Frames are split above 1,232 bytes. Nearly full ones are padded to one length, so that UDP GSO can send them in one
+//! Frames are split above 1,232 bytes. The fragments of one are padded to one length, so that UDP GSO can send them in one
 //! pass through the network stack. TCP would need a warm connection per pair, and adds head-of-line blocking.
 
 use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX};
@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 1 + 1 + 8 + 4 + 1;
 /// The largest payload of a fragment in an unencrypted frame.
 pub const FRAGMENT_BYTES_MAX: usize = JOINED_BYTES_MAX - ENVELOPE_BYTES - HEADER_BYTES;
 /// Data fragments per parity fragment: enough for the largest protobuf value.
-const GROUP_FRAGMENTS: usize = 9;
+pub const GROUP_FRAGMENTS: usize = 9;
 /// The largest body that is reassembled; no datagram is larger.
 const WHOLE_BYTES_MAX: usize = 65_535;
 /// The reassembly timeout. All fragments of a body are sent together.
@@ -88,6 +88,13 @@ impl Fragment<'_> {
     }
 }
 
+/// The first fragment of a body.
+#[must_use]
+pub fn first(whole: u64, bytes: &[u8], is_encrypted: bool) -> Fragment<'_> {
+    let length = Shape::of(bytes.len(), is_encrypted).fragment_bytes;
+    Fragment { whole, whole_bytes: bytes.len() as u32, index: 0, bytes: &bytes[..length] }
+}
+
 /// Emits the data fragments of a body, then its parity fragments.
 pub fn cut(whole: u64, bytes: &[u8], is_encrypted: bool, mut send: impl FnMut(Fragment<'_>)) {
     let shape = Shape::of(bytes.len(), is_encrypted);
@@ -95,12 +102,12 @@ pub fn cut(whole: u64, bytes: &[u8], is_encrypted: bool, mut send: impl FnMut(Fr
     for (index, part) in (0..).zip(bytes.chunks(shape.fragment_bytes)) {
         send(Fragment { whole, whole_bytes, index, bytes: part });
     }
-    let mut spare = vec![0; shape.fragment_bytes];
+    let spare = &mut [0; FRAGMENT_BYTES_MAX][..shape.fragment_bytes];
     for group in 0..shape.groups {
         spare.fill(0);
         let parts = bytes.chunks(shape.fragment_bytes).skip(group).step_by(shape.groups);
-        parts.for_each(|part| mix(&mut spare, part));
-        send(Fragment { whole, whole_bytes, index: (shape.parts + group) as u8, bytes: &spare });
+        parts.for_each(|part| mix(spare, part));
+        send(Fragment { whole, whole_bytes, index: (shape.parts + group) as u8, bytes: spare });
     }
 }
 

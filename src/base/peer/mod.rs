@@ -11,8 +11,8 @@
 //! version, and peers use the newest that both support ([`FrameVersions`]), which allows rolling upgrades. A gossip frame
 //! that fails verification is answered with a [`greeting`], which every release can read.
 //!
-//! Peer-lane [`frames`] for one member are coalesced into datagrams of up to [`JOINED_BYTES_MAX`]. Each has its own total
-//! length and tag.
+//! The messages for one member share a frame as a [`bundle`]. Earlier releases instead join [`frames`] in datagrams of up to
+//! [`JOINED_BYTES_MAX`], each with its own total length and tag.
 //!
 //! The tag ([`mac`]) covers the receiver's id, which is not sent, the version and everything after the tag. Each lane's key is
 //! derived from the cluster key with BLAKE3. A process may accept a second key, for online key rotation.
@@ -24,6 +24,7 @@
 //! cover only the envelope of a streamed frame, and in strict mode the copy of client sessions to a newcomer, a write's
 //! epoch and the comparison of copies. The `_SINCE` constants name the other additions.
 
+pub mod bundle;
 mod cipher;
 pub mod encrypted;
 mod fields;
@@ -46,8 +47,8 @@ use fields::Reader;
 use greeting::{Accord, FoundingCount};
 use mac::{Mac, TAG_BYTES};
 pub use message::{
-    Answered, ClientAddress, CompletionRecord, FastPath, GroupEntry, GroupOutcome, MemberLists, Message,
-    ReadRole, Room, Roots, Write, WriteOutcome,
+    Answered, Certainty, ClientAddress, CompletionRecord, FastPath, GroupEntry, GroupOutcome, MemberLists,
+    Message, ReadRole, Room, Roots, Write, WriteOutcome,
 };
 pub use partition_set::PartitionSet;
 pub use policy::EncryptionPolicy;
@@ -102,6 +103,8 @@ pub const ENCRYPTION_SINCE: u8 = 7;
 pub const FLOW_CONTROL_SINCE: u8 = 8;
 /// Since this version members hand over the coordination of partitions, and acknowledge tombstones.
 pub const HANDOVERS_SINCE: u8 = 8;
+/// Since this version members accept [`bundle`]s, and the miss of one complete replica ends a read.
+pub const BUNDLES_SINCE: u8 = 8;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,8 +155,6 @@ const TAG_FROM: usize = LENGTH_FROM + size_of::<u16>();
 const SEALED_FROM: usize = TAG_FROM + TAG_BYTES;
 /// The limit for coalescing frames. With IPv6 and UDP headers it is 1,280 bytes, which fits every path MTU, even in tunnels.
 pub const JOINED_BYTES_MAX: usize = 1_232;
-/// The same for the frames of batches on loopback, where no MTU applies.
-pub const LOOPBACK_BYTES_MAX: usize = 32 * 1024;
 /// The longest frame in a datagram.
 pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;
 /// Bytes before the body.
@@ -194,17 +195,21 @@ pub fn claimed_start(frame: &[u8]) -> Generation {
     start.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Decodes an unencrypted frame without authenticating it, for traffic inspection.
-#[must_use]
-pub fn glance(frame: &[u8]) -> Option<(usize, Message<'_>)> {
-    glance_body(frame.get(ENVELOPE_BYTES..).filter(|_| !is_encrypted(frame))?)
+/// Decodes the messages of a datagram's unencrypted frames without authenticating them, for traffic inspection. Each comes
+/// with the number of its piggybacked acknowledgements.
+pub fn glance(datagram: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
+    frames(datagram)
+        .filter(|frame| !is_encrypted(frame))
+        .filter_map(|frame| frame.get(ENVELOPE_BYTES..))
+        .flat_map(glance_body)
 }
 
 /// Like [`glance`], for a frame body or reassembled [`fragments`].
-#[must_use]
-pub fn glance_body(body: &[u8]) -> Option<(usize, Message<'_>)> {
-    let (answered, message) = message::answered::split_answered(body)?;
-    Some((answered.count(), Message::decode(message)?))
+pub fn glance_body(body: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
+    bundle::bodies(body).filter_map(|body| {
+        let (answered, message) = message::answered::split_answered(body)?;
+        Some((answered.count(), Message::decode(message)?))
+    })
 }
 
 /// The status that a member advertises in every frame.

@@ -84,6 +84,8 @@ pub enum Notice {
     Delivery(u64, Delivery),
     /// Accompanies the answer to a comparison: a member has reclaimed tombstones before this version time.
     Reclaimed(u64),
+    /// Since version 8: members that were absent before the receiver started, each with its last contact in cluster time.
+    Absent(Vec<(u64, u64)>),
 }
 
 /// A member's statement that it lacks no old write, and has none to deliver to a member that is present.

@@ -154,10 +154,11 @@ impl Node {
     #[cold]
     #[inline(never)]
     pub(super) fn on_stranger(&self, sender: MemberId, body: &[u8]) {
-        if let Some(strict) = self.strict()
-            && let Some((_, Message::Strict(body))) = glance_body(body)
-        {
-            strict.on_stranger(sender.0, body);
+        let Some(strict) = self.strict() else { return };
+        for (_, message) in glance_body(body) {
+            if let Message::Strict(body) = message {
+                strict.on_stranger(sender.0, body);
+            }
         }
     }
 

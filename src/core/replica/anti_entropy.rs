@@ -17,6 +17,7 @@ mod comparing;
 mod exchange;
 mod handoff;
 mod partner;
+mod proving;
 mod pulling;
 mod scanning;
 mod summary;
@@ -33,6 +34,7 @@ use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use partner::{Item, Partner};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The steady-state interval between comparisons of a partition with each other replica.
@@ -126,6 +128,8 @@ struct State {
     /// The subset for which all members send writes here. Only these are served.
     sure: VecSet<u16>,
     leftovers: VecSet<u16>,
+    /// For each partition with a gap, the earliest start of a comparison that can close it.
+    gaps_until: BTreeMap<u16, Instant>,
     /// What the comparisons are valid for: the layout, whether it is settled, and the fence round.
     basis: Option<(u64, bool, u64)>,
     basis_at: Instant,
@@ -200,6 +204,9 @@ impl AntiEntropy {
         for (member, partner) in &mut state.partners {
             if let Some(index) = turn.view.index_of(*member) {
                 partner.follow(turn.view.member(index).peer.generation());
+                if std::mem::take(&mut partner.has_restarted) || !turn.is_usable(index) {
+                    partner.note_absent(local, turn.now);
+                }
             }
         }
         state.follow_basis(local, turn);
@@ -209,6 +216,7 @@ impl AntiEntropy {
             state.review_repair_delay(local);
             state.agree(local, turn);
             state.review_uncopied(local, turn);
+            state.review_proofs(local, turn);
             if local.states.condition().has_joined() {
                 local.replica.completeness.retain_origins(|partition| state.owned.contains(&partition));
             }
@@ -363,6 +371,7 @@ impl State {
         let new_gap = self.basis.is_none_or(|(.., old)| old != round);
         self.basis = Some(basis);
         self.basis_at = turn.now;
+        local.withdraw_proofs(0..turn.view.partitions());
         self.since = None;
         self.make_items(local, turn);
         if new_gap {

@@ -16,6 +16,7 @@ pub mod log_scan;
 mod logging;
 pub mod names;
 pub mod numbers;
+pub mod proofs;
 pub mod prune;
 pub mod reclaim;
 mod removals;
@@ -63,6 +64,8 @@ pub struct Replica {
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
     pub completeness: Completeness,
+    /// Which partitions have none.
+    pub proofs: proofs::Proofs,
     /// When its items expire.
     pub expiry: Expiry,
     /// The eviction floor.
@@ -104,6 +107,7 @@ impl Replica {
             marks: Mutex::default(),
             witnesses,
             completeness: Completeness::default(),
+            proofs: proofs::Proofs::default(),
             expiry: Expiry::new(true),
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
@@ -172,6 +176,9 @@ impl Replica {
     /// Drops all records and hints, and rejects versions up to `floor` from now on. A witnessed write stays until its
     /// coordinator sends it, as evidence that it preceded the wipeout.
     pub fn wipe(&self, floor: Version) {
+        if !inject!(self, misses_ignore_wipeouts) {
+            self.proofs.note_gaps_in_all();
+        }
         self.wipe_floor.fetch_max(floor.time, Ordering::AcqRel);
         if let Some(log) = &self.log {
             log.note_wiped(floor.time);

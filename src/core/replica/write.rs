@@ -26,6 +26,9 @@ impl Replica {
             // A conditional delete from before the wipeout has nothing left to delete.
             let outcome =
                 if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
+            if write.value.is_some() && !inject!(self, misses_ignore_wipeouts) {
+                self.proofs.note_gap(partition);
+            }
             return (outcome, false);
         }
         let Write { version, value, form, request, .. } = *write;
@@ -58,6 +61,9 @@ impl Replica {
             Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
             Written::NoSpace => {
                 self.completeness.note_refused(version.time);
+                if !inject!(self, misses_ignore_refusals) {
+                    self.proofs.note_gap(partition);
+                }
                 (WriteOutcome::NoSpace, false)
             }
         }

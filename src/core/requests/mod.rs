@@ -31,7 +31,7 @@ pub mod scan;
 pub mod shared;
 pub mod strict;
 
-pub use entry::{NodeRequest, Requests};
+pub use entry::{NodeRequest, Requests, pieces};
 pub use op::Client;
 pub use protocol::{InProgress, Protocol};
 pub use shared::{Parts, Settings, Shared};

@@ -7,12 +7,12 @@
 //! and replies of an encrypting client. When disabled, it costs one comparison per datagram.
 
 use super::stderr;
-use crate::cluster::link::streamed_message;
+use crate::cluster::link::{staged_body, streamed_message};
 use crate::config::Switch;
 use crate::node::Node;
 use crate::outbox::Destination;
 use crate::outbox::{Datagram, Lane, Outbox};
-use crate::peer::{Message, frames, glance};
+use crate::peer::{Message, glance, glance_body};
 use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +54,11 @@ pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
             Destination::Address(to) => to.to_string(),
             Destination::Connection(_) => "a memcached client".to_owned(),
             Destination::Stream(member) => format!("member {member}"),
+            Destination::Bundle(member) => {
+                let address =
+                    node.map(Node::view).and_then(|view| Some(view.member(view.index_of(member)?).address));
+                address.map_or_else(|| format!("member {member}"), |address| address.to_string())
+            }
         };
         if send.lane == Lane::Client {
             if let Some((id, status)) = decode_reply(bytes).filter(|_| !is_encrypted_reply(bytes)) {
@@ -65,10 +70,8 @@ pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
         let revealed = node.zip(send.address()).map(|(node, to)| node.reveal(to, bytes));
         let messages: Vec<_> = match send.to {
             Destination::Stream(_) => streamed_message(bytes).into_iter().collect(),
-            _ => frames(revealed.as_deref().unwrap_or(bytes))
-                .filter_map(glance)
-                .map(|(_, message)| message)
-                .collect(),
+            Destination::Bundle(_) => glance_body(staged_body(bytes)).map(|(_, message)| message).collect(),
+            _ => glance(revealed.as_deref().unwrap_or(bytes)).map(|(_, message)| message).collect(),
         };
         for message in messages {
             let (id, what) = match message {

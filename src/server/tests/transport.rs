@@ -277,7 +277,7 @@ fn datagrams_of_all_lengths_arrive_whole_whatever_they_leave_with() {
 }
 
 #[test]
-fn what_leaves_by_one_call_goes_where_it_should_and_only_frames_are_joined() {
+fn what_leaves_by_one_call_goes_where_it_should() {
     for (lanes, means) in WAYS {
         let sockets = open("127.0.0.1:0", lanes);
         let client = client(sockets.address);
@@ -291,8 +291,7 @@ fn what_leaves_by_one_call_goes_where_it_should_and_only_frames_are_joined() {
             outbox.send(lane, to, |buffer| buffer.extend_from_slice(text.as_bytes()));
         }
         sender.flush(&mut outbox);
-        let mut expected = vec!["reply", "gossip", "later", "reply"];
-        expected.extend(if means == Means::Segmented { vec!["frameframe"] } else { vec!["frame"; 2] });
+        let mut expected = texts;
         let mut buffer = [0; 64];
         let mut receive = |_| {
             let bytes = uninterrupted(|| client.recv(&mut buffer)).expect("a datagram");
@@ -303,38 +302,6 @@ fn what_leaves_by_one_call_goes_where_it_should_and_only_frames_are_joined() {
         expected.sort_unstable();
         assert_eq!(arrived, expected, "{lanes:?} {means:?}");
     }
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-fn frames_to_one_member_share_datagrams_and_replies_to_one_client_do_not() {
-    let sockets = open("127.0.0.1:0", Lanes::Steered);
-    let receivers = [client(sockets.address), client(sockets.address)];
-    let metrics = Metrics::default();
-    let mut outbox = Outbox::new(metrics.sheet());
-    let mut sender = Sender::new(sockets.senders[0].clone(), Means::Segmented);
-    for lane in [Lane::Replication, Lane::Client] {
-        for length in [100, 200, 1_000, 900, 9_000] {
-            for receiver in &receivers {
-                let to = receiver.local_addr().expect("bound");
-                outbox.send(lane, to, |buffer| buffer.resize(buffer.len() + length, 1));
-            }
-        }
-        sender.flush(&mut outbox);
-        let mut buffer = [0; 16_384];
-        let expected = match lane {
-            Lane::Client => vec![100, 200, 900, 1_000, 9_000],
-            _ => vec![1_000, 1_200, 9_000],
-        };
-        for receiver in &receivers {
-            let arrived =
-                expected.iter().map(|_| uninterrupted(|| receiver.recv(&mut buffer)).expect("a datagram"));
-            let mut arrived: Vec<usize> = arrived.collect();
-            arrived.sort_unstable();
-            assert_eq!(arrived, expected, "{lane:?}");
-        }
-    }
-    assert_eq!(metrics.total(Metric::SendDatagrams), 2 * (3 + 5));
 }
 
 /// Takes this many datagrams and forgets them.

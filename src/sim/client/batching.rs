@@ -5,6 +5,7 @@
 use super::key_of;
 use crate::sim::host::Host;
 use violet_client::wire::batch::pieces::Reassembly;
+use violet_client::wire::batch::request_pieces::Piece;
 use violet_client::wire::batch::{self, Batch, REPLY_DATAGRAM_BYTES_MIN};
 use violet_client::{Format, Key, MessageId, Operation, Request, Value, wire};
 use violet_link::Rng;
@@ -14,6 +15,9 @@ const BATCH_MARK: [u8; 8] = [0xba; 8];
 const FILLER_MARK: [u8; 8] = [0xbe; 8];
 const FILLER_KEYS: usize = 8;
 const REQUESTS_MAX: usize = 5;
+/// A batch that is cut has this many pieces, each with at most so many further bytes.
+const PIECES: usize = 3;
+const PIECE_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Batching {
@@ -36,11 +40,17 @@ impl Batching {
         coordinator(hosts, node, key).filter(|_| self.rng.chance(700_000)).unwrap_or(node)
     }
 
-    /// The datagram for `node`: usually a batch, with fillers that can share a write group with the request.
-    pub(crate) fn wrap(&mut self, format: Format, request: Vec<u8>, node: usize, hosts: &[Host]) -> Vec<u8> {
+    /// The datagrams for `node`: usually a batch, whole or in pieces, with fillers that can share a write group with the request.
+    pub(crate) fn wrap(
+        &mut self,
+        format: Format,
+        request: Vec<u8>,
+        node: usize,
+        hosts: &[Host],
+    ) -> Vec<Vec<u8>> {
         let rng = &mut self.rng;
         if rng.chance(200_000) {
-            return request;
+            return vec![request];
         }
         let mut keys = self.filler_keys.to_vec();
         keys.retain(|key| coordinator(hosts, node, key) == Some(node));
@@ -55,12 +65,20 @@ impl Batching {
         } else {
             batch::split_reply_id(REPLY_DATAGRAM_BYTES_MIN as u16, rng.roll())
         };
+        if id.0[15].is_multiple_of(3) {
+            let encode = |piece: Piece<'_>| {
+                let mut datagram = Vec::new();
+                piece.encode(format, id, &mut datagram);
+                datagram
+            };
+            return batch.cut(PIECE_OVERHEAD_BYTES + batch.bytes() / PIECES).map(encode).collect();
+        }
         if count.is_multiple_of(2) {
             batch.encode_for_pieces(format, id, &mut datagram);
         } else {
             batch.encode(format, id, &mut datagram);
         }
-        datagram
+        vec![datagram]
     }
 
     /// The replies that a datagram completes, if it answers a batch.

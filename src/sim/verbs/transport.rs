@@ -153,11 +153,14 @@ impl Caller {
                     } else {
                         pick(&mut self.rng, world)
                     };
-                    let mut datagram = exchange.datagram().to_vec();
-                    if let Some(batching) = self.batching.as_mut().filter(|_| key.kind != Kind::Siblings) {
-                        datagram = batching.wrap(Format::Protobuf, datagram, node, &world.hosts);
-                    }
-                    return world.send_by_hand(self.client, self.port, node, datagram);
+                    let request = exchange.datagram().to_vec();
+                    let datagrams = match self.batching.as_mut().filter(|_| key.kind != Kind::Siblings) {
+                        Some(batching) => batching.wrap(Format::Protobuf, request, node, &world.hosts),
+                        None => vec![request],
+                    };
+                    return datagrams
+                        .into_iter()
+                        .for_each(|it| world.send_by_hand(self.client, self.port, node, it));
                 }
                 Step::WaitUntil(_) => return,
                 Step::Done => native_answer(exchange.outcome(), key.kind, key.calls[*call].command),

@@ -1,68 +1,51 @@
-//! Coalescing of peer frames into datagrams, and packet inspection for the history.
+//! Packet inspection for the history.
 //!
 //! Invariant: inspection does not change what is sent.
 
 use super::BEGIN;
 use crate::ids::MemberId;
+use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::message::batched::SlotEntry;
-use crate::peer::{
-    GroupEntry, JOINED_BYTES_MAX, Message, PEER_MAGIC, frames, glance, glance_body, is_encrypted,
-};
+use crate::peer::{GroupEntry, Message, PEER_MAGIC, glance, glance_body, is_encrypted};
 use crate::requests::strict::message::Body;
 use crate::sim::history::History;
 use crate::sim::host::{Host, Process};
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-/// The datagrams of an outbox: frames in a row to one member are joined, as a real node does.
-pub(super) fn joined(sender: &Process, hosts: &[Host], history: &mut History) -> Vec<(SocketAddr, Vec<u8>)> {
-    let mut datagrams: Vec<(SocketAddr, Vec<u8>)> = Vec::new();
-    let mut reassembly = Reassembly::default();
-    for (address, send) in sender.outbox.datagrams(&Lane::ALL) {
-        let bytes = sender.outbox.bytes(send);
-        let revealed = sender.node.reveal(address, bytes);
-        note_frame(history, hosts, (&mut reassembly, is_encrypted(bytes)), address, &revealed);
-        let joins = |(to, before): &&mut (SocketAddr, Vec<u8>)| {
-            let are_frames = before.starts_with(&PEER_MAGIC) && bytes.starts_with(&PEER_MAGIC);
-            *to == address && are_frames && before.len() + bytes.len() <= JOINED_BYTES_MAX
-        };
-        match datagrams.last_mut().filter(joins) {
-            Some((_, before)) => before.extend_from_slice(bytes),
-            None => datagrams.push((address, bytes.to_vec())),
+/// Records what a sealed outbox sends.
+pub(super) fn inspect(sender: &Process, hosts: &[Host], history: &mut History) {
+    for (metric, kind) in [(Metric::Bundles, "bundles"), (Metric::PiecedBatches, "pieces")] {
+        if !history.batch_frames.contains(kind) && 0 < sender.metrics.total(metric) {
+            history.batch_frames.insert(kind);
         }
     }
-    datagrams
+    let mut reassembly = Reassembly::default();
+    for (to, send) in sender.outbox.datagrams(&[Lane::Replication, Lane::Forwarding]) {
+        let bytes = sender.outbox.bytes(send);
+        for (_, message) in glance(&sender.node.reveal(to, bytes)) {
+            let Message::Fragment(fragment) = message else {
+                note_sent(history, hosts, to, &message);
+                continue;
+            };
+            if let Reassembled::Whole { bytes, .. } =
+                reassembly.add(BEGIN, (MemberId::of(to), 0), &fragment, is_encrypted(bytes))
+            {
+                glance_body(&bytes).for_each(|(_, message)| note_sent(history, hosts, to, &message));
+            }
+        }
+    }
 }
 
 /// Records where requests are forwarded, and which versions they get.
-fn note_frame(
-    history: &mut History,
-    hosts: &[Host],
-    (reassembly, was_encrypted): (&mut Reassembly, bool),
-    to: SocketAddr,
-    bytes: &[u8],
-) {
-    if !bytes.starts_with(&PEER_MAGIC) {
-        return;
-    }
-    match glance(bytes) {
-        Some((_, Message::Fragment(piece))) => {
-            if let Reassembled::Whole { bytes, .. } =
-                reassembly.add(BEGIN, (MemberId::of(to), 0), &piece, was_encrypted)
-                && let Some((_, message)) = glance_body(&bytes)
-            {
-                note_message(history, &message);
-            }
+fn note_sent(history: &mut History, hosts: &[Host], to: SocketAddr, message: &Message<'_>) {
+    match message {
+        Message::Forward { datagram, .. } => {
+            Host::at(hosts, to).into_iter().for_each(|node| history.note_forward(datagram, node))
         }
-        Some((_, Message::Forward { datagram, .. })) => {
-            if let Some(node) = Host::at(hosts, to) {
-                history.note_forward(datagram, node);
-            }
-        }
-        Some((_, message)) => note_message(history, &message),
-        None => {}
+        _ => note_message(history, message),
     }
 }
 
@@ -100,7 +83,7 @@ fn note_strict(history: &mut History, body: &[u8]) {
 /// A duplicate of a forwarded request is one more copy of it.
 pub(super) fn note_duplicate(history: &mut History, bytes: &[u8]) {
     if bytes.starts_with(&PEER_MAGIC) {
-        for (_, message) in frames(bytes).filter_map(glance) {
+        for (_, message) in glance(bytes) {
             match message {
                 Message::Forward { datagram, .. } => history.note_duplicate(datagram),
                 Message::Forwards { entries, .. } => {

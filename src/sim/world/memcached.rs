@@ -7,7 +7,7 @@ use super::datagrams::note_message;
 use super::events::Event;
 use crate::cluster::link::streamed_message;
 use crate::memcached::{Connection, Context, Options, Room};
-use crate::outbox::{Destination, Send};
+use crate::outbox::{Bundling, Destination, Send};
 use crate::sim::host::{Host, Plane, State};
 use crate::sim::item_load::{ItemLoad, STEP_EVERY};
 use crate::sim::verbs::{self, VerbLoad};
@@ -101,6 +101,7 @@ impl World {
             Context { node: &process.node, options: &options, connections: 1, room: Room::Ample },
         );
         reply.iter().for_each(|reply| connection.on_reply(now, reply, Room::Ample).count(&process.outbox));
+        process.outbox.set_bundling(Bundling::Bursts);
         connection.advance(&context, now, &mut process.outbox, &mut Vec::new());
         session.received.extend_from_slice(connection.output());
         connection.on_sent(now, connection.output().len());

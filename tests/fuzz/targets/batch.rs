@@ -1,19 +1,27 @@
-//! Batched requests in both formats, and batched replies.
+//! Batched requests in both formats, their pieces, and batched replies.
 
 use super::wire::{FORMATS, ID, check_reply, check_request, envelope, payload};
 use super::{VALUE, encoded, key, push_chunk, tagged};
+use std::sync::Arc;
+use violet::requests::pieces::{PIECES_BYTES_MAX, Pieces};
+use violet::storage::Budget;
+use violet::time::{Duration, Instant};
+use violet_client::wire::batch::request_pieces::Piece;
 use violet_client::wire::batch::{self, Batch};
 use violet_client::{Format, Operation, Request, Response, Status, wire};
 
 const RAW: u8 = 0;
 const PROTOBUF_PAYLOAD: u8 = 1;
 const REPLIES: u8 = 2;
+/// Raw request pieces, framed like the requests of a batch. The first byte of each selects its host and its delay.
+const PIECES: u8 = 3;
 
 pub fn check(input: &[u8]) -> Option<()> {
     match input {
         [RAW, datagram @ ..] => check_requests(Format::Raw, datagram),
         [PROTOBUF_PAYLOAD, payload @ ..] => check_requests(Format::Protobuf, &envelope(payload)),
         [REPLIES, value @ ..] => check_replies(value),
+        [PIECES, datagrams @ ..] => check_pieces(datagrams),
         _ => None,
     }
 }
@@ -29,6 +37,30 @@ fn check_requests(format: Format, datagram: &[u8]) -> Option<()> {
     let again = encoded(|out| batch.encode(format, ID, out));
     assert!(batch::requests(format, &again).expect("an encoded batch decodes").eq(requests));
     Some(())
+}
+
+fn check_pieces(datagrams: &[u8]) -> Option<()> {
+    let (budget, mut now, mut completed) = (Arc::new(Budget::new(1 << 30)), Instant::ZERO, None);
+    let mut pieces = Pieces::new(Arc::clone(&budget));
+    for datagram in batch::requests_in(datagrams).ok()? {
+        let (piece, host) = (Piece::decode(Format::Raw, datagram)?, datagram[0]);
+        for format in FORMATS {
+            assert_eq!(Piece::decode(format, &encoded(|out| piece.encode(format, ID, out))), Some(piece));
+        }
+        now = now + Duration::from_millis(host.into());
+        pieces.expire(now);
+        if let Some(value) = pieces.add(now, ([10, 0, 0, host].into(), host), &piece) {
+            assert_eq!(
+                (value.len(), &value[piece.whole.range_of(piece.index)]),
+                (piece.whole.bytes(), piece.bytes)
+            );
+            completed = piece.whole.matches(&value).then_some(());
+        }
+        assert!(budget.used_bytes() <= PIECES_BYTES_MAX);
+    }
+    pieces.expire(Instant::FAR);
+    assert_eq!(budget.used_bytes(), 0);
+    completed
 }
 
 fn check_replies(value: &[u8]) -> Option<()> {
@@ -59,7 +91,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
             push_chunk(&mut replies, &encoded(|out| wire::encode_response(request.format, &reply, out)));
         }
         let [raw, protobuf] = FORMATS.map(|format| encoded(|out| batch.encode(format, ID, out)));
-        [tagged(RAW, &raw), tagged(PROTOBUF_PAYLOAD, payload(&protobuf)), replies]
+        let mut pieces = vec![PIECES];
+        batch
+            .cut(100 + batch.bytes() / 3)
+            .for_each(|piece| push_chunk(&mut pieces, &encoded(|out| piece.encode(Format::Raw, ID, out))));
+        [tagged(RAW, &raw), tagged(PROTOBUF_PAYLOAD, payload(&protobuf)), replies, pieces]
     };
     [1, 3, batch::REQUESTS_MAX].into_iter().flat_map(of_size).collect()
 }

@@ -109,6 +109,10 @@ fn encrypt(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
 }
 
 fn check_body(body: &[u8]) -> Option<()> {
+    peer::bundle::bodies(body).try_for_each(check_message)
+}
+
+fn check_message(body: &[u8]) -> Option<()> {
     let (answered, message) = split_answered(body)?;
     let answered: Vec<_> = answered.collect();
     assert!(body.starts_with(&encoded(|out| push_answered(out, answered.into_iter()))));
@@ -270,6 +274,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         body.extend(from_hex(hex.as_bytes()).expect("hex"));
         seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
         if index == 0 {
+            let mut bundle = vec![peer::bundle::MARK];
+            (0..2).for_each(|_| peer::bundle::push(&mut bundle, &body));
+            seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &bundle].concat());
             seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
             seeds.push(tagged(DATAGRAM, &encrypt(&Envelope::default(), &body).repeat(2)));
         }

@@ -28,6 +28,16 @@ impl Engine {
         self.start(index)
     }
 
+    /// Moves an item command that is in no queue or flight to a stream.
+    #[cold]
+    pub(super) fn move_to_stream(&mut self, index: usize) {
+        let datagram = std::mem::take(&mut self.slots[index].datagram);
+        let (_, arguments) =
+            item::Command::decode(self.options.format, &datagram).expect("it was encoded here");
+        self.enter_stream(index, Prepared { kind: self.slots[index].kind, arguments });
+        self.enqueue(index);
+    }
+
     fn enter_stream(&mut self, index: usize, prepared: Prepared<'_>) {
         let (slot, value_bytes) = (&mut self.slots[index], prepared.arguments.value.bytes.len());
         slot.transport = Transport::Stream { value_bytes: value_bytes as u32 };
@@ -99,21 +109,20 @@ impl Engine {
         }
         self.detach(index);
         let (slot, format) = (&mut self.slots[index], self.options.format);
-        let datagram = std::mem::take(&mut slot.datagram);
         // Further replies to the old request must not match. The session of a read has no other meaning.
         let old = SessionId::of(id).expect("the window issued it");
         (slot.id, slot.attempts) =
             (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
         if kind == Kind::Get {
+            let datagram = std::mem::take(&mut slot.datagram);
             let request = wire::decode_request(&datagram, Accept::Auto).expect("it was encoded here");
             let prepared = Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes());
             slot.kind = prepared.kind;
             prepared.encode_item(format, slot.id, &mut slot.datagram);
+            self.enqueue(index);
         } else {
-            let (_, arguments) = item::Command::decode(format, &datagram).expect("it was encoded here");
-            self.enter_stream(index, Prepared { kind, arguments });
+            self.move_to_stream(index);
         }
-        self.enqueue(index);
         true
     }
 

@@ -132,6 +132,9 @@ impl Engine {
             }
             return;
         }
+        if self.flights[number].is_cut && response.status != Status::Overload {
+            return self.on_pieces_refused(now, number);
+        }
         if response.status == Status::UnknownCommand {
             self.batching = Batching::Unsupported;
         }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::cutting::LOSSY_FOR;
 use super::{Batching, Engine, Flight, Kind};
 use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
@@ -92,7 +93,7 @@ impl Engine {
             return;
         };
         for index in self.slots_in(number, u64::MAX) {
-            if self.flights[number].batch_id.is_some() {
+            if self.flights[number].is_shared() {
                 self.requeue_alone(index);
             } else {
                 let source = udp::too_large(self.slots[index].datagram.len());
@@ -107,7 +108,10 @@ impl Engine {
     }
 
     fn on_flight_timeout(&mut self, now: Duration, number: usize) {
-        let Flight { server, sent_at, batch_id, .. } = self.flights[number];
+        let Flight { server, sent_at, is_cut, .. } = self.flights[number];
+        if is_cut {
+            self.links[server].lossy_until = now + LOSSY_FOR;
+        }
         if self.router.on_timeout(now, server, sent_at) {
             for sequence in std::mem::take(&mut self.links[server].queue) {
                 if let Some(index) = self.window.slot(sequence) {
@@ -119,9 +123,9 @@ impl Engine {
             let attempts = &mut self.slots[index].attempts;
             attempts.retries += 1;
             attempts.may_have_executed = true;
-            match batch_id {
-                Some(_) => attempts.batch_timeouts += 1,
-                None => attempts.single_timeouts += 1,
+            match self.flights[number].is_shared() {
+                true => attempts.batch_timeouts += 1,
+                false => attempts.single_timeouts += 1,
             }
             if self.is_expired(now, index) {
                 self.time_out(index);
@@ -167,7 +171,7 @@ impl Engine {
         {
             self.backoffs.insert((until, slot.sequence));
             self.detach(index);
-        } else if self.flights[number].batch_id.is_some() {
+        } else if self.flights[number].is_shared() {
             // The server may have shed the batch rather than the request.
             self.requeue_alone(index);
         } else if wait_ms.is_some() {

@@ -30,7 +30,7 @@ pub enum Flush {
     All,
 }
 
-/// The operations at the front of a queue that fit one datagram.
+/// The operations at the front of a queue that make one flight.
 struct Selection {
     slots: [usize; REQUESTS_MAX],
     count: usize,
@@ -39,6 +39,7 @@ struct Selection {
     request_bytes: usize,
     reply_bytes: usize,
     is_full: bool,
+    is_cut: bool,
 }
 
 impl Engine {
@@ -95,6 +96,12 @@ impl Engine {
                 }
                 continue;
             }
+            if let Some(index) = first.filter(|&index| self.needs_stream_instead(now, index)) {
+                self.links[server].queue.pop_front();
+                self.move_to_stream(index);
+                self.linger_until = now;
+                continue;
+            }
             if only_retries && first.is_some_and(|index| self.slots[index].attempts.sent == 0) {
                 return;
             }
@@ -116,17 +123,23 @@ impl Engine {
             }
             self.links[server].queue.drain(..selection.entries);
             let batch_id = self.launch(now, server, &selection, charge);
-            out.push(|out| match batch_id {
-                Some(id) => self.encode_batch(self.request_bytes_max(now, server), id, &selection, out),
-                None => self.encode_single(selection.slots[0], out),
-            });
+            let datagram_bytes = self.request_bytes_max(now, server);
+            match batch_id {
+                Some(id) if selection.is_cut => {
+                    self.encode_pieces(datagram_bytes, id, &selection.slots[..selection.count], out)
+                }
+                Some(id) => out.push(|out| self.encode_batch(datagram_bytes, id, &selection, out)),
+                None => out.push(|out| self.encode_single(selection.slots[0], out)),
+            }
         }
     }
 
     fn select(&self, now: Duration, server: usize, may_batch: bool) -> Selection {
         let link = &self.links[server];
-        let request_bytes_max = self.request_bytes_max(now, server) - OVERHEAD_BYTES_MAX;
-        let reply_bytes_max = if link.ignores_reply_limit { request_bytes_max } else { batch::BYTES_MAX };
+        let datagram_bytes = self.request_bytes_max(now, server);
+        let (uncut_bytes_max, request_bytes_max) =
+            (datagram_bytes - OVERHEAD_BYTES_MAX, self.batch_bytes_max(now, server, datagram_bytes));
+        let reply_bytes_max = if link.ignores_reply_limit { uncut_bytes_max } else { batch::BYTES_MAX };
         let reply_bytes_max = reply_bytes_max.min(self.receive_buffer.batch_bytes_max());
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
         let mut slots = [0; REQUESTS_MAX];
@@ -162,7 +175,12 @@ impl Engine {
                 break;
             }
         }
-        Selection { slots, count, entries, request_bytes, reply_bytes, is_full }
+        let is_cut = if count == 1 {
+            self.is_cut_alone(now, slots[0], datagram_bytes)
+        } else {
+            uncut_bytes_max < request_bytes
+        };
+        Selection { slots, count, entries, request_bytes, reply_bytes, is_full, is_cut }
     }
 
     /// The receive buffer space that the replies may need. Until a GET is answered, it assumes large values.
@@ -205,15 +223,17 @@ impl Engine {
         self.next_batch = self.next_batch.wrapping_add(1);
         let limit = self.router.datagram_bytes(server) as u16;
         let open = selection.count;
-        let batch_id =
-            (1 < open).then(|| batch::split_reply_id(limit, self.next_batch << 16 | number as u64));
+        let batch_id = (1 < open || selection.is_cut)
+            .then(|| batch::split_reply_id(limit, self.next_batch << 16 | number as u64));
         let attempts = &self.slots[selection.slots[0]].attempts;
         let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
         let deadline = now.saturating_add(self.options.policy.waits[attempt as usize]);
         let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
+        let request_bytes = if selection.is_cut { limit.into() } else { request_bytes };
         let bytes = selection.request_bytes.max(selection.reply_bytes) + DATAGRAM_OVERHEAD_BYTES;
         self.flights[number] = Flight {
             batch_id,
+            is_cut: selection.is_cut,
             server,
             sequences,
             open,

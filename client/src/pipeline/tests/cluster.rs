@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::exchange::scramble;
+use crate::wire::batch::request_pieces::{self, Piece};
 use crate::wire::placement::{TableMember, TableShape, encode_page};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Accept, Key, MessageId, Operation, Request, Response, Status, Value, batch};
@@ -17,7 +18,7 @@ const PARTITIONS_LOG2: u8 = 11;
 pub(crate) enum Dialect {
     #[default]
     Current,
-    /// Violet without sessions and split replies.
+    /// Violet without sessions, pieces and split replies.
     Old,
     /// It answers extensions with this status, or not at all.
     Course(Option<Status>),
@@ -31,6 +32,7 @@ pub(crate) struct Cluster {
     pub(crate) caches_overload: bool,
     pub(crate) ignored_key: Option<Key>,
     pub(crate) writes_executed: usize,
+    pub(crate) batches: usize,
     /// Operations that arrived at another node than their coordinator.
     pub(crate) forwarded: usize,
     pub(crate) random: u64,
@@ -38,6 +40,7 @@ pub(crate) struct Cluster {
     records: BTreeMap<u64, Status>,
     acknowledged: BTreeMap<u64, u32>,
     refused: BTreeSet<MessageId>,
+    pieces: BTreeMap<MessageId, BTreeMap<u8, Vec<u8>>>,
 }
 
 impl Cluster {
@@ -61,7 +64,13 @@ impl Cluster {
                 Vec::from_iter(status.map(|status| reply(&request, status, None)))
             }
             (Operation::GetPlacement { offset }, _) => vec![success(&self.page(offset))],
-            _ => self.batch(node, &request, datagram).iter().map(|value| success(value)).collect(),
+            (operation, Dialect::Old) if operation.command() == request_pieces::COMMAND => {
+                vec![reply(&request, Status::UnknownCommand, None)]
+            }
+            _ => {
+                let replies = self.join(&request, datagram).map(|value| self.batch(node, &request, &value));
+                replies.iter().flatten().map(|value| success(value)).collect()
+            }
         }
     }
 
@@ -75,11 +84,24 @@ impl Cluster {
         page
     }
 
+    /// The value of the batch that a datagram completes.
+    fn join(&mut self, request: &Request<'_>, datagram: &[u8]) -> Option<Vec<u8>> {
+        if request.operation.command() != request_pieces::COMMAND {
+            return batch::value_of(request.format, datagram).map(Vec::from);
+        }
+        let (piece, pieces) =
+            (Piece::decode(request.format, datagram).unwrap(), self.pieces.entry(request.id).or_default());
+        pieces.insert(piece.index, piece.bytes.into());
+        (pieces.len() == piece.whole.count())
+            .then(|| std::mem::take(pieces).into_values().flatten().collect())
+    }
+
     /// Executes a batch backwards, because the protocol promises no order.
-    fn batch(&mut self, node: SocketAddr, request: &Request<'_>, datagram: &[u8]) -> Vec<Vec<u8>> {
+    fn batch(&mut self, node: SocketAddr, request: &Request<'_>, value: &[u8]) -> Vec<Vec<u8>> {
         let limit = batch::reply_datagram_bytes(request.id).filter(|_| self.dialect == Dialect::Current);
         let limit = limit.map_or(usize::MAX, |limit| limit - batch::OVERHEAD_BYTES_MAX);
-        let requests: Vec<_> = batch::requests(request.format, datagram).unwrap().collect();
+        let requests: Vec<_> = batch::requests_in(value).unwrap().collect();
+        self.batches += 1;
         let (mut values, mut total) = (Vec::<Vec<u8>>::new(), 0);
         for (position, datagram) in requests.into_iter().enumerate().rev() {
             let reply = self.execute(node, datagram).filter(|reply| total + reply.len() <= batch::BYTES_MAX);

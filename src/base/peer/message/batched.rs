@@ -55,6 +55,8 @@ pub struct ReadResult<'a> {
 pub enum Finding<'a> {
     /// It may serve the key, and has no value.
     Miss,
+    /// Since version 8: the same, and its copy is complete.
+    Absent,
     /// The value that was asked for.
     Value {
         /// Its version.
@@ -138,6 +140,7 @@ impl<'a> ReadResult<'a> {
         out.push(self.place + 1);
         match self.finding {
             Finding::Miss => out.push(0),
+            Finding::Absent => out.push(4),
             Finding::Undecided => out.push(1),
             Finding::Value { version, item, value } => {
                 out.push(if item.is_some() { 3 } else { 2 });
@@ -157,6 +160,7 @@ impl<'a> ReadResult<'a> {
         decode_all(bytes, |place, reader| {
             let finding = match reader.u8()? {
                 0 => Finding::Miss,
+                4 => Finding::Absent,
                 1 => Finding::Undecided,
                 kind @ (2 | 3) => Finding::Value {
                     version: reader.version()?,

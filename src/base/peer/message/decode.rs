@@ -4,8 +4,8 @@ use super::super::fields::{ReadWrite, Reader};
 use super::super::fragments::Fragment;
 use super::super::stream::Part;
 use super::{
-    ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room, Roots,
-    WriteOutcome,
+    Certainty, ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room,
+    Roots, WriteOutcome,
 };
 use crate::ids::{Form, MemberId, OwnAddress};
 use violet_client::Status;
@@ -132,7 +132,12 @@ impl<'a> Message<'a> {
                 key: reader.key()?,
             },
             8 => Self::ReadHit { token: reader.u64()?, version: reader.version()? },
-            9 => Self::ReadMiss { token: reader.u64()?, unknown: reader.flag()?, removed: reader.version()? },
+            9 => Self::ReadMiss {
+                token: reader.u64()?,
+                certainty: *[Certainty::Local, Certainty::Unknown, Certainty::Proven]
+                    .get(usize::from(reader.u8()?))?,
+                removed: reader.version()?,
+            },
             kind @ (10 | 57) => Self::ReadValue {
                 item: if kind == 57 { Some((reader.u64()?, reader.u64()?)) } else { None },
                 token: reader.u64()?,

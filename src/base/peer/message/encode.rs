@@ -149,10 +149,10 @@ impl Message<'_> {
                 push_u64(out, *token);
                 push_version(out, *version);
             }
-            Self::ReadMiss { token, unknown, removed } => {
+            Self::ReadMiss { token, certainty, removed } => {
                 out.push(9);
                 push_u64(out, *token);
-                out.push(u8::from(*unknown));
+                out.push(*certainty as u8);
                 push_version(out, *removed);
             }
             Self::ReadValue { token, version, value, item } => {

@@ -295,8 +295,8 @@ pub enum Message<'a> {
     ReadMiss {
         /// The front end's operation.
         token: Token,
-        /// This node is catching up: its miss means nothing.
-        unknown: bool,
+        /// What its miss means.
+        certainty: Certainty,
         /// The version of the removal, if this node remembers one.
         removed: Version,
     },
@@ -549,6 +549,17 @@ impl Message<'_> {
             | Self::Pong => false,
         }
     }
+}
+
+/// What a holder's miss says about the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Certainty {
+    /// This holder has no value.
+    Local = 0,
+    /// Nothing, because it may not serve the key.
+    Unknown = 1,
+    /// Since version 8: its copy is complete, so the key does not exist.
+    Proven = 2,
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `probing`, `rtt` | Estimate the timeout |
 //! | [`retry`] | Decides when to send again, and how much |
-//! | `window`, `datagrams` | Send by UDP |
+//! | `window`, `datagrams`, `bundles`, `sealing` | Send by UDP |
 //! | `payload`, `queue`, `stream`, `streaming`, `inbox` | Send and receive by TCP |
 //! | `flow`, `pacing` | Hold one link's state, and admit work to it |
 //!
 //! Invariant: what a node resends is bounded by its budgets, and what it queues by the rate of each link. So delay causes no
 //! load that would sustain it.
 
+mod bundles;
 mod datagrams;
 mod flow;
 mod inbox;
@@ -20,12 +21,14 @@ mod probing;
 mod queue;
 pub mod retry;
 mod rtt;
+mod sealing;
 mod stream;
 mod streaming;
 #[cfg(test)]
 mod tests;
 mod window;
 
+pub use bundles::staged_body;
 pub use flow::{Demand, Flow, LinkStatus};
 pub use inbox::{INBOX_BYTES_MAX, Inbox};
 pub use pacing::HintRoom;

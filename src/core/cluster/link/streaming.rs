@@ -172,8 +172,11 @@ impl Link {
             age_ms: millis(renewed_at),
             bytes: &slice.bytes,
         };
-        let stamp =
-            if has_parts { (peer.next_stream_sequence(), now) } else { (peer.next_sequence(), renewed_at) };
+        let stamp = if has_parts {
+            (peer.next_stream_sequence(), self.stamp(now))
+        } else {
+            (peer.next_sequence(), self.stamp(renewed_at))
+        };
         out.clear();
         self.seal_into(member, is_encrypted, stamp, out, |out| {
             push_answered(out, [].into_iter());

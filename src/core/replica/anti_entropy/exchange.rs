@@ -108,6 +108,7 @@ impl AntiEntropy {
             }
             if theirs == item.asked_root || theirs == 0 {
                 partner.uncopied.remove(&partition);
+                item.has_wiped_values = false;
             }
             let is_known = item.nothing_new == Some((mine, theirs));
             if theirs == item.asked_root || theirs == 0 || is_known {

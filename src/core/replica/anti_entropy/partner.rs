@@ -36,6 +36,12 @@ pub(super) struct Partner {
     pub(super) offered: VecSet<u16>,
     /// The last pull has failed.
     pub(super) has_failed: bool,
+    /// When it was last unreachable or found to have restarted.
+    pub(super) absent_at: Instant,
+    /// Results that a proof may rest on were discarded since the last tick.
+    pub(super) has_restarted: bool,
+    /// A [proof](super::proving) may rest on its results.
+    pub(super) supports_proofs: bool,
 }
 
 /// One partition, compared with one member.
@@ -50,6 +56,8 @@ pub(super) struct Item {
     pub(super) equal_at: Instant,
     /// Its last wipeout.
     pub(super) wiped_at: u64,
+    /// It has values that this node's wipeout refuses.
+    pub(super) has_wiped_values: bool,
     /// It serves the partition and lacks nothing.
     pub(super) is_served: bool,
     /// The origin of its copy.
@@ -79,6 +87,7 @@ impl Partner {
 
     pub(super) fn forget_results(&mut self) {
         (self.scanning, self.summaries.asked) = (None, None);
+        self.has_restarted = self.supports_proofs;
         self.offered.clear();
         self.copied_until.clear();
         self.tombstones_from = 0;

@@ -14,6 +14,7 @@ use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::peer::{NOTICES_SINCE, Roots};
+use crate::replica::proofs::Proof;
 use crate::replica::transfer::{Outcome, Pull, Step};
 use crate::sorted::{CompactSort, VecSet};
 use crate::storage::Usage;
@@ -307,6 +308,11 @@ impl Partner {
                 continue;
             };
             item.verified_at = item.verified_at.max(running.begun);
+            item.has_wiped_values =
+                transfer.has_wiped_values && !inject!(local.replica, misses_ignore_wipeouts);
+            if item.has_wiped_values && local.replica.proofs.of(partition) != Proof::Gap {
+                local.replica.proofs.note_gap(partition);
+            }
             // A full node may have collected a tombstone that it has just copied. The source keeps that until the roots are equal.
             let may_have_collected = running.has_copied && 0 < local.replica.purged_until();
             item.nothing_new = (!refuses_handoff && !may_have_collected).then_some((mine, theirs));

@@ -128,7 +128,7 @@ impl Partner {
         }
         for item in self.items.values_mut() {
             (item.verified_at, item.equal_at) = (item.verified_at.max(asked_at), item.equal_at.max(asked_at));
-            item.wiped_at = since.wiped_at;
+            (item.wiped_at, item.has_wiped_values) = (since.wiped_at, false);
         }
         turn.outbox.count_many(Metric::Compares, self.items.len() as u64);
         let takes_turns = local.replica.is_large(turn.view) && self.summaries.answered_at < asked_at;

@@ -294,7 +294,9 @@ impl Access {
                     | Operation::GetPlacement { .. }
                     | Operation::GetSiblings { .. }
                     | Operation::PutWithContext { .. }
-                    | Operation::Unknown(batch::COMMAND | wire::scan::COMMAND)
+                    | Operation::Unknown(
+                        batch::COMMAND | batch::request_pieces::COMMAND | wire::scan::COMMAND
+                    )
             )
         );
         if is_extension

@@ -46,8 +46,8 @@ impl Available {
             }
             Message::Read { .. } => holder.on_read(turn, sender, message),
             Message::ReadHit { token, version } => front_end.on_read_hit(turn, from, token, version),
-            Message::ReadMiss { token, unknown, removed } => {
-                front_end.on_read_miss(turn, from, token, unknown, removed);
+            Message::ReadMiss { token, certainty, removed } => {
+                front_end.on_read_miss(turn, from, token, certainty, removed);
             }
             Message::ReadValue { token, version, value, item } => {
                 front_end.on_read_value(turn, from, token, &Hit::from_wire(value, version, item));

@@ -16,6 +16,7 @@ mod execute;
 pub mod front_end;
 pub mod holder;
 mod messages;
+mod misses;
 mod mutation;
 mod peers;
 pub mod read_op;

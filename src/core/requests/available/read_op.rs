@@ -28,6 +28,8 @@ pub struct ReadOp {
     pub(super) removed: Version,
     /// The version of the front end's own value if its disk does not return it, or zero.
     pub(super) unreadable: Version,
+    /// A complete replica has no value.
+    pub(super) has_proven_miss: bool,
     pub(super) asked: InlineVec<Asked>,
 }
 
@@ -119,7 +121,8 @@ impl ReadOp {
             }
             return Decision::Ask(smallvec![member]);
         }
-        if self.quorum && self.newest_hit().is_some() {
+        // A late replica may still send a value to the client.
+        if (self.quorum && self.newest_hit().is_some()) || (self.has_proven_miss && !late) {
             return Decision::NoSuchKey;
         }
         if of_state(|state| state == AskedState::Not).next().is_some() {
@@ -276,6 +279,7 @@ mod tests {
             majority_of_oldest: 2,
             removed: Version::default(),
             unreadable: Version::default(),
+            has_proven_miss: false,
             asked: asked.collect(),
         }
     }

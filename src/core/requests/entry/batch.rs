@@ -6,13 +6,14 @@ use super::Requests;
 use crate::cluster::Turn;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
-use crate::outbox::Datagram;
+use crate::outbox::{Bundling, Datagram};
 use crate::requests::access::Trust;
 use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
 use crate::time::Instant;
 use violet_client::wire::batch::pieces::{self, Overflow};
+use violet_client::wire::batch::request_pieces::Piece;
 use violet_client::{Refusal, Status, wire};
 
 impl Requests {
@@ -27,12 +28,8 @@ impl Requests {
         let reply_to = ReplyTo::BatchSlot { batch: token, place: 0 };
         let read = Op { client: Client { reply_to, needs_proxy: true, ..op.client }, ..*op };
         turn.outbox.count(Metric::BatchedRequests);
-        self.protocol.submit(
-            turn,
-            &[read],
-            received_at,
-            Some(Batch::new(token, op.client, Overflow::Cut, 1)),
-        );
+        let batch = Batch::new(token, op.client, Overflow::Cut, 1, turn.outbox.reply_buffer());
+        self.protocol.submit(turn, &[read], received_at, Some(batch));
     }
 
     #[inline(never)]
@@ -43,9 +40,47 @@ impl Requests {
         trust: Trust,
         sender: &Client,
     ) {
+        let value = wire::batch::value_of(sender.format, datagram.bytes).unwrap_or_default();
+        self.run_batch(turn, (datagram, trust), sender, value, Overflow::of(sender.format, datagram.bytes));
+    }
+
+    #[inline(never)]
+    pub(super) fn on_piece(
+        &self,
+        turn: &mut Turn<'_>,
+        datagram: &Datagram<'_>,
+        trust: Trust,
+        sender: &Client,
+    ) {
+        let Some(piece) = Piece::decode(sender.format, datagram.bytes) else {
+            return self.shared.answer_status(turn, sender, Status::Malformed);
+        };
+        let joined = self.pieces.lock().add(turn.now, (datagram.from.ip(), (sender.reply_to, trust)), &piece);
+        match joined {
+            None => turn.outbox.count(Metric::RequestPieces),
+            Some(value)
+                if piece.whole.matches(&value) || inject!(self.shared.replica, pieces_may_be_missing) =>
+            {
+                turn.outbox.count(Metric::PiecedBatches);
+                self.run_batch(turn, (datagram, trust), sender, &value, Overflow::Cut);
+            }
+            Some(_) => turn.outbox.count(Metric::DroppedChecksum),
+        }
+    }
+
+    /// Runs the requests in the value of a batch. `datagram` is the batch or its last piece.
+    fn run_batch(
+        &self,
+        turn: &mut Turn<'_>,
+        (datagram, trust): (&Datagram<'_>, Trust),
+        sender: &Client,
+        value: &[u8],
+        overflow: Overflow,
+    ) {
         let (shared, received_at) = (&*self.shared, datagram.received_at);
         turn.outbox.take_up(received_at).count(Metric::RequestsOther);
-        let requests = match wire::batch::requests(sender.format, datagram.bytes) {
+        turn.outbox.set_bundling(Bundling::Bursts);
+        let requests = match wire::batch::requests_in(value) {
             Ok(_) if pieces::batch_id_of(sender.id).is_some() => {
                 return shared.answer_status(turn, sender, Status::Malformed);
             }
@@ -100,7 +135,7 @@ impl Requests {
             }
             ops.retain(|op| !op.client.mutates);
         }
-        let batch = Batch::new(token, *sender, Overflow::of(sender.format, datagram.bytes), count.into());
+        let batch = Batch::new(token, *sender, overflow, count.into(), turn.outbox.reply_buffer());
         self.protocol.submit(turn, &ops, received_at, Some(batch));
         for (client, status) in refused {
             shared.answer_status(turn, &client, status);

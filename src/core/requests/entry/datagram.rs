@@ -8,9 +8,11 @@ use crate::outbox::Datagram;
 use crate::requests::access::Trust;
 use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
-use violet_client::wire::batch::pieces;
+use violet_client::wire::batch::{pieces, request_pieces};
 use violet_client::wire::encryption::EncryptedRequest;
-use violet_client::{Refusal, Status};
+use violet_client::{Operation, Refusal, Status};
+
+const PIECE: Operation<'_> = Operation::Unknown(request_pieces::COMMAND);
 
 impl Requests {
     /// Handles a client datagram. Returns a request that concerns the whole node, which the caller must answer.
@@ -70,7 +72,9 @@ impl Requests {
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
             Decoded::Op(op) if is_overdue && queue.take_reply() => self.refuse_overdue(turn, op),
             // Commands such as STATS are needed most in an overload.
-            Decoded::Op(_) | Decoded::Batch(_) if is_overdue => turn.outbox.count(Metric::ShedDelay),
+            Decoded::Op(_) | Decoded::Batch(_) | Decoded::Command(_, PIECE) if is_overdue => {
+                turn.outbox.count(Metric::ShedDelay)
+            }
             Decoded::Op(op) => {
                 shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), datagram.received_at);
                 if trust == Trust::Reader && op.client.mutates {
@@ -86,6 +90,7 @@ impl Requests {
                 }
             }
             Decoded::Batch(client) => self.on_batch(turn, datagram, trust, client),
+            Decoded::Command(client, PIECE) => self.on_piece(turn, datagram, trust, client),
             Decoded::Command(client, command) => {
                 return self.on_command(turn, datagram, trust, client, command);
             }

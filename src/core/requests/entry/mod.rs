@@ -4,15 +4,19 @@ mod batch;
 mod commands;
 mod connection;
 mod datagram;
+pub mod pieces;
 
 pub use commands::NodeRequest;
 
 use crate::cluster::Turn;
 use crate::metrics::Metric;
+use crate::requests::access::Trust;
+use crate::requests::op::ReplyTo;
 use crate::requests::protocol::{InProgress, Protocol};
 use crate::requests::scan::{Scanner, Scans};
 use crate::requests::shared::Shared;
 use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The request path of one node; all workers share it.
@@ -24,6 +28,8 @@ pub struct Requests {
     pub protocol: Protocol,
     /// The scans in progress.
     pub scans: Box<Scans>,
+    /// The batches that lack pieces. A leaf lock.
+    pub(crate) pieces: Mutex<pieces::Pieces<(ReplyTo, Trust)>>,
     /// The operating system's process id.
     pub pid: u32,
 }

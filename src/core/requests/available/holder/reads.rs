@@ -8,7 +8,7 @@ use crate::cluster::Turn;
 use crate::ids::{Form, MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
-use crate::peer::{Message, ReadRole, Write};
+use crate::peer::{Certainty, Message, ReadRole, Write};
 use crate::replica::state::Reader;
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::Sender;
@@ -39,7 +39,8 @@ impl Holder {
             &key,
             Reader::Peer { member: from, as_replica: as_owner },
         );
-        let miss = |removed| Message::ReadMiss { token, unknown: !serves, removed };
+        let certainty = if serves { Certainty::Local } else { Certainty::Unknown };
+        let miss = |removed| Message::ReadMiss { token, certainty, removed };
         if role == ReadRole::Record {
             let sent = self.send_record(turn, from, token, &key, serves);
             return sent.unwrap_or_else(|cold| self.read_later(turn, sender, message, cold));
@@ -53,6 +54,15 @@ impl Holder {
             other => {
                 match other {
                     Lookup::Hit(_) => self.shared.send(turn, from, &miss(Version::default())),
+                    Lookup::Miss { removed }
+                        if serves && self.shared.proves_miss_to(turn, from, partition) =>
+                    {
+                        self.shared.send(
+                            turn,
+                            from,
+                            &Message::ReadMiss { token, certainty: Certainty::Proven, removed },
+                        )
+                    }
                     Lookup::Miss { removed } => self.shared.send(turn, from, &miss(removed)),
                     Lookup::Cold(cold) => self.read_later(turn, sender, message, cold),
                 }
@@ -98,7 +108,7 @@ impl Holder {
                 ReadRole::Record => {
                     Message::ReadRecord { token, unknown, version, value: None, form: Form::Plain }
                 }
-                _ => Message::ReadMiss { token, unknown, removed: version },
+                _ => Message::ReadMiss { token, certainty: Certainty::Unknown, removed: version },
             };
             self.shared.send(turn, sender.member, &refusal);
         }

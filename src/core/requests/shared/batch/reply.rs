@@ -11,7 +11,12 @@ use violet_client::wire::batch::{self, pieces};
 use violet_client::{Response, Status, Value};
 
 impl Shared {
-    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: &Batch) {
+    pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: Batch) {
+        self.answer_batch(turn, &ended);
+        turn.outbox.recycle_replies(ended.replies);
+    }
+
+    fn answer_batch(&self, turn: &mut Turn<'_>, ended: &Batch) {
         let Batch { client, replies, required, .. } = ended;
         turn.outbox.require(*required);
         turn.outbox.count(Metric::Answered);

@@ -1,0 +1,158 @@
+//! Turns a body into frames: fragmentation, and encryption or authentication.
+//!
+//! Invariant: every frame, including each fragment, has its own sequence number and tag, and carries this node's status.
+
+use super::Link;
+use crate::cluster::Member;
+use crate::config::CutFrames;
+use crate::metrics::Metric;
+use crate::metrics::traffic::{FrameKind, Sent};
+use crate::outbox::{Lane, Outbox};
+use crate::peer::fragments::{self, Fragment};
+use crate::peer::message::answered::push_answered;
+use crate::peer::{BATCHES_SINCE, Envelope, MemberStatus, Message};
+use crate::time::Instant;
+use std::sync::atomic::Ordering;
+
+/// When a handler has sent a message, and this node's packed status then. The receiver judges a late frame by both, so
+/// neither may be taken later.
+#[derive(Clone, Copy)]
+pub(super) struct Stamp {
+    pub(super) sent_at: Instant,
+    pub(super) status: u64,
+}
+
+/// How the frames of one body travel. It is chosen once, because the member's version may change meanwhile.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    pub(super) member: &'a Member,
+    pub(super) lane: Lane,
+    pub(super) stamp: Stamp,
+    pub(super) is_encrypted: bool,
+}
+
+impl Link {
+    #[inline]
+    pub(super) fn stamp(&self, sent_at: Instant) -> Stamp {
+        Stamp { sent_at, status: self.member_status.load(Ordering::Acquire) }
+    }
+
+    /// Whether long frames for this member are cut into fragments.
+    pub(super) fn cuts(&self, member: &Member) -> bool {
+        match self.cut_frames {
+            CutFrames::Auto => member.peer.is_far() || !member.address.ip().is_loopback(),
+            CutFrames::Far => member.peer.is_far(),
+            CutFrames::Always => true,
+            CutFrames::Never => false,
+        }
+    }
+
+    #[inline]
+    fn must_cut(&self, route: &Route<'_>, bytes: usize) -> bool {
+        fragments::bytes_max(route.is_encrypted) < bytes && self.cuts(route.member)
+    }
+
+    /// Sends the body that `write` appends. A short one is sealed where it was written.
+    #[inline]
+    pub(super) fn seal_in_place(
+        &self,
+        route: &Route<'_>,
+        outbox: &mut Outbox,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Sent<usize> {
+        let mut long = None;
+        let bytes = self.seal_frame(route, outbox, |out| {
+            let start = out.len();
+            write(out);
+            if self.must_cut(route, out.len() - start) {
+                let (id, body) = long.insert((route.member.peer.next_fragmented(), out.split_off(start)));
+                self.push_fragment(route, fragments::first(*id, body, route.is_encrypted), out);
+            }
+        });
+        let sent = Sent { frames: 1, bytes };
+        long.map_or(sent, |(id, body)| self.seal_fragments(route, outbox, (id, &body), sent))
+    }
+
+    /// Sends an encoded body.
+    pub(super) fn seal_body(&self, route: &Route<'_>, outbox: &mut Outbox, body: &[u8]) -> Sent<usize> {
+        if self.must_cut(route, body.len()) {
+            return self.seal_fragments(
+                route,
+                outbox,
+                (route.member.peer.next_fragmented(), body),
+                Sent::default(),
+            );
+        }
+        Sent { frames: 1, bytes: self.seal_frame(route, outbox, |out| out.extend_from_slice(body)) }
+    }
+
+    /// Sends the fragments of a body that follow those already `sent`.
+    #[inline(never)]
+    fn seal_fragments(
+        &self,
+        route: &Route<'_>,
+        outbox: &mut Outbox,
+        (id, body): (u64, &[u8]),
+        mut sent: Sent<usize>,
+    ) -> Sent<usize> {
+        outbox.count(Metric::FramesCut);
+        fragments::cut(id, body, route.is_encrypted, |fragment| {
+            if sent.frames == usize::from(fragment.index) {
+                sent.bytes += self.seal_frame(route, outbox, |out| self.push_fragment(route, fragment, out));
+                sent.frames += 1;
+            }
+        });
+        sent
+    }
+
+    #[inline(never)]
+    fn push_fragment(&self, route: &Route<'_>, fragment: Fragment<'_>, out: &mut Vec<u8>) {
+        push_answered(out, [].into_iter());
+        Message::Fragment(fragment).encode(out);
+        if self.speaks(&route.member.peer, BATCHES_SINCE) {
+            out.resize(out.len() + fragment.padding_bytes(route.is_encrypted), 0);
+        }
+    }
+
+    /// Returns the length of the frame.
+    #[inline]
+    fn seal_frame(&self, route: &Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) -> usize {
+        let (Route { member, lane, stamp, is_encrypted }, start) = (*route, outbox.total_bytes());
+        outbox.send(lane, member.address, |out| {
+            self.seal_into(member, is_encrypted, (member.peer.next_sequence(), stamp), out, body)
+        });
+        outbox.total_bytes() - start
+    }
+
+    /// Appends a frame with this sequence number.
+    #[inline]
+    pub(super) fn seal_into(
+        &self,
+        member: &Member,
+        is_encrypted: bool,
+        (sequence, stamp): (u64, Stamp),
+        out: &mut Vec<u8>,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let envelope = Envelope {
+            sender: self.me,
+            generation: self.generation,
+            sequence,
+            sent_at: stamp.sent_at,
+            member_status: MemberStatus::unpack(stamp.status),
+            newest: self.key.newest(),
+        };
+        let (id, newest) = (member.id, member.peer.newest_frames());
+        if is_encrypted {
+            self.key.encrypt((id, newest, member.peer.addressed_generation()), &envelope, out, body);
+        } else {
+            self.key.seal((id, newest), &envelope, out, body);
+        }
+    }
+}
+
+#[inline]
+pub(super) fn count_frames(outbox: &Outbox, kind: FrameKind, sent: Sent<usize>) {
+    outbox.count_frame(kind, sent.bytes);
+    (1..sent.frames).for_each(|_| outbox.count_frame(kind, 0));
+}

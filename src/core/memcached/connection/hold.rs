@@ -1,0 +1,29 @@
+//! Holds the first replies of a pipeline until the others are ready, so that all leave in one write.
+//!
+//! Invariant: output is held only while a further reply is expected, and never keeps a command from proceeding.
+
+use super::Connection;
+use crate::memcached::output::OUTPUT_BYTES_MAX;
+use crate::time::{Duration, Instant};
+
+/// With the latency of the timer, a reply waits for at most 1 ms.
+const HELD_FOR_MAX: Duration = Duration::from_micros(900);
+/// More output is worth a system call of its own.
+const HELD_BYTES_MAX: usize = 48 * 1024;
+
+impl Connection {
+    /// Until when the output should wait, if it should. The driver must ask again then, and after each reply.
+    #[inline]
+    pub fn hold_output(&mut self, now: Instant) -> Option<Instant> {
+        if !self.pipeline.expects_reply() && !self.may_advance() {
+            return None;
+        }
+        let needs_room = self.has_step() || self.pipeline.is_reading();
+        let bytes_max = if needs_room { OUTPUT_BYTES_MAX } else { HELD_BYTES_MAX };
+        let bytes: usize = self.output_parts().iter().map(|part| part.len()).sum();
+        (1..bytes_max)
+            .contains(&bytes)
+            .then(|| *self.held_until.get_or_insert(now + HELD_FOR_MAX))
+            .filter(|until| now < *until)
+    }
+}

@@ -1,0 +1,47 @@
+//! Tells a new member which members were absent before it started. Gossip names only the live ones, so it would otherwise
+//! collect the tombstones that the other replicas keep for them.
+
+use super::Node;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::peer::HANDOVERS_SINCE;
+use crate::peer::notice::Notice;
+use crate::sorted::CompactSort;
+use crate::time::Instant;
+
+/// A notice names this many of the earliest departures, which hold the most tombstones.
+const NAMED_MAX: usize = 32;
+
+impl Node {
+    /// Sends them to a member that compares its copies, until it has its place in the layout.
+    pub(super) fn report_departures(&self, turn: &mut Turn<'_>, to: u16) {
+        let peer = &turn.view.member(to).peer;
+        if (peer.member_status().full && turn.view.is_settled()) || !self.link.speaks(peer, HANDOVERS_SINCE) {
+            return;
+        }
+        let unknown =
+            self.clock().time_at(turn.now - self.comes_back_within()).as_millis()..peer.generation();
+        let persisted = self.persisted.lock();
+        let departed =
+            persisted.departed.iter().filter(|(_, contact)| unknown.contains(&contact.as_millis()));
+        let is_absent = |id: MemberId| turn.view.index_of(id).is_none_or(|index| !turn.is_usable(index));
+        let mut absent: Vec<_> =
+            departed.filter(|(id, _)| is_absent(**id)).map(|(id, at)| (id.0, at.as_nanos())).collect();
+        drop(persisted);
+        absent.compact_sort_by_key(|(_, contact)| *contact);
+        absent.truncate(NAMED_MAX);
+        if !absent.is_empty() && !inject!(self.replica, newcomers_ignore_absences) {
+            self.send_notice(turn, to, &Notice::Absent(absent));
+        }
+    }
+
+    /// Handles [`Notice::Absent`]. The next change of the persisted state stores them.
+    pub(super) fn on_departures(&self, turn: &Turn<'_>, absent: &[(u64, u64)]) {
+        let mut persisted = self.persisted.lock();
+        for &(id, contact) in absent.iter().take(NAMED_MAX) {
+            if turn.view.index_of(MemberId(id)).is_none() {
+                persisted.departed.entry(MemberId(id)).or_insert(Instant::from_nanos(contact));
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Maintains the [proofs](crate::replica::proofs) from the results of comparisons.
+//!
+//! Invariant: a copy is complete only if it had all values of every other replica after its last gap, and after that replica
+//! was last unreachable or restarted. A start, including one from a salvaged log, begins without any comparison.
+
+use super::pulling::IN_FLIGHT_MAX;
+use super::{Local, Partner, State};
+use crate::cluster::Turn;
+use crate::peer::scan::Coverage;
+use crate::replica::proofs::Proof;
+use crate::time::Instant;
+
+impl Partner {
+    /// It may accept writes that do not reach this node, or may have restarted with such writes.
+    pub(super) fn note_absent(&mut self, local: &Local, now: Instant) {
+        if inject!(local.replica, misses_ignore_absences) {
+            return;
+        }
+        self.absent_at = now;
+        if std::mem::take(&mut self.supports_proofs) {
+            local.withdraw_proofs(self.items.keys().copied());
+        }
+    }
+}
+
+impl Local {
+    pub(super) fn withdraw_proofs(&self, partitions: impl Iterator<Item = u16>) {
+        partitions.for_each(|partition| {
+            _ = self.replica.proofs.change(partition, Proof::Complete, Proof::Uncompared)
+        });
+    }
+}
+
+impl State {
+    /// Closes the gaps that are repaired, and marks the copies that have become complete.
+    pub(super) fn review_proofs(&mut self, local: &Local, turn: &Turn<'_>) {
+        let (proofs, view) = (&local.replica.proofs, turn.view);
+        for &partition in self.owned.iter().filter(|partition| proofs.of(**partition) != Proof::Complete) {
+            if proofs.change(partition, Proof::NewGap, Proof::Gap) {
+                // A refused write may still be on its way to the other replicas.
+                self.gaps_until.insert(partition, turn.now + IN_FLIGHT_MAX / 2);
+                continue;
+            }
+            let (gap_until, mut has_all) =
+                (self.gaps_until.get(&partition).copied().unwrap_or_default(), true);
+            for replica in view.other_replicas(partition) {
+                let partner = self.partners.get_mut(&view.member(replica).id);
+                has_all &= partner.is_some_and(|partner| partner.was_copied_after(partition, gap_until));
+            }
+            if has_all || inject!(local.replica, misses_need_no_comparison) {
+                self.gaps_until.remove(&partition);
+                proofs.change(partition, Proof::Gap, Proof::Uncompared);
+                if local.rules.coverage(view, partition) == Coverage::Complete {
+                    proofs.change(partition, Proof::Uncompared, Proof::Complete);
+                }
+            }
+        }
+    }
+}
+
+impl Partner {
+    /// Whether this node has all values that the member had after a gap. If that is unknown, they are compared soon.
+    fn was_copied_after(&mut self, partition: u16, gap_until: Instant) -> bool {
+        let Some(item) = self.items.get_mut(&partition) else { return false };
+        if item.asked_at.max(item.verified_at) < gap_until && self.unanswered_since.is_none() {
+            item.due = item.due.min(gap_until);
+            self.due = self.due.min(item.due);
+        }
+        let is_copied = self.absent_at.max(gap_until) <= item.verified_at
+            && Instant::ZERO < item.verified_at
+            && !item.has_wiped_values
+            && !self.uncopied.contains(&partition);
+        self.supports_proofs |= is_copied;
+        is_copied
+    }
+}

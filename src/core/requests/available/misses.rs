@@ -1,0 +1,34 @@
+//! When the miss of one replica answers a read, as its hit does.
+//!
+//! Under `all-live` a [complete](crate::replica::proofs) copy has every acknowledged write. Any other miss needs all holders.
+
+use crate::cluster::Turn;
+use crate::config::{ReadRule, WriteRule};
+use crate::peer::BUNDLES_SINCE;
+use crate::replica::proofs::Proof;
+use crate::replica::state::ReplicaState;
+use crate::requests::shared::Shared;
+
+impl Shared {
+    /// Whether a key that this node may read, and has just not found, does not exist.
+    #[inline(never)]
+    pub(super) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {
+        let (settings, replica) = (&self.settings, &self.replica);
+        let is_complete = || {
+            (settings.write_rule == WriteRule::AllLive || inject!(replica, misses_ignore_the_write_rule))
+                && (settings.read_rule == ReadRule::First || inject!(replica, misses_ignore_the_read_rule))
+                && replica.proofs.of(partition) == Proof::Complete
+        };
+        turn.view.is_settled()
+            && self.rules.state(turn.view, partition) == ReplicaState::InSync
+            && (turn.view.replicas_of(partition).len() == 1 || is_complete())
+    }
+
+    /// The same for the read of another member, which must have the same replicas in its view.
+    pub(super) fn proves_miss_to(&self, turn: &Turn<'_>, reader: u16, partition: u16) -> bool {
+        let peer = &turn.view.member(reader).peer;
+        self.link.speaks(peer, BUNDLES_SINCE)
+            && peer.member_status().layout == turn.view.layout()
+            && self.proves_miss(turn, partition)
+    }
+}

@@ -1,0 +1,151 @@
+//! One replica answers a miss only while it is complete. In each case node 2 lacks a value that the others have.
+
+use super::batches::{batch, statuses_in};
+use super::*;
+use crate::sim::disk::{Harm, Spot};
+
+const REPAIRED_WITHIN: Duration = Duration::from_secs(45);
+
+fn get(key: Key) -> Vec<u8> {
+    request(0, Operation::Get { key })
+}
+
+impl Cluster {
+    /// Stores a write on these nodes only. Returns whether all had room.
+    fn plant(&self, nodes: &[usize], key: Key, bytes: Option<&[u8]>) -> bool {
+        let (version, value) = (
+            Version { time: self.0.now.as_nanos(), writer: 1 },
+            bytes.map(|bytes| Value { bytes, version: 0 }),
+        );
+        let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
+        let partition = self.node(0).view().partition_of(key.as_bytes());
+        nodes
+            .iter()
+            .all(|node| self.node(*node).replica().replace(partition, &write) == WriteOutcome::Applied)
+    }
+
+    /// Whether node 2 answers misses in all partitions without another member.
+    fn answers_misses_alone(&mut self) -> bool {
+        (0..400).all(|number| {
+            status(&self.handle(2, CLIENT, &get(key_of(&format!("absent{number}")))))
+                == Some(Status::NoSuchKey)
+        })
+    }
+
+    fn assert_becomes_complete(mut self) {
+        self.0.run_for(REPAIRED_WITHIN);
+        assert!(self.answers_misses_alone());
+    }
+}
+
+/// Node 2 must miss the key with the bug, and only then. Returns the cluster without the bug.
+fn check(bug: Bugs, settings: &[(&str, &str)], cause_gap: impl Fn(&mut Cluster) -> Key) -> Cluster {
+    let run = |bugs, is_wrong: bool| {
+        let plans =
+            ["48", "48", "32"].map(|mib| Cluster::plan(&[settings, &[("memory-mib", mib)]].concat(), bugs));
+        let mut cluster = Cluster::with_plans(plans.into(), 3);
+        let key = cause_gap(&mut cluster);
+        assert!(cluster.0.hosts[2].record(&key).is_none());
+        // Neither is delivered, because read repair would close the gap.
+        let [single, mut batched] =
+            [get(key), batch([get(key)])].map(|datagram| cluster.handle(2, CLIENT, &datagram));
+        batched.retain(|(to, _)| *to == CLIENT);
+        assert_eq!(status(&single) == Some(Status::NoSuchKey), is_wrong);
+        assert!(is_wrong || statuses_in(Format::Protobuf, &batched).is_empty());
+        cluster
+    };
+    run(bug, true);
+    run(Bugs::default(), false)
+}
+
+fn write_to_the_others(cluster: &mut Cluster) -> Key {
+    assert!(cluster.plant(&[0, 1], key_of("k"), Some(b"v")));
+    key_of("k")
+}
+
+#[test]
+fn a_remote_miss_takes_one_read() {
+    let mut cluster = Cluster::new(5, &[]);
+    let host = &cluster.0.hosts[0];
+    let is_remote = |key: &Key| !host.preference_list(key).0[..3].contains(&host.address);
+    let (key, address) =
+        ((0..).map(|number| key_of(&format!("k{number}"))).find(is_remote).unwrap(), host.address);
+    for datagram in [get(key), batch([get(key)])] {
+        let (to, read) = cluster.handle(0, CLIENT, &datagram).remove(0);
+        let replica = cluster.0.hosts.iter().position(|host| host.address == to).unwrap();
+        let (back, result) = cluster.handle(replica, address, &read).remove(0);
+        assert!(back == CLIENT || matches!(cluster.handle(0, to, &result)[..], [(CLIENT, _)]));
+    }
+}
+
+#[test]
+fn a_quorum_rule_needs_more_than_one_miss() {
+    check(
+        Bugs { misses_ignore_the_write_rule: true, ..Bugs::default() },
+        &[("write-rule", "quorum")],
+        write_to_the_others,
+    );
+    check(
+        Bugs { misses_ignore_the_read_rule: true, ..Bugs::default() },
+        &[("read-rule", "quorum")],
+        write_to_the_others,
+    );
+}
+
+#[test]
+fn a_replica_that_has_refused_a_write_is_incomplete_until_it_has_room() {
+    let keys = || (0..).map(|number| key_of(&format!("k{number}")));
+    let mut cluster = check(Bugs { misses_ignore_refusals: true, ..Bugs::default() }, &[], |cluster| {
+        keys().find(|key| !cluster.plant(&[0, 1, 2], *key, Some(&[7; 9_000]))).unwrap()
+    });
+    cluster.0.run_for(REPAIRED_WITHIN);
+    assert!(!cluster.answers_misses_alone());
+    assert!(keys().take(1_000).all(|key| cluster.plant(&[0, 1, 2], key, None)));
+    cluster.assert_becomes_complete();
+}
+
+#[test]
+fn a_wiped_replica_is_incomplete_until_the_older_values_are_replaced() {
+    let none = Bugs::default();
+    for bug in
+        [Bugs { misses_ignore_wipeouts: true, ..none }, Bugs { misses_need_no_comparison: true, ..none }]
+    {
+        let mut cluster = check(bug, &[], |cluster| {
+            for datagram in [put(1, key_of("k")), request(2, Operation::Wipeout)] {
+                cluster.ask(2, datagram);
+                cluster.0.run_for(REPAIRED_WITHIN);
+            }
+            key_of("k")
+        });
+        cluster.ask(0, put(3, key_of("k")));
+        cluster.assert_becomes_complete();
+    }
+}
+
+#[test]
+fn a_replica_is_incomplete_while_another_is_unreachable() {
+    let mut cluster = check(Bugs { misses_ignore_absences: true, ..Bugs::default() }, &[], |cluster| {
+        cluster.0.pause(0);
+        cluster.0.run_for(Duration::from_secs(2));
+        write_to_the_others(cluster)
+    });
+    cluster.0.resume(0);
+    cluster.assert_becomes_complete();
+}
+
+#[test]
+fn a_salvaged_replica_is_incomplete_until_it_has_synced() {
+    let cluster =
+        check(Bugs { misses_ignore_syncs: true, ..Bugs::default() }, &[("data", "yes")], |cluster| {
+            for (name, value) in [("k", "precious"), ("l", "later")] {
+                assert!(cluster.plant(&[0, 1, 2], key_of(name), Some(value.as_bytes())));
+                cluster.0.run_for(Duration::from_secs(3));
+            }
+            cluster.0.crash(2);
+            assert!(cluster.0.harm_log(2, Harm::Garble, Spot::At(b"precious")));
+            cluster.0.start(2);
+            cluster.0.run_for(Duration::from_millis(20));
+            key_of("k")
+        });
+    cluster.assert_becomes_complete();
+}
