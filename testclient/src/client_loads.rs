@@ -16,7 +16,7 @@ use crate::load::IdKind;
 use crate::servers::own::{Home, OwnCluster};
 use crate::workload::KeyOrder;
 
-/// Sockets or connections of every load.
+/// Sockets or connections of most loads.
 pub const CLIENTS: usize = 16;
 /// IPv4 and UDP headers.
 pub const HEADER_BYTES: u16 = 28;
@@ -31,6 +31,8 @@ pub enum Interface {
     Routed,
     /// Batches of any keys to random nodes.
     Unrouted,
+    /// Items through the Rust client library.
+    Library,
     /// Pipelined commands on the memcached port.
     Memcached,
     /// One multi-key `get` per pipeline.
@@ -61,6 +63,7 @@ pub struct ClientLoad {
     pub get_percent: u32,
     /// The share of the GETs that miss.
     pub miss_percent: usize,
+    pub clients: usize,
     pub depth: usize,
     /// The keys do not fit, so the server evicts.
     pub is_full_cache: bool,
@@ -86,6 +89,7 @@ impl ClientLoad {
         value_bytes: 100,
         get_percent: 50,
         miss_percent: 0,
+        clients: CLIENTS,
         depth: 64,
         is_full_cache: false,
         encrypted: Encrypted::Default,
@@ -140,7 +144,7 @@ impl ClientLoad {
     /// `None` for a load in Violet's own protocol.
     pub fn memcached_protocol(&self) -> Option<Protocol> {
         match self.interface {
-            Interface::Routed | Interface::Unrouted => None,
+            Interface::Routed | Interface::Unrouted | Interface::Library => None,
             Interface::Memcached => Some(Protocol::MemcachedCommands(Verb::Set)),
             Interface::MultiGet => Some(Protocol::Memcached),
         }
@@ -177,8 +181,8 @@ impl ClientLoad {
     }
 
     fn workload(&self, seed: u64) -> Workload {
-        let Self { shape, keys, value_bytes, get_percent, depth, .. } = *self;
-        Workload { seed, shape, keys, value_bytes, get_percent, clients: CLIENTS, depth }
+        let Self { shape, keys, value_bytes, get_percent, clients, depth, .. } = *self;
+        Workload { seed, shape, keys, value_bytes, get_percent, clients, depth }
     }
 }
 

@@ -14,7 +14,7 @@ pub struct Counters {
     pub processor_nanos: u64,
     /// Switches between their threads and others.
     pub switches: u64,
-    /// UDP datagrams and TCP segments that this machine has sent, whoever did.
+    /// The packets sent on the loopback interface of this thread's network namespace. A GSO or TSO burst is one.
     pub packets: u64,
     /// IP fragments created in this thread's network namespace.
     pub fragments: u64,
@@ -27,7 +27,7 @@ impl Counters {
         Self {
             processor_nanos: process::cpu_nanos(pids).unwrap_or_default(),
             switches: pids.iter().map(|&pid| process::context_switches(pid)).sum(),
-            packets: snmp_counter(&tables, "Udp:", "OutDatagrams") + snmp_counter(&tables, "Tcp:", "OutSegs"),
+            packets: loopback_packets(&machine::read("/proc/thread-self/net/dev")).unwrap_or(0),
             fragments: snmp_counter(&tables, "Ip:", "FragCreates"),
         }
     }
@@ -41,6 +41,12 @@ impl Counters {
             fragments: self.fragments.saturating_sub(before.fragments),
         }
     }
+}
+
+fn loopback_packets(devices: &str) -> Option<u64> {
+    const SENT_PACKETS: usize = 9;
+    let counts = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"))?;
+    counts.split_whitespace().nth(SENT_PACKETS)?.parse().ok()
 }
 
 /// A running count of system calls.
@@ -68,6 +74,11 @@ impl Counting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn packets_are_those_that_loopback_has_sent() {
+        assert_eq!(loopback_packets("  eth0: 1 2 0 0 0 0 0 0 3 4\n    lo: 5 6 0 0 0 0 0 0 7 8 0 0"), Some(8));
+    }
 
     #[test]
     fn own_switches_are_counted() {

@@ -142,8 +142,8 @@ const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[
 #[cfg(target_os = "linux")]
 const PLAIN_BATCHES_ONLY: &str = "6b95f683";
 
-/// The last release that assumes that all pairs of members talk often.
-const SMALL_CLUSTERS_ONLY: &str = "7f48d710";
+/// The last release that assumes that all pairs of members talk often, and has neither bundles nor local misses.
+const RELEASE_0_2: &str = "7f48d710";
 
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
@@ -395,7 +395,7 @@ pub const EPISODES: &[Episode] = &[
         title: "A member checks four neighbours and one digest instead of 31 members and every partition",
         before: Side { config: "checks-all", settings: &[] },
         after: Side { config: "checks-neighbours", settings: &[] },
-        before_commit: Some(SMALL_CLUSTERS_ONLY),
+        before_commit: Some(RELEASE_0_2),
         common: &[],
         nodes: 40,
         rate: 50,
@@ -409,13 +409,41 @@ pub const EPISODES: &[Episode] = &[
         title: "Members that rarely talk sample their acknowledgements and pings",
         before: Side { config: "acks-all", settings: &[] },
         after: Side { config: "acks-sampled", settings: &[] },
-        before_commit: Some(SMALL_CLUSTERS_ONLY),
+        before_commit: Some(RELEASE_0_2),
         common: &[],
         nodes: 40,
         rate: 3_000,
         load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "Look at v-listener: its ticks, timer calls, sends and wakeups. The other threads show the \
                   change of the episode before.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "bundles",
+        title: "A pipeline is one batch in pieces, and one bundle per member",
+        before: Side { config: "packets-single", settings: &[] },
+        after: Side { config: "packets-bundled", settings: &[] },
+        before_commit: Some(RELEASE_0_2),
+        common: &[],
+        nodes: 3,
+        rate: 40_000,
+        load: Load::Pipelines(ClientLoad { miss_percent: 0, ..ClientLoad::APPLICATION }),
+        look_at: "Look at sendmmsg and recvmmsg. The fragments of a bundle pass the network stack as one burst.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "local-misses",
+        title: "A complete replica answers a miss without the other replicas",
+        before: Side { config: "misses-confirmed", settings: &[] },
+        after: Side { config: "misses-local", settings: &[] },
+        before_commit: Some(RELEASE_0_2),
+        common: &[],
+        nodes: 3,
+        rate: 100_000,
+        load: Load::Pipelines(ClientLoad { miss_percent: 10, depth: 16, ..ClientLoad::GETS }),
+        look_at: "Look at the read groups and at the frames between members, which disappear.",
         original: None,
     },
 ];

@@ -4,14 +4,14 @@
 
 use anyhow::{Context, Result};
 use violet_cli_support::child;
-use violet_measure::bench::pipelined::Protocol;
+use violet_measure::bench::pipelined::{Protocol, ThroughLibrary};
 use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
 
 use super::outcome::{Measured, skip};
 use super::rows::Baseline;
 use super::runner::Runner;
 use super::sample::{BEST_CASE, MEMCACHED, VIOLET};
-use crate::client_loads::{ClientLoad, Endpoint, memcached_stat};
+use crate::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::servers::own::Home;
@@ -46,6 +46,10 @@ fn compare(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measure
     let samples = runner.interleave(&mut sides, |side, round| {
         side.run(|side| {
             let mut stream = side.load.open(&side.endpoint, runner.seed, round)?;
+            if side.series == VIOLET && side.load.interface == Interface::Library {
+                let stream = &mut ThroughLibrary::new(stream, &side.endpoint.servers)?;
+                return runner.take_round(side.series, stream, &side.cluster);
+            }
             runner.take_round(side.series, &mut stream, &side.cluster)
         })
     })?;

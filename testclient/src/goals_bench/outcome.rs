@@ -15,6 +15,7 @@ use super::sample::{
     BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
     WRITE_CALLS,
 };
+use crate::client_loads::ClientLoad;
 use crate::load::IdKind;
 
 /// A row is marked if the hypervisor took more than this share of the CPU time.
@@ -230,7 +231,13 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
             faults.push(format!("{name}: {wrong} wrong replies"));
         }
         // Outside a private namespace, the counter includes other programs.
-        if 0 < fragments && matches!(method, Method::Compare(Comparison { mtu: Some(_), .. })) {
+        if 0 < fragments
+            && matches!(
+                method,
+                Method::Compare(Comparison { mtu: Some(_), .. })
+                    | Method::Clients(ClientLoad { mtu: Some(_), .. }, _)
+            )
+        {
             faults.push(format!("{name}: {fragments} IP fragments"));
         }
         let rates = series(samples, name).filter(|sample| sample.quantity.is_none());
@@ -317,12 +324,11 @@ mod tests {
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = select(&["clients".to_owned()]).unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (17, 17));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (19, 18));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
-        check("n15-d64-mtu", &samples, Some(1.0), Verdict::Missed);
-        // Its values exceed the MTU.
+        check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
         samples[0].fragments = 1;
-        check("application", &samples, Some(1.0), Verdict::Missed);
+        check("application", &samples, Some(1.0), Verdict::Failed);
         check(
             "items",
             &[rates(VIOLET, &[6.0]), rates(BEST_CASE, &[8.0])].concat(),

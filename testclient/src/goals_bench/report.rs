@@ -107,8 +107,17 @@ fn table(outcome: &Outcome, headings: &[&str], cells: fn(&[&Sample]) -> Vec<Stri
     table.text()
 }
 
-const RATE_HEADINGS: [&str; 8] =
-    ["k ops/s", "k sent/s", "server µs", "generator µs", "packets", "refused", "lost", "fragments"];
+const RATE_HEADINGS: [&str; 9] = [
+    "k ops/s",
+    "k sent/s",
+    "server µs",
+    "generator µs",
+    "packets",
+    "refused",
+    "lost",
+    "fragments",
+    "busiest server µs",
+];
 
 fn rate_cells(samples: &[&Sample]) -> Vec<String> {
     let median = |figure: fn(&Sample) -> Option<f64>, digits: usize| {
@@ -125,6 +134,7 @@ fn rate_cells(samples: &[&Sample]) -> Vec<String> {
         total(|sample| sample.refused),
         total(|sample| sample.lost),
         total(|sample| sample.fragments),
+        median(|sample| sample.busiest_server_cpu_us_per_request, 2),
     ]
 }
 

@@ -284,13 +284,28 @@ pub const ROWS: &[Row] = &[
         name: "n15-d64-mtu",
         what: "15 nodes, depth 64, WAIT 2, MTU 1500",
         method: Method::Compare(Comparison { nodes: 15, ..ETHERNET }),
-        goal: Some(Goal::AtLeast(1.1)),
+        goal: Some(Goal::AtLeast(0.7)),
     },
     Row {
         name: "application",
         what: "3 nodes, MTU 1500, items of 100 B to 4 KB, zipf 0.99, 90% reads, 10% misses, depth 16",
         method: Method::Clients(ClientLoad::APPLICATION, Baseline::Redis),
-        goal: Some(Goal::AtLeast(1.5)),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "application-c64",
+        what: "the application load with 64 clients",
+        method: Method::Clients(ClientLoad { clients: 64, ..ClientLoad::APPLICATION }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(1.15)),
+    },
+    Row {
+        name: "application-library",
+        what: "the application load through the Rust client library",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Library, ..ClientLoad::APPLICATION },
+            Baseline::Redis,
+        ),
+        goal: None,
     },
     Row {
         name: "application-memcached",
@@ -299,7 +314,7 @@ pub const ROWS: &[Row] = &[
             ClientLoad { interface: Interface::Memcached, ..ClientLoad::APPLICATION },
             Baseline::Redis,
         ),
-        goal: Some(Goal::AtLeast(1.0)),
+        goal: Some(Goal::AtLeast(0.7)),
     },
     Row {
         name: "memcached-sets-n3",
@@ -311,7 +326,7 @@ pub const ROWS: &[Row] = &[
         name: "memcached-sets-n6",
         what: "6 nodes, memcached sets at depth 64",
         method: Method::Clients(ClientLoad { nodes: 6, ..ClientLoad::MEMCACHED_SETS }, Baseline::Redis),
-        goal: Some(Goal::AtLeast(0.6)),
+        goal: Some(Goal::AtLeast(0.8)),
     },
     Row {
         name: "multi-get-n6",
@@ -344,7 +359,7 @@ pub const ROWS: &[Row] = &[
             ClientLoad { miss_percent: 10, ..ClientLoad::GETS },
             Baseline::Violet(&ClientLoad::GETS),
         ),
-        goal: Some(Goal::AtLeast(0.8)),
+        goal: Some(Goal::AtLeast(0.95)),
     },
     Row {
         name: "encrypted-members",

@@ -44,6 +44,7 @@ pub struct Sample {
     pub wrong: u64,
     pub fragments: u64,
     pub server_cpu_us_per_request: Option<f64>,
+    pub busiest_server_cpu_us_per_request: Option<f64>,
     pub generator_cpu_us_per_request: Option<f64>,
     pub packets_per_request: Option<f64>,
     pub rss_bytes_per_key: Option<f64>,
@@ -69,15 +70,18 @@ pub fn take(
     count: u32,
 ) -> Result<Vec<Sample>> {
     let own_nanos = || process::cpu_nanos(&[std::process::id()]).unwrap_or(0);
-    let read = || (Instant::now(), own_nanos(), Counters::look(pids));
+    let each_nanos = || Vec::from_iter(pids.iter().map(|&pid| process::cpu_nanos(&[pid]).unwrap_or(0)));
+    let read = || (Instant::now(), own_nanos(), Counters::look(pids), each_nanos());
     stream.run(warm_up)?;
     let wrong_in_warm_up = stream.tally().wrong;
     let mut samples = Vec::new();
     stream.tally().begin_measuring();
     for _ in 0..count {
-        let (started, own_before, before) = read();
+        let (started, own_before, before, each_before) = read();
         stream.run(interval)?;
-        let (ended, own_after, after) = read();
+        let (ended, own_after, after, each_after) = read();
+        let busiest =
+            each_after.iter().zip(each_before).map(|(after, before)| after.saturating_sub(before)).max();
         let (seconds, used, tally) = ((ended - started).as_secs_f64(), after.since(&before), stream.tally());
         let each = |total: u64| (0 < tally.answered).then(|| total as f64 / tally.answered as f64);
         samples.push(Sample {
@@ -89,6 +93,7 @@ pub fn take(
             wrong: tally.wrong,
             fragments: used.fragments,
             server_cpu_us_per_request: each(used.processor_nanos / 1_000),
+            busiest_server_cpu_us_per_request: busiest.and_then(|nanos| each(nanos / 1_000)),
             generator_cpu_us_per_request: each(own_after.saturating_sub(own_before) / 1_000),
             packets_per_request: each(used.packets),
             ..Sample::default()

@@ -65,6 +65,20 @@ impl ItemCodec {
 /// # Errors
 /// If the node does not answer the batch.
 pub fn batches_items(node: SocketAddr) -> io::Result<bool> {
+    let status = probe(node, |batch, id, out| batch.encode(Format::Raw, id, out))?;
+    Ok(status != Some(Status::UnknownCommand))
+}
+
+/// Whether a node accepts a batch in pieces.
+pub fn takes_pieces(node: SocketAddr) -> io::Result<bool> {
+    Ok(probe(node, |batch, id, out| {
+        batch.cut(usize::MAX).for_each(|piece| piece.encode(Format::Raw, id, out))
+    })?
+    .is_some())
+}
+
+/// The status of an item read in a batch, unless the node refuses the whole batch.
+fn probe(node: SocketAddr, encode: impl Fn(&Batch, MessageId, &mut Vec<u8>)) -> io::Result<Option<Status>> {
     let (mut entry, mut batch, mut request) = (Vec::new(), Batch::default(), Vec::new());
     Command { name: b"probe", ..Command::default() }.encode(
         Format::Raw,
@@ -72,7 +86,7 @@ pub fn batches_items(node: SocketAddr) -> io::Result<bool> {
         &mut entry,
     );
     batch.push(&entry);
-    batch.encode(Format::Raw, MessageId(*b"vben probe batch"), &mut request);
+    encode(&batch, MessageId(*b"vben probe batch"), &mut request);
     let (socket, mut reply) = (sockets::open(0)?.socket, [0; 512]);
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send_to(&request, node)?;
@@ -82,7 +96,7 @@ pub fn batches_items(node: SocketAddr) -> io::Result<bool> {
         let (_, entry) = batch::replies(entries.bytes).next()?;
         Some(decode_response(Format::Raw, item::COMMAND, entry?).ok()?.status)
     };
-    Ok(status() != Some(Status::UnknownCommand))
+    Ok(status())
 }
 
 #[cfg(test)]

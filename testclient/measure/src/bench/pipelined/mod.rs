@@ -7,6 +7,7 @@
 mod encryption;
 mod etcd;
 mod items;
+mod library;
 mod memcached;
 mod resp;
 mod source;
@@ -21,6 +22,7 @@ use rustix::event::{Timespec, epoll};
 use violet_client::{Format, Key};
 
 pub use self::items::batches_items;
+pub use self::library::ThroughLibrary;
 pub use self::memcached::Verb;
 use self::source::{Owners, Source};
 use super::codec::{Answer, Kind};
@@ -181,6 +183,7 @@ impl Pipelined {
             _ => Owners::Any,
         };
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let has_pieces = matches!(protocol, Protocol::VioletSplit(_)) && items::takes_pieces(servers[0])?;
         let mut clients = Vec::new();
         for client in 0..workload.clients {
             let udp = |format, ids, limit| udp::Udp::open(servers, &contents, format, ids, limit);
@@ -188,7 +191,9 @@ impl Pipelined {
                 |verb| memcached::Memcached::connect(servers[client % servers.len()], &contents, verb);
             let transport: Box<dyn Transport> = match protocol {
                 Protocol::Violet(format, ids) => Box::new(udp(format, ids, None)?),
-                Protocol::VioletSplit(bytes) => Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?),
+                Protocol::VioletSplit(bytes) => {
+                    Box::new(udp(Format::Raw, IdKind::Session, Some(bytes))?.with_pieces(has_pieces))
+                }
                 Protocol::VioletUnbatched => Box::new(udp(Format::Raw, IdKind::Session, None)?.unbatched()),
                 Protocol::VioletEncrypted(key) => {
                     Box::new(udp(Format::Raw, IdKind::Session, None)?.encrypted(&key)?)

@@ -78,7 +78,7 @@ impl Source {
         }
     }
 
-    fn draw(&mut self, random: &mut Random) -> Operation {
+    pub fn draw(&mut self, random: &mut Random) -> Operation {
         let Workload { keys, get_percent, .. } = self.workload;
         let kind = if random.below(100) < get_percent as usize { Kind::Get } else { Kind::Put };
         let key = match &mut self.ranks {

@@ -1,6 +1,7 @@
 //! Pipelines as Violet batches. Each socket is one session, and each pipeline acknowledges the previous one.
 //!
-//! A request that exceeds the datagram limit travels alone, as it does in the client library.
+//! A batch that exceeds the datagram limit goes in pieces, as in the client libraries. For a node without those it is split, and
+//! a longer request travels alone.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt};
 use violet_client::wire::batch::pieces::Reassembly;
-use violet_client::wire::batch::{self, Batch};
+use violet_client::wire::batch::{self, Batch, request_pieces};
 use violet_client::wire::decode_response;
 use violet_client::wire::session::{NOT_PROTOBUF, SessionId};
 use violet_client::{Format, MessageId, Status};
@@ -40,6 +41,10 @@ pub struct Udp {
     is_relay: bool,
     is_batched: bool,
     datagram_bytes_max: Option<u16>,
+    has_pieces: bool,
+    /// Where each GSO burst ends in the encoded batches, and the length of its datagrams.
+    bursts: Vec<(usize, usize)>,
+    batch: Batch,
     session: u64,
     /// The sequence numbers of the current pipeline.
     sequences: Range<u32>,
@@ -89,6 +94,9 @@ impl Udp {
             is_relay: false,
             is_batched: true,
             datagram_bytes_max,
+            has_pieces: false,
+            bursts: Vec::new(),
+            batch: Batch::default(),
             sequences: 0..0,
             batches: Vec::new(),
             batched: Vec::new(),
@@ -103,6 +111,10 @@ impl Udp {
 
     pub fn for_relay(self) -> Self {
         Self { is_relay: true, ..self }
+    }
+
+    pub fn with_pieces(self, has_pieces: bool) -> Self {
+        Self { has_pieces, ..self }
     }
 
     pub fn unbatched(self) -> Self {
@@ -137,7 +149,9 @@ impl Udp {
         self.singles.clear();
         self.requests.clear();
         let limit = self.datagram_bytes_max.map_or(usize::MAX, usize::from);
-        let mut batch = Batch::default();
+        let batch_bytes_max = if self.has_pieces { request_pieces::batch_bytes_max(limit) } else { limit };
+        let mut batch = std::mem::take(&mut self.batch);
+        self.bursts.clear();
         for (index, operation) in operations.iter().enumerate() {
             let (id, sequence) = (self.id(index), self.sequences.start + index as u32);
             let start = self.requests.len();
@@ -148,34 +162,49 @@ impl Udp {
                 }
             }
             let bytes = start..self.requests.len();
-            if !self.is_batched || operations.len() == 1 || limit < BATCH_OVERHEAD_BYTES + bytes.len() {
+            if !self.is_batched
+                || (operations.len() == 1 && bytes.len() <= limit)
+                || batch_bytes_max < BATCH_OVERHEAD_BYTES + bytes.len()
+            {
                 self.singles.push(Single { id, index, bytes });
                 continue;
             }
-            if limit < BATCH_OVERHEAD_BYTES + batch.bytes() + bytes.len() {
-                self.seal(&std::mem::take(&mut batch), out);
-                // GSO needs equal lengths, and the raw format allows trailing bytes.
-                out.resize(self.batches.len() * limit, 0);
+            if batch_bytes_max < BATCH_OVERHEAD_BYTES + batch.bytes() + bytes.len() {
+                self.seal(&mut batch, out);
+                if !self.has_pieces {
+                    // GSO needs equal lengths, and the raw format allows trailing bytes.
+                    out.resize(self.batches.len() * limit, 0);
+                    self.bursts.clear();
+                }
             }
             assert!(batch.push(&self.requests[bytes]), "a pipeline fits in a batch");
             self.batched.push(index);
             self.requests.truncate(start);
         }
         if !batch.is_empty() {
-            self.seal(&batch, out);
+            self.seal(&mut batch, out);
         }
+        self.batch = batch;
     }
 
-    /// Appends the batch of the operations that were batched last.
-    fn seal(&mut self, batch: &Batch, out: &mut Vec<u8>) {
+    /// Appends the batch of the operations that were batched last, and empties it.
+    fn seal(&mut self, batch: &mut Batch, out: &mut Vec<u8>) {
         let end = self.batched.len();
         let number = self.session << 32 | u64::from(self.sequences.start + end as u32);
         let id = match self.datagram_bytes_max {
             Some(bytes) => batch::split_reply_id(bytes, number),
             None => MessageId((u128::from(b'v') << 120 | u128::from(number)).to_be_bytes()),
         };
-        batch.encode_for_pieces(self.format, id, out);
+        let (start, mut segment) = (out.len(), self.datagram_bytes_max.map_or(usize::MAX, usize::from));
+        if self.has_pieces && segment < BATCH_OVERHEAD_BYTES + batch.bytes() {
+            let count = batch.cut(segment).inspect(|piece| piece.encode(self.format, id, out)).count();
+            segment = (out.len() - start) / count;
+        } else {
+            batch.encode_for_pieces(self.format, id, out);
+        }
+        self.bursts.push((out.len(), segment));
         self.batches.push((id, end - batch.len()..end));
+        batch.clear();
     }
 
     fn on_encrypted(&mut self, datagram: &[u8], operations: &mut [Operation]) {
@@ -245,22 +274,22 @@ impl Transport for Udp {
             }
             self.socket.send_to(request, self.servers[server])?;
         }
-        if buffer.is_empty() {
-            return Ok(());
+        let (to, mut start) = (SockaddrStorage::from(self.servers[server]), 0);
+        for &(end, segment) in &self.bursts {
+            let mut burst = &buffer[std::mem::replace(&mut start, end)..end];
+            if let Some(session) = self.sessions.get_mut(server) {
+                burst = session.encrypt(burst, &mut self.cipher_buffer);
+            }
+            let segment = u16::try_from(segment).ok();
+            let gso = segment.as_ref().map(ControlMessage::UdpGsoSegments);
+            sendmsg(
+                self.socket.as_raw_fd(),
+                &[IoSlice::new(burst)],
+                gso.as_slice(),
+                MsgFlags::empty(),
+                Some(&to),
+            )?;
         }
-        let batches = match self.sessions.get_mut(server) {
-            Some(session) => session.encrypt(buffer, &mut self.cipher_buffer),
-            None => buffer,
-        };
-        let gso = self.datagram_bytes_max.as_ref().map(ControlMessage::UdpGsoSegments);
-        let to = SockaddrStorage::from(self.servers[server]);
-        sendmsg(
-            self.socket.as_raw_fd(),
-            &[IoSlice::new(batches)],
-            gso.as_slice(),
-            MsgFlags::empty(),
-            Some(&to),
-        )?;
         Ok(())
     }
 
@@ -316,7 +345,20 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_above_the_mtu_travel_alone() {
+    fn a_pipeline_goes_in_pieces_that_fit_the_mtu() {
+        let contents = Contents::new(1, 4_096).with_shape(super::super::Shape::MixedItems);
+        let mut udp =
+            Udp::open(&[], &contents, Format::Raw, IdKind::Session, Some(1_472)).unwrap().with_pieces(true);
+        let mut out = Vec::new();
+        udp.encode(&pipeline(Kind::Put, 16), &mut out);
+        let [(_, segment @ ..=1_472)] = udp.bursts[..] else { panic!("{:?}", udp.bursts) };
+        let pieces =
+            out.chunks(segment).map(|it| request_pieces::Piece::decode(Format::Raw, it).unwrap().bytes);
+        assert_eq!(batch::requests_in(&pieces.collect::<Vec<_>>().concat()).unwrap().count(), 16);
+    }
+
+    #[test]
+    fn without_pieces_only_requests_above_the_mtu_travel_alone() {
         let contents = Contents::new(1, 4_096).with_shape(super::super::Shape::MixedItems);
         let mut udp = Udp::open(&[], &contents, Format::Raw, IdKind::Session, Some(1_472)).unwrap();
         let mut out = Vec::new();
