@@ -164,7 +164,7 @@ _STREAMS_MAX, _STREAM_ATTEMPTS_MAX = 8, 10
 # A stream's timeout allows for sending and replicating its values at this rate.
 _STREAM_BYTES_PER_SECOND = 1 << 20
 
-_PUT, _GET, _REMOVE, _BATCH = 1, 2, 3, 0x29
+_PUT, _GET, _REMOVE, _BATCH, _BATCH_PIECE = 1, 2, 3, 0x29, 0x2E
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
 _IS_ALIVE, _GET_PLACEMENT, _SCAN, _HELLO = 6, 0x28, 0x2C, 0x2D
 # The key of a scan that asks for the unreachable members. Earlier releases ignore it.
@@ -182,7 +182,7 @@ _BATCH_BYTES_MIN = 512
 _NETWORK_DATAGRAM_BYTES = 1_232
 # Below macOS's default limit of 9,216 bytes.
 _LOOPBACK_DATAGRAM_BYTES = 8_192
-# The most that a batch adds to its entries, and that an entry of its reply adds to the value.
+# The most that a batch or a piece adds to its entries, and that an entry of its reply adds to the value.
 _BATCH_OVERHEAD_BYTES, _REPLY_OVERHEAD_BYTES = 45, 49
 # The most that a datagram adds to an item command.
 _ITEM_OVERHEAD_BYTES = 37
@@ -197,6 +197,12 @@ _PIECE = struct.Struct("<IHH")
 _PARTIALS_MAX = 64
 # Seconds without batches after a server answered only single requests. It may just have been starting.
 _BATCH_RETRY_INTERVAL = 10.0
+# Checksum and length of the whole batch, index and count.
+_REQUEST_PIECE = struct.Struct("<IHBB")
+# The limits of a batch in pieces, and of an item's value that uses pieces instead of a stream.
+_PIECES_MAX, _PIECED_BATCH_BYTES_MAX, _PIECED_VALUE_BYTES_MAX = 64, 32 << 10, 16 << 10
+# Seconds without pieces after a server rejected them, and of one-datagram batches for a server where they timed out.
+_PIECES_RETRY_INTERVAL, _LOSSY_FOR = 30.0, 10.0
 
 # Socket buffer sizes to ask for. Some systems refuse a size that Linux would cap.
 _SOCKET_BUFFER_BYTES = (1 << 20, 1 << 16)
@@ -227,7 +233,7 @@ _COUNTER_MAX = 0xFFFF_FFFF
 _COOKIE_BYTES = 16
 # Seconds for which a cookie is used: half the time for which a node accepts it.
 _COOKIE_USED_FOR = 60.0
-# Immediate resends of one attempt with a new cookie.
+# Immediate resends of one attempt: with a new cookie, or after a batch of one omitted its reply.
 _CHALLENGES_MAX = 3
 _CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX = 16, 4_096
 _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED = 0x30, 0x31
@@ -544,8 +550,10 @@ class _BaseClient:
         self._lookup: Optional[threading.Thread] = None
         # When batches may be tried next; never if the servers reject them.
         self._batches_from = -math.inf
-        # The same for item commands in batches, and for streams where a datagram would do.
-        self._item_batches_from = self._streams_from = -math.inf
+        # The same for item commands in batches, for pieces, and for streams where a datagram would do.
+        self._item_batches_from = self._pieces_from = self._streams_from = -math.inf
+        # Until when an address gets one-datagram batches. A timeout replaces this table, and never changes it in place.
+        self._lossy: Dict[Any, float] = {}
         self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
         self._router = _Router() if routing and self._is_adaptive else None
         self._probe_from = self._answered_at = -math.inf
@@ -669,7 +677,7 @@ class Client(_BaseClient):
     def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
         """Returns the values of many keys in their order, None for a key that does not exist.
 
-        This and the next three methods send many requests in one datagram. Each is executed by itself, and those
+        This and the next three methods send many requests in one batch. Each is executed by itself, and those
         for the same key in the order given. They raise SomeFailed when some have no result.
         """
         return self._run(_ReadCall, _keys(keys)).results()
@@ -1290,10 +1298,14 @@ class _Request:
     first_sent_at = 0.0
     # The replica to try first.
     route: Optional[_Server] = None
+    # It is an item write that exceeds a datagram, so it travels in a batch in pieces even when alone.
+    needs_pieces = False
+    # The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts.
+    batch_id = b""
     is_streamed = False
     # Attempts on streams, and those of them that are known not to have been executed.
     streamed = too_late = 0
-    # It travels in IP fragments, because no stream could be opened.
+    # It travels in IP fragments, because neither pieces nor a stream can carry it.
     has_fallen_back = False
     # It was resent early because the server list changed.
     was_redirected = False
@@ -1320,10 +1332,13 @@ class _Request:
 
 
 class _Flight:
-    """One attempt: a datagram that awaits replies. It is a batch if it has several requests."""
+    """One attempt: a datagram, or its pieces, awaiting replies. It is retried as a batch if it has several requests."""
 
-    def __init__(self, id: bytes, datagram: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
-        self.id, self.datagram, self.requests, self.server, self.wait = id, datagram, requests, server, wait
+    def __init__(self, id: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
+        self.id, self.requests, self.server, self.wait = id, requests, server, wait
+        self.datagrams: List[bytes] = []
+        # The value of a batch in pieces; empty for any other flight.
+        self.pieced = b""
         self.cost = 0
         self.send_by = math.inf
         self.is_batch = 1 < len(requests)
@@ -1390,7 +1405,7 @@ class _Call:
         return self.client._waits[0] + sum(self.client._waits)
 
     def enqueue(self, requests: List[_Request]) -> None:
-        """Queues the first request of each key that is written, and all others. Selects the writes for a stream."""
+        """Queues the first request of each key that is written, and all others. Selects the transport of writes."""
         writes = [request for request in requests if request.is_write]
         written = {request.key for request in writes}
         last: Dict[bytes, _Request] = {}
@@ -1405,7 +1420,9 @@ class _Call:
         room = (self.packet_bytes or math.inf) - self.channel.overhead_bytes - _ITEM_OVERHEAD_BYTES
         for request in writes:
             if request.command == _ITEM:
-                request.is_streamed = room < len(request.value or b"")
+                if room < len(request.value or b""):
+                    request.needs_pieces = request.item_value_bytes() <= _PIECED_VALUE_BYTES_MAX
+                    request.is_streamed = not request.needs_pieces
                 if ITEM_VALUE_BYTES_MAX < request.item_value_bytes():
                     request.is_streamed = True
                     streams = self.use_streams()
@@ -1537,6 +1554,10 @@ class _Call:
                 self.finish(first, self.timed_out(first))
             elif not first.id and self.pending and not self.has_room():
                 return
+            elif first.needs_pieces and time.monotonic() < self.client._pieces_from:
+                # Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
+                first.needs_pieces, first.is_streamed = False, first.sent == 0
+                first.has_fallen_back = first.is_alone = not first.is_streamed
             elif first.is_streamed:
                 self.start(self.queue.popleft())
                 self.use_streams().add(first)
@@ -1549,7 +1570,7 @@ class _Call:
         return _BATCH_REQUESTS_MAX <= min(pending_max - len(self.pending), _LAG_MAX - len(self.unacknowledged))
 
     def select(self) -> List[_Request]:
-        """Takes the requests for one datagram off the queue, and chooses their server."""
+        """Takes the requests for one flight off the queue, and chooses their server."""
         first = self.queue.popleft()
         has_room = bool(self.queue) and self.has_room()
         self.start(first)
@@ -1562,9 +1583,7 @@ class _Call:
         selected, now = [first], time.monotonic()
         if not self.queue or not self.is_batchable(first, now) or now < self.client._batches_from:
             return selected
-        # The seal is always allowed for, because a refused batch is resent as it is.
-        room = self.datagram_bytes(first.server()) - self.channel.overhead_bytes
-        room -= _BATCH_OVERHEAD_BYTES + 2 + len(first.datagram)
+        room = self.batch_bytes_max(first.server(), is_retry=0 < first.batch_timeouts) - 2 - len(first.datagram)
         count_max = self.batch_requests_max()
         while self.queue and len(selected) < count_max:
             request = self.queue[0]
@@ -1594,6 +1613,18 @@ class _Call:
 
     def batch_requests_max(self) -> int:
         return min(_BATCH_REQUESTS_MAX, min(_BATCH_BYTES_MAX, self.window_bytes) // max(self.reply_bytes, 1))
+
+    def batch_bytes_max(self, server: _Server, is_retry: bool) -> int:
+        """The longest value of a batch. A lost piece delays all its requests, so after a timeout it fits a datagram."""
+        limit = self.datagram_bytes(server)
+        room, pieces_from = self.room(limit), max(self.client._pieces_from, self.client._lossy.get(server.address, 0.0))
+        if is_retry or limit != self.packet_bytes or time.monotonic() < pieces_from:
+            return room
+        return max(room, min(_PIECES_MAX * room, _PIECED_BATCH_BYTES_MAX))
+
+    def room(self, datagram_bytes: int) -> int:
+        """The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it."""
+        return datagram_bytes - self.channel.overhead_bytes - _BATCH_OVERHEAD_BYTES
 
     def datagram_bytes(self, server: _Server) -> int:
         default = _LOOPBACK_DATAGRAM_BYTES if server.is_loopback else _NETWORK_DATAGRAM_BYTES
@@ -1626,14 +1657,15 @@ class _Call:
 
     def launch(self, requests: List[_Request]) -> None:
         first = requests[0]
-        id, datagram, server, wait = first.id, first.datagram, first.server(), self.wait(first.timeouts)
-        if 1 < len(requests):
-            id = _limited_id(_SPLIT_MAGIC, self.datagram_bytes(server))
-            datagram = _batch_datagram(id, _batch_value(requests))
-            if first.batch_timeouts:
-                # A batch skips the second attempt, which is there for NAT.
-                wait = self.wait(first.batch_timeouts + 1)
-        flight, now = _Flight(id, datagram, requests, server, wait), time.monotonic()
+        flight, now = _Flight(first.id, requests, first.server(), self.wait(first.timeouts)), time.monotonic()
+        if flight.is_batch or first.needs_pieces:
+            self.pack(flight, _batch_value(requests), first.batch_id)
+            first.batch_id = b""
+        else:
+            flight.datagrams = [first.datagram]
+        if flight.is_batch and first.batch_timeouts:
+            # A batch skips the second attempt, which is there for NAT.
+            flight.wait = self.wait(first.batch_timeouts + 1)
         for request in requests:
             request.flight = flight
             request.sent += 1
@@ -1646,10 +1678,20 @@ class _Call:
         if first.timeouts:
             self.send_copies(flight, first)
 
+    def pack(self, flight: _Flight, value: bytes, id: bytes = b"") -> None:
+        """Gives a flight the datagrams of a batch, under a new ID by default."""
+        limit = self.datagram_bytes(flight.server)
+        flight.id = id or _limited_id(_SPLIT_MAGIC, limit)
+        if flight.is_batch and len(value) <= self.room(limit):
+            flight.datagrams = [_batch_datagram(flight.id, value)]
+        else:
+            flight.pieced, flight.datagrams = value, _piece_datagrams(flight.id, value, self.room(self.packet_bytes))
+
     def dispatch(self, flight: _Flight) -> None:
         """Charges a new flight to the window, and sends it."""
         reply_bytes = min(flight.unanswered * (self.reply_bytes or VALUE_BYTES_MAX), _BATCH_BYTES_MAX)
-        flight.cost = max(len(flight.datagram), reply_bytes) + _DATAGRAM_OVERHEAD_BYTES
+        count = len(flight.datagrams)
+        flight.cost = max(count * len(flight.datagrams[0]), reply_bytes) + count * _DATAGRAM_OVERHEAD_BYTES
         self.in_flight_bytes += flight.cost
         self.flights[flight.id] = flight
         self.send(flight, flight.server)
@@ -1666,12 +1708,13 @@ class _Call:
             self.send(flight, first.server())
 
     def send(self, flight: _Flight, server: _Server) -> None:
-        """Sends a flight's datagram unless it has a write that is too old, and starts its timer."""
+        """Sends a flight's datagrams unless it has a write that is too old, and starts its timer."""
         flight.sent_at = now = time.monotonic()
         self.timer = min(self.timer, now + flight.wait)
         try:
             if now <= flight.send_by:
-                self.channel.send(flight.datagram, server, now)
+                for datagram in flight.datagrams:
+                    self.channel.send(datagram, server, now)
         except OSError as error:
             if _is_interrupt(error):
                 raise
@@ -1681,7 +1724,7 @@ class _Call:
             elif flight.is_batch:
                 self.requeue(self.remaining(flight), is_alone=True)
             else:
-                why = "cannot send %d bytes to %s: %s" % (len(flight.datagram), server, error.strerror)
+                why = "cannot send %d bytes to %s: %s" % (len(flight.datagrams[0]), server, error.strerror)
                 self.finish(flight.requests[0], VioletError(why))
 
     def receive(self, timeout: float) -> bool:
@@ -1741,6 +1784,11 @@ class _Call:
         server = next((server for server in self.client._servers if server.address == sender), flight.server)
         if flight.challenges < _CHALLENGES_MAX and self.channel.accept(refusal, server, time.monotonic()):
             flight.challenges += 1
+            if flight.pieced:
+                # Each piece is refused. A new ID makes this call ignore the other refusals.
+                del self.flights[flight.id]
+                self.pack(flight, flight.pieced)
+                self.flights[flight.id] = flight
             self.send(flight, server)
         elif refusal.status == _ENCRYPTION_REQUIRED and self.client._secret is not None:
             # Duplicates of a challenge must not fail the request. Its timer is still running.
@@ -1791,10 +1839,23 @@ class _Call:
 
     def on_batch_reply(self, flight: Optional[_Flight], whole: _Reply) -> None:
         """Handles a batch reply, or one part of it. `flight` is None if it has timed out."""
+        if flight is not None and flight.pieced and whole.status not in (Status.SUCCESS, Status.OVERLOAD):
+            return self.on_pieces_rejected(flight)
+        if flight is not None and not flight.is_batch and whole.status == Status.OVERLOAD:
+            return self.on_overload(flight.requests[0], whole)
         entries = _batched_replies(whole.value or b"", self.pieces) if whole.status == Status.SUCCESS else []
         # A part may hold nothing but a piece.
         if entries or whole.status != Status.SUCCESS or not whole.value:
             self.on_entries(flight, whole, entries, self.unfinished)
+
+    def on_pieces_rejected(self, flight: _Flight) -> None:
+        self.client._pieces_from = time.monotonic() + _PIECES_RETRY_INTERVAL
+        requests = self.remaining(flight)
+        for request in requests:
+            if request.sent == 1:
+                # Its only attempt was not executed.
+                request.sent, request.send_by = 0, math.inf
+        self.requeue(requests, is_alone=False)
 
     def on_entries(
         self, flight: Optional[_Flight], whole: _Reply, entries: List[Tuple[int, bytes]], unfinished: int
@@ -1812,13 +1873,21 @@ class _Call:
                     self.client._item_batches_from = time.monotonic() + _BATCH_RETRY_INTERVAL
                 else:
                     self.on_answer(request, reply)
+        if flight is None or not flight.unanswered:
+            return
         if whole.status == Status.UNKNOWN_COMMAND:
             self.client._batches_from = math.inf
-        if flight is not None and flight.unanswered:
+        if flight.is_batch:
             places = {place for place, _ in entries} or range(len(flight.requests))
             omitted = [one for place, one in enumerate(flight.requests) if place in places and one.flight is flight]
             # Without progress, another batch could loop forever.
             self.requeue(omitted, is_alone=unfinished == self.unfinished)
+        elif flight.challenges < _CHALLENGES_MAX:
+            # A node waits only 1 s for the replies of a batch. A lone request asks again within the same timeout.
+            flight.challenges += 1
+            flight.requests[0].sent += 1
+            flight.wait -= time.monotonic() - flight.sent_at
+            self.send(flight, flight.server)
 
     def on_overload(self, request: _Request, reply: _Reply) -> None:
         if request.flight is None:
@@ -1856,6 +1925,11 @@ class _Call:
                 # A long call uses what it has measured.
                 self.waits = self.client._current_waits()
         for flight in reversed(expired):
+            if flight.pieced:
+                lossy = {address: until for address, until in self.client._lossy.items() if now < until}
+                self.client._lossy = {**lossy, flight.server.address: now + _LOSSY_FOR}
+                if not flight.is_batch:
+                    flight.requests[0].batch_id = flight.id
             self.on_flight_timeout(flight, now)
         ends = [flight.sent_at + flight.wait for flight in self.flights.values()]
         self.timer = min([*ends, *self.paused.values()], default=math.inf)
@@ -1872,7 +1946,7 @@ class _Call:
                 request.batch_timeouts += 1
                 if self.client._is_adaptive and request.batch_timeouts < _BATCH_ATTEMPTS_MAX:
                     request.is_alone, request.turn = False, request.turn + 1
-                else:
+                elif not flight.pieced:
                     request.silent_batch_server = flight.server
             return
         [request] = requests
@@ -1954,8 +2028,8 @@ class _Call:
 class _ReadGroup(_Flight):
     """A batch of reads that have no request objects yet."""
 
-    def __init__(self, id: bytes, datagram: bytes, places: Dict[bytes, int], turns: List[_Server], wait: float) -> None:
-        super().__init__(id, datagram, [], turns[0], wait)
+    def __init__(self, places: Dict[bytes, int], turns: List[_Server], wait: float) -> None:
+        super().__init__(b"", [], turns[0], wait)
         self.is_batch, self.unanswered = True, len(places)
         self.servers = turns
         self.ids = list(places)
@@ -2003,12 +2077,12 @@ class _ReadCall(_Call):
 
     def launch_group(self, count_max: int) -> None:
         servers, start = self.client._turns(), self.next_place
-        limit = self.datagram_bytes(servers[0])
-        room = limit - self.channel.overhead_bytes - _BATCH_OVERHEAD_BYTES
+        room = self.batch_bytes_max(servers[0], is_retry=False)
         ids, entries = _read_entries(self.read_id()[:-1], self.keys[start : start + count_max], room)
         self.next_place += len(ids)
-        id, places = _limited_id(_SPLIT_MAGIC, limit), dict(zip(ids, range(start, self.next_place)))
-        self.dispatch(_ReadGroup(id, _batch_datagram(id, entries), places, servers, self.waits[0]))
+        group = _ReadGroup(dict(zip(ids, range(start, self.next_place))), servers, self.waits[0])
+        self.pack(group, entries)
+        self.dispatch(group)
 
     def on_entries(
         self, flight: Optional[_Flight], whole: _Reply, entries: List[Tuple[int, bytes]], unfinished: int
@@ -2943,6 +3017,17 @@ def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
 
 def _batch_datagram(id: bytes, value: bytes) -> bytes:
     return _envelope(id, _payload(_BATCH, b"pieces", value))
+
+
+def _piece_datagrams(id: bytes, value: bytes, room: int) -> List[bytes]:
+    """Cuts the value of a batch into the fewest equal pieces of at most `room` bytes."""
+    count = math.ceil(len(value) / room)
+    length, checksum, datagrams = math.ceil(len(value) / count), binascii.crc32(value), []
+    for index in range(count):
+        head = _REQUEST_PIECE.pack(checksum, len(value), index, count)
+        part = value[index * length : (index + 1) * length].ljust(length, b"\0")
+        datagrams.append(_envelope(id, _payload(_BATCH_PIECE, None, head + part)))
+    return datagrams
 
 
 @functools.lru_cache(maxsize=None)

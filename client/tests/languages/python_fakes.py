@@ -7,10 +7,11 @@ import socket
 import struct
 import threading
 import types
+import zlib
 from typing import NamedTuple
 from unittest import mock
 
-from test_violet import Server, batch_reply, batched, reply, violet
+from test_violet import Server, batch_reply, batched, id_of, reply, violet
 
 # An item reply with the token 7.
 STORED = struct.pack("<QQI", 7, 0, 0)
@@ -26,6 +27,34 @@ def succeed(datagram):
     if requests:
         return [batch_reply(datagram, enumerate(succeed(one)[0] for one in requests))]
     return [reply(datagram, value=STORED + b"v" if fields(datagram)[1] == violet._ITEM else b"v")]
+
+
+def without_pieces(datagram):
+    """The script of a node of an earlier release."""
+    return [reply(datagram, 5)] if fields(datagram)[1] == 0x2E else succeed(datagram)
+
+
+class Joiner:
+    """The script of a node that joins pieces. It passes their batches, and all other datagrams, to `script`."""
+
+    def __init__(self, script=succeed):
+        self.script, self.partials, self.batches = script, {}, []
+
+    def __call__(self, datagram):
+        if fields(datagram)[1] != 0x2E:
+            return self.script(datagram)
+        piece = fields(datagram)[3]
+        checksum, total, index, count = struct.unpack_from("<IHBB", piece)
+        assert index < count <= 64 and len(piece) - 8 == -(-total // count) and not fields(datagram).get(2)
+        parts = self.partials.setdefault((checksum, total, count), {})
+        parts[index] = piece[8:]
+        if len(parts) < count:
+            return []
+        value = b"".join(parts.pop(index) for index in range(count))
+        assert zlib.crc32(value[:total]) == checksum and not any(value[total:])
+        batch = violet._batch_datagram(id_of(datagram), value[:total])
+        self.batches.append(batched(batch))
+        return self.script(batch)
 
 
 class Sent(NamedTuple):
@@ -102,7 +131,7 @@ class StreamNode:
         self.script, self.hello = script, hello
         self.frames, self.connections = [], 0
         while True:
-            self.udp = Server(succeed)
+            self.udp = Server(Joiner())
             try:
                 self.listener = socket.create_server(self.udp.address)
                 break

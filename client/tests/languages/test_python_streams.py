@@ -7,10 +7,12 @@ import threading
 import unittest
 from unittest import mock
 
-from python_fakes import StreamNode, greeting, response
+from python_fakes import StreamNode, fields, greeting, response, without_pieces
 from test_violet import PATIENT, reply, violet
 
 LARGE = bytes(59_001)
+# Too long for pieces, but not for IP fragments.
+MEDIUM = bytes(16_385)
 # Quick retries with a long patience.
 EAGER = (0.001,) * 12 + PATIENT
 
@@ -25,21 +27,33 @@ class Case(unittest.TestCase):
 
 
 class Streams(Case):
-    def test_only_what_exceeds_a_datagram_is_streamed(self):
+    def test_only_what_exceeds_pieces_is_streamed(self):
         node = StreamNode(self)
         self.client(node).set("k", LARGE[1:])
         self.assertEqual(node.connections, 0)
         client = self.client(node, datagram_bytes=1_232)
-        for length in range(1_090, 1_120):
+        for length in [*range(1_090, 1_120), 16_384]:
             client.set("k", bytes(length))
         self.assertIn(max(map(len, node.udp.received[1:])) + violet._SEAL_BYTES, range(1_228, 1_233))
+        self.assertEqual(node.connections, 0)
+        client.set("k", MEDIUM)
         self.assertEqual(node.connections, 1)
         client._idle[0].stream.progress_at -= violet._STREAM_IDLE_MAX
         client.set("k", LARGE)
         self.assertEqual(node.connections, 2)
 
+    def test_a_node_without_pieces_gets_small_batches_and_a_stream(self):
+        node = StreamNode(self)
+        node.udp.script = without_pieces
+        client = self.client(node, datagram_bytes=1_232)
+        for _ in range(2):
+            self.assertEqual(client.set_many({"a": "", "b": "", "c": bytes(3_000)}), [7] * 3)
+        self.assertEqual([fields(datagram)[1] for datagram in node.udp.received], [0x2E] * 3 + [0x29] * 2)
+        self.assertEqual(len(node.frames), 2)
+
     def test_writes_are_pipelined(self):
         node = StreamNode(self, lambda _: b"" if len(node.frames) % 64 else b"".join(map(response, node.frames[-64:])))
+        node.udp.script = without_pieces
         values = {str(number): bytes(2_000) for number in range(640)}
         self.assertEqual(self.client(node, datagram_bytes=1_232).set_many(values), [7] * 640)
 
@@ -63,7 +77,7 @@ class Streams(Case):
     def test_silent_tcp_ports_cause_a_fallback(self):
         nodes = [StreamNode(self, hello=b"") for _ in range(violet._STREAMS_MAX + 1)]
         with mock.patch.object(violet, "_STREAM_OPEN_WAIT", 0.1):
-            self.assertEqual(self.client(*nodes, waits=EAGER, datagram_bytes=512).set("k", bytes(600)), 7)
+            self.assertEqual(self.client(*nodes, waits=EAGER, datagram_bytes=512).set("k", MEDIUM), 7)
         self.assertEqual(nodes[-1].connections, 0)
 
     def test_a_broken_or_garbled_stream_is_retried_with_the_same_id(self):
@@ -86,7 +100,7 @@ class Streams(Case):
     def test_a_write_that_may_have_executed_is_neither_retried_late_nor_as_a_datagram(self):
         bad, good = StreamNode(self, lambda _: None), StreamNode(self)
         with mock.patch.object(violet, "_START_WITHIN", 1e-6):
-            self.assertRaises(violet.TimedOut, self.client(bad, good, datagram_bytes=512).set, "k", bytes(600))
+            self.assertRaises(violet.TimedOut, self.client(bad, good, datagram_bytes=512).set, "k", MEDIUM)
         self.assertEqual(good.frames + good.udp.received + bad.udp.received, [])
 
     def test_a_slow_upload_gets_one_attempt_with_a_later_deadline(self):

@@ -310,6 +310,7 @@ class Scripted(unittest.TestCase):
         with Server(verifying) as server:
             client = self.client(server)
             client._servers = [one._replace(is_loopback=False) for one in client._servers]
+            client._pieces_from = float("inf")
             self.assertEqual(client.remove_many(map(str, range(100))), [True] * 100)
             self.assertEqual(len(server.received), 2 * 4)
             self.assertLessEqual(max(map(len, server.received)), 1232)
@@ -396,7 +397,7 @@ class Scripted(unittest.TestCase):
 
         held: list = []
         with Server(script) as server:
-            self.client(server, datagram_bytes=512).remove_many(map(str, range(2000)))
+            self.client(server).remove_many(map(str, range(2000)))
         self.assertEqual(ids, [(number, number) for number in range(2000)])
 
     def test_a_wrap_a_concurrent_call_and_a_fork_get_new_sessions(self) -> None:
