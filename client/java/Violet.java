@@ -143,6 +143,7 @@ public final class Violet implements AutoCloseable {
     static final int ITEM = 0x2b;
     static final int SCAN = 0x2c;
     static final int HELLO = 0x2d;
+    static final int BATCH_PIECE = 0x2e;
     /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
     private static final byte[] SCAN_REPORT_KEY = utf8("unreachable");
     private static final int CONTEXT_BYTES_MAX = 1_000;
@@ -165,6 +166,19 @@ public final class Violet implements AutoCloseable {
     private static final int REPLY_OVERHEAD_BYTES = 49;
     /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
     private static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
+
+    /** Servers join no more pieces into one batch. */
+    private static final int PIECES_MAX = 64;
+    /** Checksum and length of the whole batch, index and count. The key of an uncut batch takes as much. */
+    private static final int PIECE_HEAD_BYTES = 8;
+    /** The longest batch in pieces. It fits the smallest congestion window. */
+    private static final int PIECED_BATCH_BYTES_MAX = 32 << 10;
+    /** The longest value of an item that uses pieces instead of a stream. */
+    private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
+    /** How long to avoid pieces after a server rejected them. */
+    private static final long PIECES_RETRY_INTERVAL_MS = 30_000;
+    /** How long a server gets one-datagram batches after pieces timed out. */
+    private static final long LOSSY_FOR_MS = 10_000;
 
     /** Unanswered requests on one stream. */
     private static final int STREAM_REQUESTS_MAX = 64;
@@ -203,7 +217,7 @@ public final class Violet implements AutoCloseable {
     private static final int COOKIE_BYTES = 16;
     /** Half the time for which a node accepts a cookie. */
     private static final long COOKIE_USED_FOR_MS = 60_000;
-    /** Immediate resends of one attempt with a new cookie. */
+    /** Immediate resends of one attempt: with a new cookie, or after a batch of one omitted its reply. */
     private static final int CHALLENGES_MAX = 3;
     private static final int CLIENT_KEY_BYTES_MIN = 16;
     private static final int CLIENT_KEY_BYTES_MAX = 4_096;
@@ -253,6 +267,10 @@ public final class Violet implements AutoCloseable {
     private volatile boolean hasBatchReply;
     /** When item commands may be batched again. */
     private volatile long itemBatchesFromMs;
+    /** When batches may be sent in pieces again. */
+    private volatile long piecesFromMs;
+    /** Until when a server gets one-datagram batches. */
+    private final Map<SocketAddress, Long> lossyUntilMs = new ConcurrentHashMap<>();
     /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
     private volatile long streamsFromMs;
     /** When batches may be tried next; never if the servers reject them. */
@@ -2413,6 +2431,10 @@ public final class Violet implements AutoCloseable {
         SocketAddress silentBatchServer;
         /** It was resent early because the server list changed. */
         boolean wasRedirected;
+        /** It is an item write that exceeds a datagram, so it travels in a batch in pieces even when alone. */
+        boolean needsPieces;
+        /** The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts. */
+        ByteBuffer batchId;
 
         /** Null unless it travels over TCP. */
         Transfer transfer;
@@ -2700,9 +2722,22 @@ public final class Violet implements AutoCloseable {
             } else {
                 identify(request, newId());
             }
-            boolean needsFragments = isLimited && command.code == ITEM
+            chooseTransport(request);
+        }
+
+        /** Hands a request to the datagrams or the streams. */
+        void chooseTransport(Request request) {
+            Command command = request.command;
+            boolean isOversized = isLimited && command.code == ITEM
                 && datagramBytesMax < protectionBytes + ENVELOPE_BYTES_MAX + command.field.length;
-            if (ITEM_VALUE_BYTES_MAX < command.valueBytes() || needsFragments && streamsFromMs <= nowMs()) {
+            request.needsPieces =
+                isOversized && command.valueBytes() <= PIECED_VALUE_BYTES_MAX && piecesFromMs <= nowMs();
+            boolean needsFragments = isOversized && !request.needsPieces;
+            if (needsFragments && 0 < request.sent) {
+                // Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
+                request.streamFailure = "a node rejected its pieces";
+                datagrams.requeue(List.of(request), true);
+            } else if (ITEM_VALUE_BYTES_MAX < command.valueBytes() || needsFragments && streamsFromMs <= nowMs()) {
                 streams.add(request);
             } else {
                 request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
@@ -2966,23 +3001,23 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** One attempt: a datagram that awaits replies. It is a batch if it has several requests. */
+    /** One attempt: a datagram or its pieces, awaiting replies. It is retried as a batch if it has several requests. */
     private static final class Flight {
-        final ByteBuffer id;
-        final byte[] datagram;
         final List<Request> requests;
-        final int cost;
+        ByteBuffer id;
+        List<byte[]> datagrams;
+        /** The value of a batch in pieces; null for any other flight. */
+        byte[] pieced;
+        int cost;
         Server server;
         int unanswered;
         int challenges;
         long sentAtMs;
         long dueMs;
 
-        Flight(ByteBuffer id, byte[] datagram, List<Request> requests, int cost) {
-            this.id = id;
-            this.datagram = datagram;
+        Flight(List<Request> requests) {
             this.requests = requests;
-            this.cost = cost;
+            id = requests.get(0).id;
             server = requests.get(0).server();
             unanswered = requests.size();
         }
@@ -3100,8 +3135,14 @@ public final class Violet implements AutoCloseable {
                 }
                 lanes.put(address, lane);
                 long now = nowMs();
-                if (isExhausted(lane.peek(), now)) {
-                    engine.timeOut(lane.peek());
+                Request first = lane.peek();
+                if (isExhausted(first, now)) {
+                    engine.timeOut(first);
+                } else if (first.needsPieces && now < piecesFromMs) {
+                    detach(first);
+                    engine.chooseTransport(first);
+                    // The streams have had their turn to transmit.
+                    engine.wakeAt(0);
                 } else {
                     launch(select(lane, now), now);
                 }
@@ -3114,14 +3155,26 @@ public final class Violet implements AutoCloseable {
 
         private boolean isBatchable(Request request, long now) {
             return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
+                && request.streamFailure == null
                 && batchesFromMs.get() <= now && (request.command.code != ITEM || itemBatchesFromMs <= now);
         }
 
-        /** Takes the requests for one datagram off a lane. */
+        /** The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it. */
+        private int room() {
+            return engine.datagramBytesMax - protectionBytes - ENVELOPE_BYTES_MAX - PIECE_HEAD_BYTES;
+        }
+
+        /** The longest value of a batch. A lost piece delays all requests, so after a timeout it fits a datagram. */
+        private int batchBytesMax(Request first, long now) {
+            boolean usesPieces = engine.isLimited && first.timeouts == 0 && piecesFromMs <= now
+                && lossyUntilMs.getOrDefault(first.server().address, 0L) <= now;
+            return usesPieces ? Math.max(room(), Math.min(PIECES_MAX * room(), PIECED_BATCH_BYTES_MAX)) : room();
+        }
+
+        /** Takes the requests for one flight off a lane. */
         private List<Request> select(Deque<Request> lane, long now) {
             List<Request> selected = new ArrayList<>();
-            // The seal is always allowed for, because a refused batch is resent as it is.
-            int room = engine.datagramBytesMax - protectionBytes - ENVELOPE_BYTES_MAX - (2 + PIECES_KEY.length);
+            int room = batchBytesMax(lane.peek(), now);
             int replyRoom = Math.min(BATCH_BYTES_MAX, windowBytes);
             boolean fits = true;
             while (fits && !lane.isEmpty() && selected.size() < BATCH_REQUESTS_MAX) {
@@ -3137,29 +3190,43 @@ public final class Violet implements AutoCloseable {
             return selected;
         }
 
-        private int cost(byte[] datagram, List<Request> requests) {
+        private int cost(List<byte[]> datagrams, List<Request> requests) {
             int readBytes = replyBytes == 0 ? VALUE_BYTES_MAX : replyBytes;
             int expected = 0;
             for (Request request : requests) {
                 expected += request.command.isWrite ? REPLY_OVERHEAD_BYTES : readBytes;
             }
-            return Math.max(datagram.length, Math.min(expected, BATCH_BYTES_MAX)) + DATAGRAM_OVERHEAD_BYTES;
+            return Math.max(datagrams.size() * datagrams.get(0).length, Math.min(expected, BATCH_BYTES_MAX))
+                + datagrams.size() * DATAGRAM_OVERHEAD_BYTES;
+        }
+
+        /** Gives a flight the datagrams of a batch, under a new ID if that is null. */
+        private void pack(Flight flight, byte[] value, ByteBuffer id) {
+            flight.id = id == null ? ByteBuffer.wrap(engine.limitedId(SPLIT_MAGIC, engine.newId())) : id;
+            if (flight.isBatch() && value.length <= room()) {
+                byte[] payload = Wire.payload(BATCH, engine.isLimited ? PIECES_KEY : null, value);
+                flight.datagrams = List.of(Wire.envelope(flight.id.array(), payload));
+            } else {
+                flight.pieced = value;
+                flight.datagrams = Wire.pieces(flight.id.array(), value, room());
+            }
         }
 
         private void launch(List<Request> selected, long now) {
             Request first = selected.get(0);
-            ByteBuffer id = first.id;
-            byte[] datagram = first.datagram;
-            if (1 < selected.size()) {
-                id = ByteBuffer.wrap(engine.limitedId(SPLIT_MAGIC, engine.newId()));
-                byte[] payload = Wire.payload(BATCH, engine.isLimited ? PIECES_KEY : null, Wire.batch(selected));
-                datagram = Wire.envelope(id.array(), payload);
+            Flight flight = new Flight(selected);
+            if (flight.isBatch() || first.needsPieces) {
+                pack(flight, Wire.batch(selected), first.batchId);
+                first.batchId = null;
             } else if (engine.isLimited && !first.command.isWrite && first.command.code != GET_SIBLINGS
                     && first.streamFailure == null) {
-                datagram = Wire.envelope(engine.limitedId(READ_MAGIC, id.array()), first.command.payload());
+                byte[] id = engine.limitedId(READ_MAGIC, first.id.array());
+                flight.datagrams = List.of(Wire.envelope(id, first.command.payload()));
+            } else {
+                flight.datagrams = List.of(first.datagram);
             }
-            Flight flight = new Flight(id, datagram, selected, cost(datagram, selected));
-            flights.put(id, flight);
+            flight.cost = cost(flight.datagrams, selected);
+            flights.put(flight.id, flight);
             inFlightBytes += flight.cost;
             for (Request request : selected) {
                 request.flight = flight;
@@ -3183,7 +3250,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** Sends a flight's datagram unless it has a write that is too old, and starts its timer. */
+        /** Sends a flight's datagrams unless it has a write that is too old, and starts its timer. */
         private void send(Flight flight, Server server) {
             if (flight.unanswered == 0) {
                 return;
@@ -3198,7 +3265,9 @@ public final class Violet implements AutoCloseable {
                 }
             }
             try {
-                channel.send(flight.datagram, server, now);
+                for (byte[] datagram : flight.datagrams) {
+                    channel.send(datagram, server, now);
+                }
             } catch (IOException error) {
                 // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
                 if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
@@ -3207,7 +3276,7 @@ public final class Violet implements AutoCloseable {
                 } else if (flight.isBatch()) {
                     requeue(flight.remaining(), true);
                 } else {
-                    String what = "cannot send " + flight.datagram.length + " bytes to " + server.name;
+                    String what = "cannot send " + flight.datagrams.get(0).length + " bytes to " + server.name;
                     engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
                 }
             }
@@ -3296,6 +3365,12 @@ public final class Violet implements AutoCloseable {
             // Each timeout sent up to two more copies, whose refusals may all arrive now.
             if (flight.challenges < CHALLENGES_MAX + 2 * first.timeouts && channel.accept(refusal, server, nowMs())) {
                 flight.challenges++;
+                if (flight.pieced != null) {
+                    // Each piece is refused. A new ID makes this engine ignore the other refusals.
+                    flights.remove(flight.id);
+                    pack(flight, flight.pieced, null);
+                    flights.put(flight.id, flight);
+                }
                 send(flight, server);
             } else if (secret != null && refusal.status == ENCRYPTION_REQUIRED) {
                 // These may be duplicates while the reply is on its way, so the retry schedule decides.
@@ -3308,11 +3383,8 @@ public final class Violet implements AutoCloseable {
         /** Handles a batch reply, or one part of it. The flight is null after a timeout, and for a limited read. */
         private void onBatchReply(Flight flight, Reply whole) {
             if (whole.status != Status.SUCCESS || whole.value.length == 0) {
-                if (whole.status == Status.UNKNOWN_COMMAND) {
-                    batchesFromMs.set(NEVER);
-                }
                 if (flight != null) {
-                    requeue(flight.remaining(), true);
+                    onBatchFailure(flight, whole);
                 }
                 return;
             }
@@ -3326,8 +3398,45 @@ public final class Violet implements AutoCloseable {
                 }
             }
             omitted.removeIf(request -> request.flight != flight);
-            // Without progress, another batch could loop forever.
-            requeue(omitted, !hasProgress);
+            if (!omitted.isEmpty() && !flight.isBatch()) {
+                askAgain(flight);
+            } else {
+                // Without progress, another batch could loop forever.
+                requeue(omitted, !hasProgress);
+            }
+        }
+
+        /** A node waits only 1 s for the replies of a batch. A lone request asks again within the same timeout. */
+        private void askAgain(Flight flight) {
+            if (flight.challenges < CHALLENGES_MAX) {
+                long dueMs = flight.dueMs;
+                flight.challenges++;
+                flight.requests.get(0).sent++;
+                send(flight, flight.server);
+                flight.dueMs = dueMs;
+            }
+        }
+
+        private void onBatchFailure(Flight flight, Reply whole) {
+            List<Request> remaining = flight.remaining();
+            if (flight.pieced != null && whole.status != Status.SUCCESS && whole.status != Status.OVERLOAD) {
+                piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
+                for (Request request : remaining) {
+                    if (request.sent == 1) {
+                        // Its only attempt was not executed.
+                        request.sent = 0;
+                        request.sendByMs = NEVER;
+                    }
+                }
+                requeue(remaining, false);
+            } else if (flight.isBatch()) {
+                if (whole.status == Status.UNKNOWN_COMMAND) {
+                    batchesFromMs.set(NEVER);
+                }
+                requeue(remaining, true);
+            } else if (whole.status == Status.OVERLOAD) {
+                engine.onAnswer(remaining.get(0), whole);
+            }
         }
 
         /** Returns whether the entry finished a request. */
@@ -3398,11 +3507,17 @@ public final class Violet implements AutoCloseable {
             boolean isSilent = remaining.size() == flight.requests.size();
             // With explicit waits, the first retry goes only to the same server, and a batch uses up no wait.
             boolean movesOn = timeouts.isAdaptive() || 0 < first.timeouts;
+            boolean isUncutBatch = flight.isBatch() && flight.pieced == null;
             for (Request request : remaining) {
                 request.mayHaveExecuted = request.command.isWrite;
                 request.timeouts += timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
-                request.silentBatchServer = flight.isBatch() ? flight.server.address : request.silentBatchServer;
+                request.silentBatchServer = isUncutBatch ? flight.server.address : request.silentBatchServer;
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
+            }
+            if (flight.pieced != null) {
+                lossyUntilMs.values().removeIf(untilMs -> untilMs <= now);
+                lossyUntilMs.put(flight.server.address, now + LOSSY_FOR_MS);
+                first.batchId = flight.isBatch() ? null : flight.id;
             }
             if (first.streamFailure != null && 1 < first.timeouts) {
                 // The path may drop IP fragments, so streams deserve another try.
@@ -3415,7 +3530,11 @@ public final class Violet implements AutoCloseable {
                 }
             }
             if (flight.isBatch() && isSilent && first.timeouts == 1) {
-                repeatBatch(flight);
+                if (isUncutBatch) {
+                    repeatBatch(flight);
+                } else {
+                    requeue(remaining, false);
+                }
             } else if (!flight.isBatch() && isExhausted(first, now)) {
                 engine.timeOut(first);
             } else {
@@ -4767,6 +4886,21 @@ public final class Violet implements AutoCloseable {
                 out.write(datagram, 0, datagram.length);
             }
             return out.toByteArray();
+        }
+
+        /** Cuts the value of a batch into the fewest equal pieces of at most {@code room} bytes. */
+        static List<byte[]> pieces(byte[] id, byte[] value, int room) {
+            int count = (value.length + room - 1) / room;
+            int length = (value.length + count - 1) / count;
+            int checksum = (int) checksum(new byte[0], value);
+            List<byte[]> datagrams = new ArrayList<>(count);
+            for (int index = 0; index < count; index++) {
+                ByteBuffer piece = littleEndian(new byte[PIECE_HEAD_BYTES + length]);
+                piece.putInt(checksum).putShort((short) value.length).put((byte) index).put((byte) count);
+                piece.put(value, index * length, Math.min(length, value.length - index * length));
+                datagrams.add(envelope(id, payload(BATCH_PIECE, null, piece.array())));
+            }
+            return datagrams;
         }
 
         static Mac mac(byte[] key) {

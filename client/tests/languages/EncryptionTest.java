@@ -219,7 +219,7 @@ final class EncryptionTest {
         try (Relay relay = toCluster(); Violet violet = relay.client(encrypting().datagramBytes(1_232))) {
             String key = PLANTED + " calls";
             roundTrip(violet, key, Violet.LARGE_VALUE_BYTES_MAX);
-            // These pass the sizes at which a write needs a stream, and a reply needs pieces.
+            // These pass the sizes at which a write and a reply need pieces.
             for (int length = 1_050; length < 1_250; length++) {
                 roundTrip(violet, key, length);
             }

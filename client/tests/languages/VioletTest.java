@@ -99,6 +99,11 @@ final class VioletTest {
         tests.put("only reachable members get requests", VioletTest::routing);
         tests.put("malformed and mixed placements are dropped", VioletTest::placementPages);
         tests.put("pieces are joined in any order", VioletTest::pieces);
+        tests.put("a mixed call is one batch in pieces, within limits", VioletTest::requestPieces);
+        tests.put("a retry fills the gaps of lost pieces, and batches then fit a datagram", VioletTest::lostPieces);
+        tests.put("an item in pieces survives overload and an omitted reply", VioletTest::unansweredPieces);
+        tests.put("a node without pieces gets small batches and a stream", VioletTest::noPieces);
+        tests.put("a write in pieces that may have executed never moves to a stream", VioletTest::executedPieces);
         tests.put("a streamed write is retried only while that is safe", VioletTest::streamRetries);
         tests.put("a stalled stream fails over, and its late reply counts", VioletTest::streamFailover);
         tests.put("a stream limits values and pipelined requests", VioletTest::streamLimits);
@@ -521,11 +526,7 @@ final class VioletTest {
     }
 
     private static void datagramLimit() throws Exception {
-        Function<byte[], List<byte[]>> script = datagram -> {
-            byte[] request = unsealed(datagram);
-            if (request == datagram) {
-                return List.of(reply(request, 0x30, new byte[16], null));
-            }
+        Joiner joiner = new Joiner(request -> {
             List<byte[]> parts = new ArrayList<>();
             for (byte[] one : batched(request)) {
                 ByteArrayOutputStream value = new ByteArrayOutputStream();
@@ -534,11 +535,14 @@ final class VioletTest {
                 parts.add(reply(request, 0, value.toByteArray(), null));
             }
             return parts.isEmpty() ? List.of(reply(request, "")) : parts;
-        };
+        });
+        Function<byte[], List<byte[]>> script = datagram -> unsealed(datagram) == datagram
+            ? List.of(reply(datagram, 0x30, new byte[16], null)) : joiner.apply(unsealed(datagram));
         try (Server server = new Server(script);
                 Violet violet = new Violet(server.address(), patient().datagramBytes(1232))) {
             equal(violet.removeMany(numbers(100)), Collections.nCopies(100, true));
-            equal(server.received.size(), 2 * 4);
+            // Each piece is refused, and resent only once.
+            equal(server.received.size(), 2 * (3 + 2));
             equal(server.received.stream().allMatch(datagram -> datagram.length <= 1232), true);
             equal(ByteBuffer.wrap(server.received.get(0)).getLong(2), 0xf55642746368_04d0L);
         }
@@ -1053,6 +1057,142 @@ final class VioletTest {
         return kind.cast(fails(ExecutionException.class, () -> future.get(10, TimeUnit.SECONDS)).getCause());
     }
 
+    /** The script of a node that joins pieces. It passes their batches, and all other datagrams, to another script. */
+    private static final class Joiner implements Function<byte[], List<byte[]>> {
+        /** The number of requests in each joined batch. */
+        final List<Integer> sizes = new CopyOnWriteArrayList<>();
+        private final Map<Integer, byte[][]> partials = new HashMap<>();
+        private final Function<byte[], List<byte[]>> script;
+
+        Joiner(Function<byte[], List<byte[]>> script) {
+            this.script = script;
+        }
+
+        @Override
+        public List<byte[]> apply(byte[] request) {
+            if (command(request) != 0x2e) {
+                return script.apply(request);
+            }
+            ByteBuffer piece = buffer(request.length).put(request).position(payloadStart(request) + 5);
+            int checksum = piece.getInt();
+            int total = piece.getShort() & 0xffff;
+            int index = piece.get();
+            int count = piece.get();
+            byte[][] parts = partials.computeIfAbsent(checksum, key -> new byte[count][]);
+            parts[index] = Arrays.copyOfRange(request, piece.position(), request.length - 9);
+            equal(parts[index].length, (total + count - 1) / count);
+            if (Arrays.asList(parts).contains(null)) {
+                return List.of();
+            }
+            ByteArrayOutputStream joined = new ByteArrayOutputStream();
+            Arrays.stream(partials.remove(checksum)).forEach(joined::writeBytes);
+            byte[] value = Arrays.copyOf(joined.toByteArray(), total);
+            CRC32 crc = new CRC32();
+            crc.update(value);
+            equal((int) crc.getValue(), checksum);
+            byte[] id = Arrays.copyOfRange(request, 2, 18);
+            byte[] batch = Violet.Wire.envelope(id, Violet.Wire.payload(0x29, null, value));
+            sizes.add(batched(batch).size());
+            return script.apply(batch);
+        }
+    }
+
+    /** The script of a node that has batches, but no pieces. */
+    private static List<byte[]> storingBatches(byte[] request) {
+        if (command(request) == 0x2e) {
+            return List.of(reply(request, 5, null, null));
+        }
+        ByteArrayOutputStream value = new ByteArrayOutputStream();
+        List<byte[]> requests = batched(request);
+        requests.forEach(one -> add(value, requests.indexOf(one), storing(one).get(0)));
+        return requests.isEmpty() ? storing(request) : List.of(reply(request, 0, value.toByteArray(), null));
+    }
+
+    private static List<Integer> commands(Server server) {
+        return List.copyOf(server.received).stream().map(VioletTest::command).collect(Collectors.toList());
+    }
+
+    private static Map<String, byte[]> fillers(int count, int bytes) {
+        return numbers(count).stream().collect(Collectors.toMap(key -> key, key -> new byte[bytes]));
+    }
+
+    private static void requestPieces() throws Exception {
+        // The first batch of 1,000-byte values is limited by 64 pieces, or by 32 KiB.
+        for (Map.Entry<Integer, Integer> limit : Map.of(512, 24, 1_232, 30).entrySet()) {
+            Joiner joiner = new Joiner(VioletTest::storingBatches);
+            try (Server server = new Server(joiner);
+                    Violet violet = new Violet(server.address(), patient().datagramBytes(limit.getKey()))) {
+                violet.batch(Violet.Operation.get("a"), Violet.Operation.set("b", filler(3_000)),
+                    Violet.Operation.increment("c", 1), Violet.Operation.remove("d"));
+                violet.set("k".repeat(250), filler(16_384));
+                violet.setMany(fillers(32, 1_000), PATIENT);
+                equal(joiner.sizes, List.of(4, 1, limit.getValue(), 32 - limit.getValue()));
+                equal(server.received.stream().allMatch(datagram -> datagram.length + 49 <= limit.getKey()), true);
+                server.received.clear();
+                violet.put("plain", new byte[3_000]);
+                violet.removeMany("a", "b");
+                equal(commands(server), List.of(Violet.PUT, Violet.BATCH));
+            }
+        }
+    }
+
+    private static void lostPieces() throws Exception {
+        Joiner joiner = new Joiner(VioletTest::storingBatches);
+        AtomicInteger seen = new AtomicInteger();
+        Set<Integer> lost = Set.of(1, 3);
+        try (Server server = new Server(one -> lost.contains(seen.getAndIncrement()) ? List.of() : joiner.apply(one));
+                Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(1_232))) {
+            violet.set("key", filler(3_000));
+            violet.setMany(fillers(4, 400), PATIENT);
+            equal(commands(server).subList(5, 8), List.of(0x2e, 0x29, 0x29));
+            equal(joiner.sizes, List.of(1));
+        }
+        try (Server server = new Server(one -> command(one) == 0x2e ? List.of() : storingBatches(one));
+                Violet violet = new Violet(server.address(), new Violet.Options().datagramBytes(1_232))) {
+            violet.setMany(fillers(4, 400), PATIENT);
+            equal(commands(server).subList(0, 4), List.of(0x2e, 0x2e, 0x29, 0x29));
+        }
+    }
+
+    private static void unansweredPieces() throws Exception {
+        Iterator<Function<byte[], List<byte[]>>> answers = List.<Function<byte[], List<byte[]>>>of(
+            batch -> List.of(reply(batch, 3, null, 1)), batch -> List.of(reply(batch, 0, new byte[3], null)),
+            VioletTest::storingBatches).iterator();
+        try (Server server = new Server(new Joiner(batch -> answers.next().apply(batch)));
+                Violet violet = new Violet(server.address(), patient().datagramBytes(1_232))) {
+            violet.set("key", filler(3_000));
+            equal(commands(server), Collections.nCopies(9, 0x2e));
+        }
+    }
+
+    private static void noPieces() throws Exception {
+        try (Server server = new Server(VioletTest::storingBatches);
+                Violet violet = new Violet(server.address(), patient().datagramBytes(1_232))) {
+            Future<Long> token = violet.async().set("key", filler(3_000));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                respond(stream, nextRequest(stream), 0);
+                equal(token.get(), 5L);
+            }
+            violet.setMany(fillers(4, 400), PATIENT);
+            equal(commands(server), List.of(0x2e, 0x2e, 0x2e, 0x29, 0x29));
+        }
+    }
+
+    private static void executedPieces() throws Exception {
+        List<byte[]> executed = new CopyOnWriteArrayList<>();
+        Joiner silent = new Joiner(batch -> {
+            executed.addAll(batched(batch));
+            return List.of();
+        });
+        try (Server server = new Server(one -> executed.isEmpty() ? silent.apply(one) : storingBatches(one));
+                Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(1_232))) {
+            violet.set("key", filler(3_000));
+            equal(Arrays.equals(server.received.get(6), executed.get(0)), true);
+            server.listener.setSoTimeout(1);
+            fails(IOException.class, server.listener::accept);
+        }
+    }
+
     private static void streamRetries() throws Exception {
         try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
             Future<Long> token = violet.async().set("key", filler(59_001));
@@ -1112,7 +1252,7 @@ final class VioletTest {
             try (Socket stream = greet(server, 0, 59_000)) {
                 says(failure(Violet.LengthException.class, tooLong), "at most 59000");
                 Future<List<Long>> tokens = violet.async().setMany(
-                    numbers(65).stream().collect(Collectors.toMap(key -> key, key -> new byte[500])), PATIENT);
+                    numbers(65).stream().collect(Collectors.toMap(key -> key, key -> new byte[16_385])), PATIENT);
                 List<ByteBuffer> pipelined = new ArrayList<>();
                 while (pipelined.size() < 64) {
                     pipelined.add(nextRequest(stream));
