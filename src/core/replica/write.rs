@@ -32,6 +32,10 @@ impl Replica {
             return (outcome, false);
         }
         let Write { version, value, form, request, .. } = *write;
+        if version.writer == 0 && !inject!(self, misses_ignore_wipeouts) {
+            // This tombstone stands for a write that its coordinator has lost, and that another replica may have.
+            self.proofs.note_gap(partition);
+        }
         let record = Record { version, value, form, request };
         let has_items = self.eviction.floor() != 0;
         let was_hidden =
