@@ -53,6 +53,7 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
     text.extend(missing.map(|(placed, wanted)| {
         format!("\nnote: too few members for all replicas, so each key has {placed} of {wanted}")
     }));
+    text.extend(note_on_sites(health).map(|note| format!("\nnote: {note}")));
     let object = json!({
         "outcome": if problems.is_empty() { "success" } else { "unhealthy" },
         "healthy": problems.is_empty(),
@@ -60,8 +61,25 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
         "members_alive": alive,
         "members_expected": cluster.expected(),
         "missing_replicas": missing.map_or(0, |(placed, wanted)| wanted - placed),
+        "site_loss_fits": health.site_loss_fits(),
+        "retained_members": health.retained_members(),
         "settled": cluster.is_settled(),
         "problems": problems.iter().map(Warning::to_json).collect::<Vec<_>>(),
     });
     report.verdict(problems.is_empty(), &text, object)
+}
+
+fn note_on_sites(health: &Health) -> Option<String> {
+    let sites = health.site_loss_fits();
+    let too_large: Vec<_> = sites.iter().filter(|(_, fits)| !**fits).map(|(site, _)| *site).collect();
+    if 0 < health.retained_members() {
+        Some("the copies of the members that are down do not fit on the others; add capacity before you forget them".into())
+    } else if too_large.is_empty() {
+        (!sites.is_empty()).then(|| "the loss of any one site fits on the others".into())
+    } else {
+        Some(format!(
+            "the loss of site {} would not fit on the others, so its copies would not be replaced",
+            too_large.join(" or ")
+        ))
+    }
 }

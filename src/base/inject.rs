@@ -570,4 +570,16 @@ pub struct Bugs {
     pub misses_need_no_comparison: bool,
     /// A replica answers a miss while it syncs.
     pub misses_ignore_syncs: bool,
+    /// The coordinator of a witnessed set computes its own expiry.
+    pub coordinators_restart_ttls: bool,
+    /// A write is refused while a witness may still have it.
+    pub refusals_ignore_witnesses: bool,
+    /// A quorum of witnesses acknowledges a write without its coordinator.
+    pub witnesses_need_no_coordinator: bool,
+    /// A member of a chain lists a copy with unconfirmed writes.
+    pub scans_see_unconfirmed_writes: bool,
+    /// A lost site leaves the layout although its copies do not fit.
+    pub lost_sites_are_evicted: bool,
+    /// A node keeps a lost site in its layout although another member has evicted it.
+    pub sites_are_retained_without_agreement: bool,
 }

@@ -18,6 +18,7 @@ mod layouts;
 mod loading;
 mod pace;
 mod replica_count;
+mod retaining;
 pub mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -108,6 +109,7 @@ pub struct Control {
     unplaced: VecSet<MemberId>,
     /// The known members that have sent heartbeats while replaying their logs.
     loads: Loads,
+    retention: retaining::Retention,
     founder: Founder,
     awaited: Awaited,
     await_for: Duration,
@@ -211,6 +213,7 @@ impl Control {
             received: VecDeque::new(),
             unplaced: VecSet::new(),
             loads: VecMap::new(),
+            retention: retaining::Retention::default(),
             founder: Founder::new(config),
             awaited: Awaited::new(config.bootstrap_expect, boot.now),
             await_for: Duration::from_secs(config.await_members_s),

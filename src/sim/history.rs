@@ -349,6 +349,16 @@ impl History {
         }
     }
 
+    /// The same for a write whose value only the front end has sent.
+    pub fn note_commit(&mut self, key: Key, version: Version, request: RequestKey) {
+        let bytes = match self.requests.get(&request).map(|id| &self.ops[*id].action) {
+            Some(Action::Put { value, .. }) => value.to_vec(),
+            _ => Vec::new(),
+        };
+        let value = Some(violet_client::Value { bytes: &bytes, version: 0 });
+        self.note_write(&Write { key, version, value, form: crate::ids::Form::Plain, request });
+    }
+
     /// Whether a removal of a key, perhaps a repeat of an old one, came after this version and before then.
     #[must_use]
     pub fn is_removed_after(&self, key: usize, version: Option<Version>, until: Instant) -> bool {

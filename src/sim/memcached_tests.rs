@@ -3,6 +3,7 @@
 mod delayed_flush;
 mod leases;
 mod statistics;
+mod wide_area;
 
 use crate::config::{Config, RecordFormat};
 use crate::log::Geometry;

@@ -37,9 +37,9 @@ fn a_scan_that_overtakes_hints_is_caught() {
 
 #[test]
 fn a_scan_of_one_of_several_different_copies_is_caught() {
-    assert_caught(
-        include_str!("scenarios/scan_different_copies.txt"),
+    crate::tests::check_changes(
         Bugs { scans_list_one_copy: true, ..Bugs::default() },
+        include_str!("scenarios/scan_different_copies.txt"),
     );
 }
 

@@ -24,6 +24,7 @@ mod stall_tests;
 mod state_tests;
 mod strict_tests;
 mod tests;
+mod wide_area_tests;
 
 use violet_base::{config, ids, metrics, peer, time};
 use violet_core::{memcached, node, outbox, replica, requests};

@@ -68,6 +68,21 @@ fn every_fault_profile_meets_the_frames_of_batches() {
 }
 
 #[test]
+fn every_fault_profile_meets_witnessed_sets() {
+    let profiles = if runs_all_seeds() { &FaultProfile::ALL[..] } else { &[FaultProfile::Crashes] };
+    // With `durability=sync` there are no witnesses.
+    for &profile in profiles.iter().filter(|profile| **profile != FaultProfile::Sync) {
+        let has_one = (0..60).any(|seed| {
+            let options = Options { draw: Draw::WithinMode, has_items: true, ..options(seed, Some(profile)) };
+            let run = swarm::run(&options);
+            assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+            run.batch_frames.contains("witnessed sets")
+        });
+        assert!(has_one, "{profile:?}");
+    }
+}
+
+#[test]
 fn the_number_of_threads_changes_nothing() {
     let summary = |threads| {
         let mut seeds = Vec::new();

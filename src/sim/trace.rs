@@ -62,7 +62,10 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
     }
     match glance(bytes).next() {
         Some((_, Message::Forward { .. } | Message::Forwards { .. })) => Kind::Forward,
-        Some((_, Message::Write { .. } | Message::Writes { .. } | Message::Chained { .. })) => Kind::Write,
+        Some((
+            _,
+            Message::Write { .. } | Message::Commit { .. } | Message::Writes { .. } | Message::Chained { .. },
+        )) => Kind::Write,
         Some((_, Message::Stored { .. } | Message::WritesStored { .. })) => Kind::Stored,
         Some((_, Message::Read { .. } | Message::Reads { .. })) => Kind::Read,
         Some((_, Message::ReadHit { .. })) => Kind::ReadHit,

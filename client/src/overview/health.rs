@@ -41,6 +41,9 @@ struct Report {
     /// Live bytes and capacity.
     fill: Option<(u64, u64)>,
     failover_fits: Option<bool>,
+    /// Its site, and whether the others have room for that site's copies.
+    site_loss: Option<(String, bool)>,
+    retained_members: Option<u64>,
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
     strict: Option<Strict>,
@@ -149,6 +152,22 @@ impl Health {
         fills.fold((0, 0), |sum, fill| (sum.0.saturating_add(fill.0), sum.1.saturating_add(fill.1)))
     }
 
+    /// For each site, whether the others have room for its copies. It is empty for one site, one replica, or a cache.
+    #[must_use]
+    pub fn site_loss_fits(&self) -> BTreeMap<&str, bool> {
+        let mut sites = BTreeMap::new();
+        for (site, fits) in self.reports.values().filter_map(|report| report.site_loss.as_ref()) {
+            *sites.entry(site.as_str()).or_insert(true) &= fits;
+        }
+        sites
+    }
+
+    /// How many dead members stay in the layout because their copies would not fit.
+    #[must_use]
+    pub fn retained_members(&self) -> u64 {
+        self.reported(|report| report.retained_members).max().unwrap_or(0)
+    }
+
     /// [`Cluster::to_json`] of the same poll, extended with the health fields and warnings.
     #[must_use]
     pub fn to_json(&self, cluster: &Cluster) -> Value {
@@ -226,6 +245,8 @@ impl Report {
             orphaned: repair["orphaned_partitions"].as_u64(),
             fill: memory["live_bytes"].as_u64().zip(memory["capacity_bytes"].as_u64()).map(clamp),
             failover_fits: memory["failover_fits"].as_bool(),
+            site_loss: sentence(&stats["site"]).zip(memory["site_loss_fits"].as_bool()),
+            retained_members: stats["retained_members"].as_u64(),
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
             strict: Strict::parse(stats),

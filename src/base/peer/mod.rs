@@ -105,6 +105,12 @@ pub const FLOW_CONTROL_SINCE: u8 = 8;
 pub const HANDOVERS_SINCE: u8 = 8;
 /// Since this version members accept [`bundle`]s, and the miss of one complete replica ends a read.
 pub const BUNDLES_SINCE: u8 = 8;
+/// Since this version members witness sets, store a witnessed value on [`Message::Commit`], and release it in a completion check.
+pub const WITNESSED_SETS_SINCE: u8 = 8;
+/// Since this version a scan's cursor may name a kept survey, and any drained member of a chain may list.
+pub const KEPT_SURVEYS_SINCE: u8 = 8;
+/// Since this version a lost site stays in the layout if its copies would not fit.
+pub const RETAINED_SITES_SINCE: u8 = 8;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -86,6 +86,8 @@ pub enum Notice {
     Reclaimed(u64),
     /// Since version 8: members that were absent before the receiver started, each with its last contact in cluster time.
     Absent(Vec<(u64, u64)>),
+    /// The answer to the [`Commit`](super::Message::Commit) with this token, if the sender lacks the value.
+    NotWitnessed(u64),
 }
 
 /// A member's statement that it lacks no old write, and has none to deliver to a member that is present.

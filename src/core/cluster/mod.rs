@@ -423,7 +423,7 @@ impl ClusterView {
         for &member in &list[..replicas] {
             if self.is_available(member, now, suspect_after) {
                 holders.push(HolderInfo { member, primary: true, ..HolderInfo::default() });
-            } else {
+            } else if !self.member(member).peer.is_retained() {
                 absent[absent_count] = member;
                 absent_count += 1;
             }

@@ -47,6 +47,8 @@ pub struct Peer {
     lost: AtomicBool,
     /// See [`Peer::set_gone`].
     gone: AtomicBool,
+    /// See [`Peer::set_retained`].
+    retained: AtomicBool,
     /// See [`Peer::set_guess`].
     guess: AtomicBool,
     reads_in_flight: AtomicI64,
@@ -189,6 +191,17 @@ impl Peer {
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
+    }
+
+    /// Records whether it is dead and stays in the layout, because the others have no room for its copies.
+    pub fn set_retained(&self, is_retained: bool) {
+        self.retained.store(is_retained, Ordering::Relaxed);
+    }
+
+    /// See [`Peer::set_retained`].
+    #[must_use]
+    pub fn is_retained(&self) -> bool {
+        self.retained.load(Ordering::Relaxed)
     }
 
     /// Records whether only the seed list says that it is a member.

@@ -297,7 +297,7 @@ impl Control {
         statuses.clone().any(|theirs| theirs.awaits_data) && !statuses.any(|theirs| theirs.joined)
     }
 
-    fn names_of(&self, missing: &VecSet<MemberId>) -> String {
+    pub(super) fn names_of(&self, missing: &VecSet<MemberId>) -> String {
         const NAMED_MAX: usize = 5;
         let name = |id: &MemberId| match self
             .membership

@@ -30,6 +30,7 @@ pub(super) struct Gathering {
 impl Control {
     /// Reconciles the layout and the view with the current membership. A large layout follows only after further calls.
     pub(super) fn follow_members(&mut self, now: Instant, outbox: &Outbox) {
+        self.review_retention(now);
         let known = self.membership.known();
         let is_news = self.followed != self.membership.changes();
         self.followed = self.membership.changes();

@@ -102,8 +102,13 @@ impl Control {
         self.loads.get(&id).into_iter().flat_map(VecMap::values)
     }
 
-    /// Whether a member has been down, and has sent no heartbeat, for `forget-after-ms`.
+    /// Whether a member has lost its place in the layout by being down.
     pub(super) fn is_evicted(&self, now: Instant, id: MemberId, state: MemberState) -> bool {
+        self.has_timed_out(now, id, state) && !self.retention.keeps(id)
+    }
+
+    /// Whether a member has been down, and has sent no heartbeat, for `forget-after-ms`.
+    pub(super) fn has_timed_out(&self, now: Instant, id: MemberId, state: MemberState) -> bool {
         let MemberState::Down(since) = state else { return false };
         self.forget_after
             < now.since(self.loads_of(id).map(|load| load.deferred_at).fold(since, Instant::max))
@@ -124,7 +129,7 @@ impl Control {
         versions.any(|newest| (1..HEARTBEATS_SINCE).contains(&newest))
     }
 
-    fn is_layout_agreed(&self, now: Instant, view: &ClusterView, loading: MemberId) -> bool {
+    pub(super) fn is_layout_agreed(&self, now: Instant, view: &ClusterView, loading: MemberId) -> bool {
         let statuses = self.reachable_successors(now, view, loading).map(|it| it.peer.member_status());
         statuses.filter(|theirs| theirs.joined && !theirs.paused).all(|theirs| theirs.layout == view.layout())
     }

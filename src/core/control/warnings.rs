@@ -44,6 +44,7 @@ impl Control {
         let incomplete =
             "are incomplete on this node; check its free memory and disk, add nodes or delete keys";
         let orphaned = "lost all their replicas and are missing keys; restart the members that are down";
+        self.node.check_site_loss();
         let no_capacity = self.node.check_failover().map(|shortfall| match self.node.is_leaving() {
             true => format!("the leave cannot finish: {shortfall}, or run `violet-client leave --cancel`"),
             false => format!("if this node fails its data will not fit on the others: {shortfall}"),
@@ -92,6 +93,7 @@ impl Control {
                 no_capacity,
                 "the other members have the capacity for this node's data",
             ),
+            ("retained", Duration::ZERO, self.retention_warning(), "no dead member is kept in the layout"),
             ("founding", CHECK_EVERY, self.founding_warning(), "the record format of the cluster is decided"),
             ("voter-sites", VOTER_GRACE, self.majority_site(), "no site has a majority of the voters"),
             ("timeouts", CHECK_EVERY, self.node.timeout_warning(), "fence-after-ms applies as configured"),

@@ -8,12 +8,15 @@ use crate::cluster::ClusterView;
 use crate::cluster::layout::Layout;
 use crate::ids::MemberId;
 use crate::peer::notice::Report;
+use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 /// A plan may fill a node to this percentage of its capacity. The rest covers estimation error.
 const FILL_PERCENT_MAX: u64 = 95;
+/// A member that has room for this many even shares of a lost site needs no exact plan.
+const SKEW_MAX: u64 = 8;
 
 /// Why a layout does not fit: its most overfull member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,16 @@ impl Node {
     /// Checks the layout of the reachable members, less one if given, with this replica count. Members of a release that
     /// reports no capacity are assumed to have enough.
     pub(super) fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
+        self.shortfall_without(|id| Some(id) == without, replicas, &self.last_plan)
+    }
+
+    /// The plan stays in `kept`, so that the next check need not compute its table again.
+    fn shortfall_without(
+        &self,
+        is_lost: impl Fn(MemberId) -> bool,
+        replicas: usize,
+        kept: &Mutex<Option<Layout>>,
+    ) -> Option<Shortfall> {
         if self.replica.eviction.is_on() {
             return None;
         }
@@ -53,9 +66,10 @@ impl Node {
         let reports = self.reports(&view);
         let stays = |id: MemberId| {
             let is_staying = |index: u16| {
-                reports[usize::from(index)].is_some() && !view.member(index).peer.member_status().leaving
+                let peer = &view.member(index).peer;
+                (reports[usize::from(index)].is_some() || peer.is_retained()) && !peer.member_status().leaving
             };
-            Some(id) != without && view.index_of(id).is_some_and(is_staying)
+            !is_lost(id) && view.index_of(id).is_some_and(is_staying)
         };
         if !view.current().ids().iter().copied().any(stays) || inject!(self.replica, capacity_is_not_checked)
         {
@@ -63,7 +77,7 @@ impl Node {
         }
         let plan = view.current().planned(stays, replicas);
         let shortfall = worst_member(&view, &plan, &reports, &self.partition_bytes(&view, &reports));
-        *self.last_plan.lock() = Some(plan);
+        *kept.lock() = Some(plan);
         shortfall.map(|shortfall| Shortfall {
             has_values_on_disk: self.replica.tiered().is_some(),
             has_disk: self.replica.keeps_data(),
@@ -80,6 +94,31 @@ impl Node {
             needs_plan.then(|| self.shortfall(Some(self.me), view.replicas_of(0).len())).flatten();
         self.failover_fits.store(shortfall.is_none(), Ordering::Relaxed);
         shortfall
+    }
+
+    /// The same for all members of this node's site.
+    pub(crate) fn check_site_loss(&self) {
+        let view = self.view.load();
+        let (layout, replicas) = (view.current(), view.replicas_of(0).len());
+        let is_local = |id: MemberId| layout.site_of(id) == layout.site_of(self.me);
+        let survivors = layout.ids().iter().filter(|id| !is_local(**id)).count() as u64;
+        let applies =
+            layout.site_of(self.me) != 0 && 0 < survivors && 1 < replicas && !self.replica.eviction.is_on();
+        *self.site_loss_fits.lock() = applies.then(|| {
+            let reports = self.reports(&view);
+            let local = view.members().iter().zip(&reports).filter(|(member, _)| is_local(member.id));
+            let lost_bytes: u64 = local.filter_map(|(_, report)| Some(report.as_ref()?.live_bytes)).sum();
+            let is_ample = |report: &Report| {
+                report.live_bytes + lost_bytes.min(SKEW_MAX * lost_bytes / survivors) <= usable_bytes(report)
+            };
+            reports.iter().flatten().all(is_ample)
+                || self.shortfall_without(is_local, replicas, &self.site_plan).is_none()
+        });
+    }
+
+    /// Whether the reachable members have room for the copies of the others.
+    pub(crate) fn fits_without_the_absent(&self) -> bool {
+        self.shortfall(None, self.view.load().replicas_of(0).len()).is_none()
     }
 
     /// The live bytes of each partition.

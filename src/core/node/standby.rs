@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Whether every reachable member has reported its size, unless its release sends no reports.
-    fn has_all_reports(&self, view: &ClusterView) -> bool {
+    pub(crate) fn has_all_reports(&self, view: &ClusterView) -> bool {
         view.members().iter().zip(self.reports(view)).all(|(member, report)| {
             let is_old = member.peer.newest_frames() != 0 && !self.link.speaks(&member.peer, NOTICES_SINCE);
             is_old || report != Some(Report::default())

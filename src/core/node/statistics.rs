@@ -69,6 +69,7 @@ impl Node {
             "members_alive": view.alive_count(),
             "members_known": view.members().len(),
             "site": self.site.as_str(),
+            "retained_members": self.view.load().members().iter().filter(|it| it.peer.is_retained()).count(),
             "placement": {
                 "partitions": view.partitions(),
                 "replicas": view.replicas_of(0).len(),
@@ -108,6 +109,7 @@ impl Node {
                 "live_bytes": usage.live_bytes,
                 "capacity_bytes": self.replica.capacity_bytes(),
                 "failover_fits": self.failover_fits.load(Ordering::Relaxed),
+                "site_loss_fits": *self.site_loss_fits.lock(),
                 "keys": usage.keys,
                 "cold_keys": usage.cold_keys,
                 "tombstones": usage.tombstones,

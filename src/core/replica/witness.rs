@@ -34,6 +34,7 @@ pub struct Witnessed {
     pub request: RequestKey,
     value: Box<[u8]>,
     client_version: i32,
+    form: Form,
     /// Its coordinator, and in which start.
     pub coordinator: (MemberId, Generation),
     /// By then the request has reached its coordinator, or is refused there for its age.
@@ -51,18 +52,20 @@ impl Witnessed {
         due: Instant,
         arrives_by: Instant,
     ) -> Option<Self> {
-        let Write { key, version, value, form: Form::Plain, request } = *write else { return None };
+        let Write { key, version, value, form: form @ (Form::Plain | Form::Item), request } = *write else {
+            return None;
+        };
         let value = value?;
         let client_version = value.version;
         let value = value.bytes.into();
-        Some(Self { key, version, request, value, client_version, coordinator, arrives_by, due })
+        Some(Self { key, version, request, value, client_version, form, coordinator, arrives_by, due })
     }
 
     /// It as members pass it on.
     #[must_use]
     pub fn write(&self) -> Write<'_> {
         let value = Some(Value { bytes: &self.value, version: self.client_version });
-        Write { key: self.key, version: self.version, value, form: Form::Plain, request: self.request }
+        Write { key: self.key, version: self.version, value, form: self.form, request: self.request }
     }
 
     fn bytes(&self) -> usize {
@@ -76,6 +79,8 @@ pub struct Witnesses {
     budget: Arc<Budget>,
     len: AtomicUsize,
     look_at: AtomicU64,
+    /// By a hash of the request, until when it is not witnessed. A collision only costs a write its fast path.
+    declined_until: Box<[AtomicU64; 1_024]>,
     by_key: Mutex<HashMap<Key, SmallVec<[Witnessed; 1]>, RandomState>>,
 }
 
@@ -84,7 +89,13 @@ impl Witnesses {
     #[must_use]
     pub fn new(budget: Arc<Budget>, seed: u64) -> Self {
         let by_key = Mutex::new(HashMap::with_hasher(RandomState::with_seeds(seed, 10, 11, 12)));
-        Self { budget, len: AtomicUsize::new(0), look_at: AtomicU64::new(u64::MAX), by_key }
+        Self {
+            budget,
+            len: AtomicUsize::new(0),
+            look_at: AtomicU64::new(u64::MAX),
+            declined_until: Box::new([const { AtomicU64::new(0) }; _]),
+            by_key,
+        }
     }
 
     /// How many there are.
@@ -113,8 +124,11 @@ impl Witnesses {
 
     /// Keeps a write, unless memory is short. One that is kept already stays as it is, and it is said whether it is the
     /// same version.
-    pub fn keep(&self, witnessed: Witnessed) -> bool {
+    pub fn keep(&self, now: Instant, witnessed: Witnessed) -> bool {
         let mut by_key = self.by_key.lock();
+        if self.is_declined(now, witnessed.request) {
+            return false;
+        }
         let of_key = by_key.get(&witnessed.key);
         let known = of_key.and_then(|of_key| of_key.iter().find(|one| one.request == witnessed.request));
         if let Some(known) = known {
@@ -127,6 +141,22 @@ impl Witnesses {
         by_key.entry(witnessed.key).or_default().push(witnessed);
         self.len.fetch_add(1, Ordering::Release);
         true
+    }
+
+    /// Accepts no delayed copy of a request that may be refused.
+    pub fn decline(&self, request: RequestKey, until: Instant) {
+        let _lock = self.by_key.lock();
+        self.declined_until(request).store(until.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// See [`Self::decline`].
+    #[must_use]
+    pub fn is_declined(&self, now: Instant, request: RequestKey) -> bool {
+        now.as_nanos() < self.declined_until(request).load(Ordering::Relaxed)
+    }
+
+    fn declined_until(&self, request: RequestKey) -> &AtomicU64 {
+        &self.declined_until[request.short() as usize % self.declined_until.len()]
     }
 
     /// What there is of a key, the oldest first.
@@ -209,7 +239,10 @@ mod tests {
         let keep = |number: usize| {
             let request = RequestKey(number as u128);
             let write = Write { key, version: Version::default(), value, form: Form::Plain, request };
-            witnesses.keep(Witnessed::new(&write, (MemberId(1), 1), Instant::FAR, Instant::FAR).unwrap())
+            witnesses.keep(
+                Instant::ZERO,
+                Witnessed::new(&write, (MemberId(1), 1), Instant::FAR, Instant::FAR).unwrap(),
+            )
         };
         assert!((1..FREE_SHARE).all(keep) && !keep(FREE_SHARE));
         assert_eq!(witnesses.len(), FREE_SHARE - 1);

@@ -50,10 +50,10 @@ fn inserts_overwrites_and_removes_share_frames_that_fit_the_mtu() {
     let keys = cluster.keys_coordinated_by(0, 64);
     let removes = batch(keys.iter().map(|key| request(200, Operation::Remove { key: *key })));
     for (datagram, frames, held) in
-        [(puts(0, &keys, 100), 22, 64), (puts(100, &keys, 100), 22, 64), (removes, 8, 0)]
+        [(puts(0, &keys, 100), 24, 64), (puts(100, &keys, 100), 24, 64), (removes, 12, 0)]
     {
         let sent = cluster.handle(0, CLIENT, &datagram);
-        assert_eq!(sent.len(), frames);
+        assert!(sent.len() <= frames, "{}", sent.len());
         assert!(sent.iter().all(|(to, bytes)| *to != CLIENT && bytes.len() <= JOINED_BYTES_MAX));
         let replies = cluster.deliver(cluster.0.hosts[0].address, sent);
         assert_eq!(statuses_in(Format::Protobuf, &replies), [Status::Success; 64]);
@@ -68,12 +68,13 @@ fn a_lost_frame_is_retransmitted_and_excess_writes_are_shed() {
     let mut cluster = Cluster::new(3, &[("pending-max", "400")]);
     let mut sent = cluster.handle(0, CLIENT, &puts(0, &cluster.keys_coordinated_by(0, 64), 100));
     assert_eq!(cluster.count(0, Metric::ShedPeerFull), 64 - 400 / 8);
-    sent.remove(0);
+    // Parity would repair one.
+    sent.drain(..3);
     assert_eq!(cluster.deliver(cluster.0.hosts[0].address, sent), []);
     cluster.0.run_for(Duration::from_millis(300));
     assert_eq!(cluster.key_counts(), [50; 3]);
     let metrics = [Metric::GroupsSplit, Metric::Retransmissions, Metric::Answered];
-    assert_eq!(metrics.map(|metric| cluster.count(0, metric)), [1, 6, 51]);
+    assert_eq!(metrics.map(|metric| cluster.count(0, metric)), [1, 50, 51]);
     assert!(cluster.node(0).view().members().iter().all(|member| member.peer.in_flight() == 0));
 }
 

@@ -40,10 +40,16 @@ fn a_lost_piece_costs_a_retry_and_executes_nothing_twice() {
         let (key, mut batch) = (cluster.key_coordinated_by(0), Batch::default());
         cluster.ask(0, put(1, key));
         batch.push(&request(2, Operation::Remove { key }));
-        batch.push(&request(
-            3,
+        let (operation, mut long) = (
             Operation::Put { key: key_of("long"), value: Value { bytes: &[7; 4_000], version: 0 } },
-        ));
+            Vec::new(),
+        );
+        // The raw format has no checksum of its own.
+        wire::encode_request(
+            &Request { format: Format::Raw, id: MessageId([0xff; 16]), operation },
+            &mut long,
+        );
+        batch.push(&long);
         let mut send = |lost| {
             let replies =
                 batch.cut(1_232).filter(|piece| piece.index != lost).flat_map(|piece: Piece<'_>| {
@@ -51,10 +57,15 @@ fn a_lost_piece_costs_a_retry_and_executes_nothing_twice() {
                     piece.encode(Format::Protobuf, MessageId([lost; 16]), &mut datagram);
                     cluster.ask(0, datagram)
                 });
-            statuses_in(Format::Protobuf, &replies.collect())
+            replies
+                .map(|(_, bytes)| {
+                    wire::decode_response(Format::Protobuf, wire::batch::COMMAND, &bytes).unwrap().status
+                })
+                .collect::<Vec<_>>()
         };
         assert_eq!(send(1).is_empty(), !pieces_may_be_missing);
         // The second attempt loses another piece, and the third none.
-        assert!(pieces_may_be_missing || [send(2), send(9)] == [[Status::Success; 2]; 2]);
+        assert!(pieces_may_be_missing || [send(2), send(9)] == [[Status::Success]; 2]);
+        assert_eq!((0..3).map(|node| cluster.count(node, Metric::WritesCoordinated)).sum::<u64>(), 3);
     }
 }

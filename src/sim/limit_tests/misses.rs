@@ -134,18 +134,30 @@ fn a_replica_is_incomplete_while_another_is_unreachable() {
 }
 
 #[test]
-fn a_salvaged_replica_is_incomplete_until_it_has_synced() {
-    let cluster =
-        check(Bugs { misses_ignore_syncs: true, ..Bugs::default() }, &[("data", "yes")], |cluster| {
-            for (name, value) in [("k", "precious"), ("l", "later")] {
-                assert!(cluster.plant(&[0, 1, 2], key_of(name), Some(value.as_bytes())));
-                cluster.0.run_for(Duration::from_secs(3));
-            }
-            cluster.0.crash(2);
-            assert!(cluster.0.harm_log(2, Harm::Garble, Spot::At(b"precious")));
-            cluster.0.start(2);
-            cluster.0.run_for(Duration::from_millis(20));
-            key_of("k")
-        });
+fn a_resumed_replica_is_incomplete_until_it_has_synced() {
+    let cluster = check(Bugs { misses_ignore_syncs: true, ..Bugs::default() }, &[], |cluster| {
+        cluster.0.pause(2);
+        cluster.0.run_for(Duration::from_secs(1));
+        cluster.0.resume(2);
+        write_to_the_others(cluster)
+    });
+    cluster.assert_becomes_complete();
+}
+
+#[test]
+fn a_salvaged_replica_reports_no_miss_and_becomes_complete() {
+    let mut cluster = Cluster::new(3, &[("data", "yes")]);
+    for (name, value) in [("k", "precious"), ("l", "later")] {
+        assert!(cluster.plant(&[0, 1, 2], key_of(name), Some(value.as_bytes())));
+        cluster.0.run_for(Duration::from_secs(3));
+    }
+    cluster.0.crash(2);
+    assert!(cluster.0.harm_log(2, Harm::Garble, Spot::At(b"precious")));
+    cluster.0.start(2);
+    assert!(cluster.0.hosts[2].record(&key_of("k")).is_none());
+    for _ in 0..1_000 {
+        cluster.0.run_for(Duration::from_millis(2));
+        assert_ne!(status(&cluster.ask(2, get(key_of("k")))), Some(Status::NoSuchKey));
+    }
     cluster.assert_becomes_complete();
 }

@@ -126,12 +126,15 @@ fn delayed_forwards_get_a_completion_check() {
     }
 }
 
+/// No replica can prove a miss alone.
+const UNPROVEN: &[(&str, &str)] = &[("write-rule", "quorum")];
+
 #[test]
 fn misses_and_remote_hits_share_one_frame_per_replica() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, UNPROVEN);
     let (statuses, frames) = cluster.trace_batch(&gets(&cluster.keys_coordinated_by(1, 30)));
     assert_eq!((statuses, &frames[..]), (vec![Status::NoSuchKey; 30], "Reads Reads ReadResults ReadResults"));
-    let mut cluster = Cluster::new(4, &[]);
+    let mut cluster = Cluster::new(4, UNPROVEN);
     let keys = cluster.remote_keys(20);
     let (statuses, frames) = cluster.trace_batch(&gets(&keys));
     assert_eq!(
@@ -146,7 +149,8 @@ fn misses_and_remote_hits_share_one_frame_per_replica() {
 #[test]
 fn a_group_finds_a_value_that_only_one_replica_has() {
     for (nodes, groups_trust_one_miss) in [(3, false), (3, true), (4, false), (4, true)] {
-        let mut cluster = Cluster::with_bugs(nodes, &[], Bugs { groups_trust_one_miss, ..Bugs::default() });
+        let mut cluster =
+            Cluster::with_bugs(nodes, UNPROVEN, Bugs { groups_trust_one_miss, ..Bugs::default() });
         let keys = if nodes == 3 { cluster.keys_coordinated_by(0, 2) } else { cluster.remote_keys(3) };
         (1..).zip(&keys).for_each(|(node, key)| cluster.store_at(node, *key));
         assert_eq!(
@@ -161,7 +165,8 @@ fn a_group_finds_a_value_that_only_one_replica_has() {
 fn a_witness_gives_a_group_no_result_for_the_awaited_key() {
     use crate::peer::message::batched::{Finding, ReadResult};
     for groups_read_stale_copies in [false, true] {
-        let mut cluster = Cluster::with_bugs(2, &[], Bugs { groups_read_stale_copies, ..Bugs::default() });
+        let mut cluster =
+            Cluster::with_bugs(2, UNPROVEN, Bugs { groups_read_stale_copies, ..Bugs::default() });
         let (key, version) =
             (cluster.key_coordinated_by(1), Version { time: cluster.0.now.as_nanos(), writer: 1 });
         let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request: RequestKey(1) };
@@ -181,7 +186,7 @@ fn a_witness_gives_a_group_no_result_for_the_awaited_key() {
 
 #[test]
 fn a_lost_read_group_starts_again_and_excess_reads_are_shed() {
-    let mut cluster = Cluster::new(2, &[("pending-max", "400")]);
+    let mut cluster = Cluster::new(2, &[("pending-max", "400"), UNPROVEN[0]]);
     let peer_share = 400 / 8;
     cluster.handle(0, CLIENT, &gets(&cluster.keys_coordinated_by(0, 64)));
     assert_eq!(cluster.count(0, Metric::ShedPeerFull), 64 - peer_share);

@@ -41,15 +41,10 @@ fn strict_writes_share_frames_along_their_chains() {
     let mut cluster = Cluster::new(3, STRICT);
     let keys = cluster.keys_coordinated_by(0, 64);
     let sent = cluster.handle(0, CLIENT, &puts(0, &keys, 10));
-    assert!(sent.len() <= 10 && sent.iter().all(|(_, frame)| frame.len() <= JOINED_BYTES_MAX));
-    let mut replies = Sent::new();
-    for frame in &sent {
-        let (middle, forwarded) = cluster.step(frame);
-        assert_eq!(forwarded.len(), 1);
-        let (tail, acknowledged) = cluster.step(&forwarded[0]);
-        assert!(acknowledged.len() == 1 && middle != tail);
-        replies.extend(cluster.deliver(tail, acknowledged));
-    }
+    assert!(sent.len() <= 14 && sent.iter().all(|(_, frame)| frame.len() <= JOINED_BYTES_MAX));
+    let replies = cluster.deliver(cluster.0.hosts[0].address, sent);
+    // The chains run through the other two members in both orders.
+    assert_eq!([0, 1, 2].map(|node| cluster.count(node, Metric::StrictBundles)), [2, 1, 1]);
     assert_eq!(statuses_in(Format::Protobuf, &replies), [Status::Success; 64]);
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: inspection does not change what is sent.
 
 use super::BEGIN;
-use crate::ids::MemberId;
+use crate::ids::{Form, MemberId};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::fragments::{Reassembled, Reassembly};
@@ -53,6 +53,10 @@ pub(super) fn note_message(history: &mut History, message: &Message<'_>) {
     match message {
         Message::Write { write, .. } | Message::Chained { write, .. } | Message::Hint { write } => {
             history.note_write(write)
+        }
+        Message::Commit { key, version, request, .. } => history.note_commit(*key, *version, *request),
+        Message::Witness { write, .. } if write.form == Form::Item => {
+            _ = history.batch_frames.insert("witnessed sets")
         }
         Message::Writes { entries, .. } => {
             history.batch_frames.insert("Writes");

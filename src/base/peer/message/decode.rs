@@ -18,7 +18,8 @@ impl<'a> Message<'a> {
     pub fn decode(body: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(body);
         let message = match reader.u8()? {
-            1 => {
+            kind @ (1 | 69) => {
+                let expires_at = if kind == 69 { reader.u64()? } else { 0 };
                 let (address, flags) = (reader.address()?, reader.u8()?);
                 Self::Forward {
                     client: ClientAddress {
@@ -35,6 +36,7 @@ impl<'a> Message<'a> {
                             token: reader.u64()?,
                             version: reader.version()?,
                             holders: reader.u64()?,
+                            expires_at,
                         }),
                     },
                     datagram: reader.rest(),
@@ -51,6 +53,13 @@ impl<'a> Message<'a> {
                 token: reader.u64()?,
                 coordinator: MemberId(reader.u64()?),
                 write: reader.write()?,
+            },
+            kind @ (70 | 71) => Self::Commit {
+                session: reader.session_if(kind == 71)?,
+                token: reader.u64()?,
+                version: reader.version()?,
+                request: reader.request()?,
+                key: reader.key()?,
             },
             26 => Self::Witnessed { token: reader.u64()? },
             kind @ (3 | 48) => {

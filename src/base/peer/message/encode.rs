@@ -16,7 +16,13 @@ impl Message<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Forward { client, front_end, waited_ms, hops, fast_path, datagram } => {
-                out.push(1);
+                match fast_path {
+                    Some(FastPath { expires_at: at @ 1.., .. }) => {
+                        out.push(69);
+                        push_u64(out, *at);
+                    }
+                    _ => out.push(1),
+                }
                 push_address(out, client.address);
                 out.push(
                     u8::from(client.needs_proxy) | u8::from(fast_path.is_some()) << 1 | client.asked.0 << 2,
@@ -24,7 +30,7 @@ impl Message<'_> {
                 push_u64(out, front_end.0);
                 out.extend_from_slice(&waited_ms.to_le_bytes());
                 out.push(*hops);
-                if let Some(FastPath { token, version, holders }) = fast_path {
+                if let Some(FastPath { token, version, holders, .. }) = fast_path {
                     push_u64(out, *token);
                     push_version(out, *version);
                     push_u64(out, *holders);
@@ -43,6 +49,13 @@ impl Message<'_> {
                 push_u64(out, *token);
                 push_u64(out, coordinator.0);
                 push_write(out, write);
+            }
+            Self::Commit { token, key, version, request, session } => {
+                push_kind(out, [70, 71], *session);
+                push_u64(out, *token);
+                push_version(out, *version);
+                push_request(out, request);
+                push_key(out, key);
             }
             Self::Witnessed { token } => {
                 out.push(26);

@@ -24,7 +24,7 @@ impl Message<'_> {
                 (FrameKind::Write, bytes_of(write))
             }
             Self::Writes { entries, .. } => (FrameKind::Write, entries.len()),
-            Self::Undo { .. } => (FrameKind::Write, 0),
+            Self::Commit { .. } | Self::Undo { .. } => (FrameKind::Write, 0),
             Self::Read { .. } | Self::Reads { .. } => (FrameKind::Read, 0),
             Self::Stored { .. }
             | Self::WritesStored { .. }

@@ -84,6 +84,8 @@ pub struct FastPath {
     pub version: Version,
     /// The sum of the names of all holders that the front end knows.
     pub holders: u64,
+    /// Since version 8: the expiry that the witnesses' item has, or 0.
+    pub expires_at: u64,
 }
 
 /// Room for the value that a mutation would leave under a key.
@@ -169,6 +171,19 @@ pub enum Message<'a> {
         replaces: bool,
         /// Only if the key has a value here (a removal of a key that the coordinator does not hold).
         only_if_present: bool,
+    },
+    /// Since version 8: [`Message::Write`] without the value, which the receiver should have as a witness.
+    Commit {
+        /// The coordinator's operation.
+        token: Token,
+        /// The key.
+        key: Key,
+        /// The version that the front end has proposed.
+        version: Version,
+        /// The client's request.
+        request: RequestKey,
+        /// The request's client session.
+        session: Option<SessionId>,
     },
     /// Keep this write and pass it on; the last holder answers the client, and tells the coordinator ([`Answered`]).
     Chained {
@@ -506,7 +521,7 @@ impl Message<'_> {
         match self {
             Self::Forward { .. }
             | Self::Forwards { .. }
-            | Self::Write { .. }
+            | Self::Commit { .. } | Self::Write { .. }
             | Self::Writes { .. }
             | Self::Reads { .. }
             | Self::Undo { .. }

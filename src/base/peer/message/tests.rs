@@ -26,7 +26,7 @@ fn samples() -> Vec<Message<'static>> {
             front_end: MemberId(7),
             waited_ms: 4,
             hops: 1,
-            fast_path: Some(FastPath { token: 1, version, holders: 3 }),
+            fast_path: Some(FastPath { token: 1, version, holders: 3, expires_at: 0 }),
             datagram: b"datagram",
         },
         Message::Reply { client, asked: OwnAddress(2), token: 6, datagram: b"reply" },
@@ -306,6 +306,26 @@ fn samples_8() -> Vec<Message<'static>> {
         notice(Notice::CheckDelivery(1)),
         notice(Notice::Reclaimed(1)),
         notice(Notice::Delivery(1, delivery)),
+        Message::Commit {
+            token: 1,
+            key: Key::parse(b"k").unwrap(),
+            version: Version { time: 2, writer: 3 },
+            request: RequestKey(4),
+            session: None,
+        },
+        notice(Notice::NotWitnessed(1)),
+        Message::Forward {
+            client: ClientAddress {
+                address: ([10, 0, 0, 1], 7).into(),
+                needs_proxy: true,
+                asked: OwnAddress::default(),
+            },
+            front_end: MemberId(1),
+            waited_ms: 2,
+            hops: 1,
+            fast_path: Some(FastPath { token: 3, version: Version::default(), holders: 4, expires_at: 5 }),
+            datagram: b"set",
+        },
     ]
 }
 

@@ -31,6 +31,7 @@ impl Available {
             Message::Witness { .. } => holder.on_witness(turn, from, message),
             Message::Witnessed { token } => front_end.on_witnessed(turn, from, token),
             Message::Write { .. } => holder.on_write(turn, from, message),
+            Message::Commit { .. } => holder.on_commit(turn, from, message),
             Message::Chained { .. } => holder.on_chained(turn, message),
             Message::Stored { token, outcome, existed } => {
                 coordinator.on_stored(turn, from, token, outcome, existed);
@@ -87,6 +88,7 @@ impl Available {
 
     pub(crate) fn on_notice(&self, turn: &mut Turn<'_>, from: u16, notice: &Notice) {
         match *notice {
+            Notice::NotWitnessed(token) => self.coordinator().on_not_witnessed(turn, from, token),
             Notice::Fenced(token) => self.coordinator().on_fenced(turn, from, token),
             Notice::TakeOver(serial, ref partitions) => {
                 self.coordinator().on_take_over(turn, from, serial, partitions)

@@ -12,7 +12,7 @@ use crate::requests::shared::Shared;
 impl Shared {
     /// Whether a key that this node may read, and has just not found, does not exist.
     #[inline(never)]
-    pub(super) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {
+    pub(crate) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {
         let (settings, replica) = (&self.settings, &self.replica);
         let is_complete = || {
             (settings.write_rule == WriteRule::AllLive || inject!(replica, misses_ignore_the_write_rule))

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! 1(1) partition(2) width(2) position(8), then for each source: member(8) stamp(4)
+//! 2(1) survey(8), then the same from the partition on
 //! ```
 //!
 //! Only a partition that exceeds a page is split, and the cursor then has an index position. A cursor in key order
@@ -11,7 +12,7 @@
 //! partition then starts over. A rehash restarts only that copy; indexes double, so steady writes cannot keep a scan
 //! from ending.
 
-use crate::ids::MemberId;
+use crate::ids::{MemberId, Token};
 use crate::peer::scan::Stamp;
 use std::ops::Range;
 
@@ -21,6 +22,7 @@ pub const WIDTH_MAX: u16 = 512;
 pub const SOURCES_MAX: usize = 14;
 
 const LAYOUT: u8 = 1;
+const LAYOUT_WITH_SURVEY: u8 = 2;
 
 /// Where a scan continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct Cursor {
     pub(super) sources: Vec<Source>,
     /// The engine's cursor in the first of them.
     pub(super) position: u64,
+    /// The token of a survey that the node of the last page has kept.
+    pub(super) survey: Option<Token>,
 }
 
 /// A copy that a survey has chosen.
@@ -45,7 +49,7 @@ pub(super) struct Source {
 impl Cursor {
     /// The start of a partition.
     pub(super) fn at(partition: u16, width: u16) -> Self {
-        Self { partition, width: width.clamp(1, WIDTH_MAX), sources: Vec::new(), position: 0 }
+        Self { partition, width: width.clamp(1, WIDTH_MAX), sources: Vec::new(), position: 0, survey: None }
     }
 
     /// The partitions to survey next.
@@ -59,7 +63,14 @@ impl Cursor {
         if bytes.is_empty() {
             return Some(Self::at(0, WIDTH_MAX));
         }
-        let (partition, rest) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        let (survey, rest) = match bytes {
+            [LAYOUT, rest @ ..] => (None, rest),
+            [LAYOUT_WITH_SURVEY, rest @ ..] => {
+                rest.split_first_chunk().map(|(token, rest)| (Some(Token::from_le_bytes(*token)), rest))?
+            }
+            _ => return None,
+        };
+        let (partition, rest) = rest.split_first_chunk()?;
         let (width, rest) = rest.split_first_chunk()?;
         let (position, mut rest) = rest.split_first_chunk()?;
         let mut sources = Vec::new();
@@ -75,7 +86,13 @@ impl Cursor {
         let (partition, width) = (u16::from_le_bytes(*partition), u16::from_le_bytes(*width));
         let is_valid =
             partition < partitions && (1..=WIDTH_MAX).contains(&width) && sources.len() <= SOURCES_MAX;
-        is_valid.then_some(Self { partition, width, sources, position: u64::from_le_bytes(*position) })
+        is_valid.then_some(Self {
+            partition,
+            width,
+            sources,
+            position: u64::from_le_bytes(*position),
+            survey,
+        })
     }
 
     /// The cursor of a page, which is empty after the last partition.
@@ -84,7 +101,8 @@ impl Cursor {
         if self.partition == partitions {
             return Vec::new();
         }
-        let mut bytes = vec![LAYOUT];
+        let mut bytes = vec![if self.survey.is_some() { LAYOUT_WITH_SURVEY } else { LAYOUT }];
+        bytes.extend(self.survey.into_iter().flat_map(Token::to_le_bytes));
         bytes.extend(self.partition.to_le_bytes());
         bytes.extend(self.width.to_le_bytes());
         bytes.extend(self.position.to_le_bytes());

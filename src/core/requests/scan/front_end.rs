@@ -5,7 +5,8 @@
 //! Invariant: the loss ledger counts each request once, when it leaves the table for good.
 
 use super::Scanner;
-use super::cursor::Cursor;
+use super::cursor::{Cursor, WIDTH_MAX};
+use super::kept::Surveyed;
 use super::merge::{Listings, Merged, merge};
 use super::plan::{Obstacle, Plan, Surveys};
 use crate::cluster::Turn;
@@ -42,6 +43,8 @@ pub(super) struct PageOp {
     prefix: Vec<u8>,
     cursor: Cursor,
     step: Step,
+    /// The survey that its plan rests on, which an earlier page may have made.
+    surveyed: Option<Surveyed>,
     /// The requests of this step that have no response yet.
     waiting: VecMap<MemberId, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
@@ -55,7 +58,7 @@ pub(super) struct PageOp {
 enum Step {
     /// It is new, or has met an obstacle.
     Idle,
-    Survey(Surveys),
+    Survey(Surveyed),
     List {
         plan: Plan,
         listings: Listings,
@@ -69,7 +72,9 @@ impl PageOp {
             return;
         }
         match (&mut self.step, response) {
-            (Step::Survey(surveys), Response::Survey(survey)) => _ = surveys.insert(from, survey),
+            (Step::Survey(Surveyed { surveys, .. }), Response::Survey(survey)) => {
+                _ = surveys.insert(from, survey)
+            }
             (Step::List { listings, .. }, Response::Listed(parts)) => _ = listings.insert(from, parts),
             (Step::List { is_unreadable, .. }, Response::Unreadable) => *is_unreadable = true,
             // A response of the wrong kind counts as none.
@@ -101,6 +106,7 @@ impl Scanner<'_> {
             request,
             started: turn.now,
             prefix,
+            surveyed: cursor.survey.and_then(|token| self.take_survey(token)),
             cursor,
             step,
             waiting,
@@ -167,19 +173,17 @@ impl Scanner<'_> {
                 let request = ListRequest { prefix: op.prefix.clone(), copies, position: op.cursor.position };
                 self.begin_listings(turn, op, plan, [(first.member, request)].into());
             }
-            Step::Idle => self.begin_survey(turn, op),
-            Step::Survey(surveys) => {
-                op.unreachable = self.unreachable(turn, &surveys);
-                match self.plan(turn, op.cursor.window(turn.view.partitions()), &surveys) {
-                    Ok(plan) => {
-                        let requests = list_requests(&op, &plan);
-                        self.begin_listings(turn, op, plan, requests);
-                    }
-                    Err(obstacle) => self.on_obstacle(turn, op, obstacle),
-                }
-            }
+            Step::Idle => match op
+                .surveyed
+                .take()
+                .filter(|it| it.window.contains(&op.cursor.partition) && it.layout == turn.view.layout())
+            {
+                Some(surveyed) => self.end_survey(turn, op, surveyed),
+                None => self.begin_survey(turn, op),
+            },
+            Step::Survey(surveyed) => self.end_survey(turn, op, surveyed),
             Step::List { plan, listings, is_unreadable } => match merge(&op.cursor, &plan, &listings) {
-                Some(page) => self.answer(turn, &op, page),
+                Some(page) => self.answer(turn, &mut op, page),
                 None if is_unreadable => self.on_obstacle(turn, op, Obstacle::Incomplete),
                 None if is_inside_partition => self.begin_survey(turn, op),
                 None => self.on_obstacle(turn, op, Obstacle::Transient),
@@ -187,12 +191,31 @@ impl Scanner<'_> {
         }
     }
 
+    fn end_survey(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>, surveyed: Surveyed) {
+        op.unreachable = self.unreachable(turn, &surveyed.surveys);
+        match self.plan(turn, op.cursor.window(surveyed.window.end), &surveyed.surveys) {
+            Ok(plan) => {
+                let requests = list_requests(&op, &plan);
+                op.surveyed = Some(surveyed);
+                self.begin_listings(turn, op, plan, requests);
+            }
+            Err(obstacle) => self.on_obstacle(turn, op, obstacle),
+        }
+    }
+
     fn begin_survey(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>) {
+        turn.outbox.count(Metric::ScanSurveys);
         op.cursor = Cursor::at(op.cursor.partition, op.cursor.width);
-        let window = op.cursor.window(turn.view.partitions());
+        let width = if self.keeps_surveys(turn) { WIDTH_MAX } else { op.cursor.width };
+        let window = Cursor::at(op.cursor.partition, width).window(turn.view.partitions());
         let members = self.members_to_survey(turn, window.clone());
         op.waiting = members.into_iter().map(|member| (member, Request::Survey(window.clone()))).collect();
-        op.step = Step::Survey(Surveys::new());
+        op.step = Step::Survey(Surveyed {
+            window,
+            surveys: Surveys::new(),
+            layout: turn.view.layout(),
+            at: turn.now,
+        });
         self.ask(turn, self.new_token(), op);
     }
 
@@ -242,7 +265,8 @@ impl Scanner<'_> {
         }
     }
 
-    fn on_obstacle(&self, turn: &mut Turn<'_>, op: Box<PageOp>, obstacle: Obstacle) {
+    fn on_obstacle(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>, obstacle: Obstacle) {
+        op.surveyed = None;
         let status = match obstacle {
             Obstacle::OldMember => Status::UnknownCommand,
             Obstacle::Transient | Obstacle::Incomplete if turn.now.since(op.started) < REPORT_AFTER => {
@@ -262,7 +286,9 @@ impl Scanner<'_> {
         self.shared.answer_status(turn, &op.client, status);
     }
 
-    fn answer(&self, turn: &mut Turn<'_>, op: &PageOp, Merged { names, next }: Merged<'_>) {
+    fn answer(&self, turn: &mut Turn<'_>, op: &mut PageOp, Merged { names, mut next }: Merged<'_>) {
+        next.survey =
+            op.surveyed.take().and_then(|surveyed| self.keep_survey(turn, surveyed, next.partition));
         turn.outbox.require(op.required);
         turn.outbox.count(Metric::ScanPages);
         let cursor = &next.encode(turn.view.partitions());
@@ -289,7 +315,7 @@ impl Scanner<'_> {
         self.shared.await_replies(turn, batch);
     }
 
-    fn new_token(&self) -> Token {
+    pub(super) fn new_token(&self) -> Token {
         self.scans.pages.token().wrapping_add(self.scans.first_token)
     }
 }

@@ -5,7 +5,8 @@
 //! | `front_end` | Runs a page: surveys the members, has copies listed, and replies |
 //! | `plan` | Chooses the copies that together have every key of a partition |
 //! | `merge` | Makes a page of their names |
-//! | [`cursor`] | All that is kept between two pages |
+//! | [`cursor`] | All that the next page needs |
+//! | `kept` | Saves the next page a wide-area survey |
 //! | `holder`, `survey` | List and describe this node's copies |
 //!
 //! Invariant: a cursor passes a partition only after each chosen copy was listed to its end under the stamp of its survey.
@@ -13,12 +14,14 @@
 pub mod cursor;
 mod front_end;
 mod holder;
+mod kept;
 mod merge;
 mod plan;
 mod survey;
 
 pub use front_end::PAGES_MAX;
 pub use holder::LISTINGS_MAX;
+pub use kept::KEPT_SURVEYS_MAX;
 
 use crate::cluster::Turn;
 use crate::ids::Token;
@@ -33,6 +36,7 @@ use crate::requests::strict::Strict;
 pub struct Scans {
     pages: Pending<Box<front_end::PageOp>>,
     listings: Pending<Box<holder::ListingOp>>,
+    kept: Pending<kept::Surveyed>,
     /// Added to the tokens of pages, so that no response to an earlier process matches one.
     first_token: Token,
 }
@@ -44,6 +48,7 @@ impl Scans {
         Self {
             pages: Pending::new(PAGES_MAX, seed),
             listings: Pending::new(LISTINGS_MAX, seed),
+            kept: Pending::new(KEPT_SURVEYS_MAX, seed),
             first_token: seed,
         }
     }
@@ -66,13 +71,14 @@ impl Scanner<'_> {
     /// Handles expired deadlines. They wake nobody: the periodic tick is precise enough.
     #[inline]
     pub(crate) fn tick(&self, turn: &mut Turn<'_>) {
-        if !self.scans.pages.is_empty() || !self.scans.listings.is_empty() {
+        if !self.scans.pages.is_empty() || !self.scans.listings.is_empty() || !self.scans.kept.is_empty() {
             self.on_timeouts(turn);
         }
     }
 
     #[cold]
     fn on_timeouts(&self, turn: &mut Turn<'_>) {
+        self.scans.kept.each_due(turn.now, |token| _ = self.take_survey(token));
         self.scans.listings.each_due(turn.now, |token| self.on_listing_timeout(turn, token));
         self.scans.pages.each_due(turn.now, |token| self.on_page_timeout(turn, token));
     }

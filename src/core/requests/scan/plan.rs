@@ -6,19 +6,21 @@
 //! copy with another digest. Fallback and syncing replicas are never listed, because they can have deleted keys. The
 //! plan needs a majority of the members, since the other side of a network partition could have further keys. It also
 //! needs enough complete replicas to include every write that the write rule has acknowledged, and it fails for an
-//! orphaned partition.
+//! orphaned partition. A local copy that could prove a miss makes the distant ones unnecessary.
 //!
-//! In strict mode the survey is the epoch check of a read, and the tail lists.
+//! In strict mode the survey is the epoch check of a read, and the tail lists, or a nearer member without unconfirmed writes.
 
 use super::Scanner;
 use super::cursor::{SOURCES_MAX, Source};
 use crate::cluster::Turn;
 use crate::config::WriteRule;
 use crate::ids::MemberId;
+use crate::peer::KEPT_SURVEYS_SINCE;
 use crate::peer::scan::{CopyReport, Coverage, Survey};
 use crate::replica::state::Network;
 use crate::requests::strict::Strict;
 use crate::sorted::{CompactSort, VecMap, VecSet};
+use crate::time::Duration;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -69,9 +71,10 @@ impl Scanner<'_> {
             self.check_connected(turn, surveys)?;
         }
         let (mut plan, mut listing) = (Plan::new(), VecSet::new());
+        let idle = self.idle_members(turn, surveys);
         for partition in window {
             let sources = match self.strict {
-                Some(strict) => self.choose_tail(strict, partition, surveys),
+                Some(strict) => self.choose_in_chain(turn, strict, partition, surveys, &idle),
                 None => self.choose_copies(turn, partition, surveys, &listing),
             };
             listing.extend(sources.iter().flatten().map(|source| source.member));
@@ -106,11 +109,27 @@ impl Scanner<'_> {
         }
     }
 
-    fn choose_tail(
+    /// The strict members without any unconfirmed write. The listing of a busier one would often be cut short.
+    fn idle_members(&self, turn: &Turn<'_>, surveys: &Surveys) -> VecSet<MemberId> {
+        let reports_it = |index: u16| {
+            index == turn.view.me()
+                || self.shared.link.speaks(&turn.view.member(index).peer, KEPT_SURVEYS_SINCE)
+        };
+        let idle = surveys.iter().filter(|(_, survey)| {
+            self.strict.is_some() && survey.copies.iter().all(|copy| copy.coverage == Coverage::Complete)
+        });
+        idle.map(|(member, _)| *member)
+            .filter(|member| turn.view.index_of(*member).is_some_and(reports_it))
+            .collect()
+    }
+
+    fn choose_in_chain(
         &self,
+        turn: &Turn<'_>,
         strict: &Strict,
         partition: u16,
         surveys: &Surveys,
+        idle: &VecSet<MemberId>,
     ) -> Result<Vec<Source>, Obstacle> {
         let chain = strict.known_chain(partition);
         let vouches = |member: &&u64| {
@@ -119,14 +138,16 @@ impl Scanner<'_> {
         };
         let holds = chain.members.iter().all(|member| vouches(&member))
             || inject!(self.shared.replica, scans_need_no_other_member);
-        match chain.members.iter().rfind(vouches) {
-            Some(tail) if holds => Ok(vec![Source { member: MemberId(*tail), stamp: chain.stamp }]),
+        let mut from_tail = chain.members.iter().rev().filter(vouches).map(|member| MemberId(*member));
+        let candidates = from_tail.next().into_iter().chain(from_tail.filter(|member| idle.contains(member)));
+        match candidates.min_by_key(|member| distance_to(turn, *member)) {
+            Some(member) if holds => Ok(vec![Source { member, stamp: chain.stamp }]),
             _ if chain.can_recover => Err(Obstacle::Transient),
             _ => Err(Obstacle::Incomplete),
         }
     }
 
-    /// The best copy, and every current one that differs. Among equals it prefers this node, then those that are `listing`.
+    /// The best copy, and every current one that differs. Among equals it prefers this node, near ones, and those that are `listing`.
     fn choose_copies(
         &self,
         turn: &Turn<'_>,
@@ -158,11 +179,20 @@ impl Scanner<'_> {
             let is_syncing = layouts.iter().any(|replicas| replicas.contains(&Some(Coverage::Stale)));
             return Err(if is_syncing { Obstacle::Transient } else { Obstacle::Incomplete });
         }
-        let me = turn.view.member(turn.view.me()).id;
+        let (me, coverage_of_me) = (turn.view.member(turn.view.me()).id, coverage_of(&turn.view.me()));
         copies.retain(|(_, copy)| copy.coverage.is_current());
         copies.compact_sort_by_key(|(member, copy)| {
-            (awaits_hints(member), copy.coverage, *member != me, !listing.contains(member))
+            (
+                awaits_hints(member),
+                copy.coverage,
+                *member != me,
+                distance_to(turn, *member),
+                !listing.contains(member),
+            )
         });
+        if coverage_of_me == Some(Coverage::Complete) && self.shared.proves_miss(turn, partition) {
+            copies.retain(|(member, _)| distance_to(turn, *member).is_zero());
+        }
         let mut roots = VecSet::new();
         copies.retain(|(_, copy)| (roots.is_empty() || copy.root != 0) && roots.insert(copy.root));
         if inject!(self.shared.replica, scans_list_one_copy) {
@@ -182,6 +212,12 @@ fn have_every_key(replicas: &[Option<Coverage>], rule: WriteRule) -> bool {
     };
     !replicas.is_empty()
         && (needed <= count(Coverage::Complete) || count(Coverage::Partial) == replicas.len())
+}
+
+/// The RTT to a distant member, and zero for all others.
+fn distance_to(turn: &Turn<'_>, member: MemberId) -> Duration {
+    let peer = turn.view.index_of(member).map(|index| &turn.view.member(index).peer);
+    peer.filter(|peer| peer.is_far()).map_or(Duration::ZERO, |peer| peer.round_trip())
 }
 
 fn copy_in(survey: &Survey, partition: u16) -> Option<CopyReport> {

@@ -57,8 +57,8 @@ pub(crate) enum Evidence<'a> {
     Grouped { targets: &'a [GroupTarget], logged_until: u64 },
     /// The result at one link of a chain. Earlier links forward only what they have stored.
     Chained { outcome: WriteOutcome, next: Option<MemberId> },
-    /// The holders that have not confirmed a witnessed write.
-    Witnessed { missing: &'a [MemberId] },
+    /// Whether the coordinator has confirmed a witnessed write, and how many holders have and have not.
+    Witnessed { is_ordered: bool, copies: usize, missing: usize },
     /// In strict mode, the outcome of a write that has reached the tail of its chain.
     AtTail(Status),
     /// The outcome that this or another member has already sent to the client.
@@ -99,7 +99,16 @@ impl Shared {
             Evidence::Chained { outcome, next } => {
                 (outcome == WriteOutcome::Applied && next.is_none(), Status::Success)
             }
-            Evidence::Witnessed { missing } => (missing.is_empty(), Status::Success),
+            Evidence::Witnessed { is_ordered, copies, missing } => {
+                let has_quorum = self.settings.write_rule == WriteRule::Quorum
+                    && self.majority(turn, turn.view.members().len()) <= copies;
+                (
+                    missing == 0
+                        || (has_quorum
+                            && (is_ordered || inject!(self.replica, witnesses_need_no_coordinator))),
+                    Status::Success,
+                )
+            }
             Evidence::AtTail(status) | Evidence::Recorded(status) => (is_acknowledgement(status), status),
             Evidence::Wiped => (true, Status::Success),
         };

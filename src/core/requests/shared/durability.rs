@@ -116,6 +116,7 @@ impl Shared {
             | Message::Witness { .. }
             | Message::Witnessed { .. }
             | Message::Write { .. }
+            | Message::Commit { .. }
             | Message::Chained { .. }
             | Message::Writes { .. }
             | Message::Undo { .. }

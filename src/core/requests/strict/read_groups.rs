@@ -1,4 +1,6 @@
-//! The reads of a batch share one epoch check. A member reads its own copies, asks the other members of their chains in
+//! The reads of a batch share one epoch check, and a single read has one if its chain has a distant member.
+//!
+//! A member reads its own copies, asks the other members of their chains in
 //! parallel whether the epochs still hold, and then replies. A read that one of them does not vouch for starts again, and
 //! travels its chain alone.
 //!
@@ -31,7 +33,7 @@ use violet_client::{Key, Response, Status, Value};
 const READS_MAX: usize = u64::BITS as usize;
 /// The waiting groups may take this fraction (1/n) of `memory-mib`.
 const MEMORY_SHARE: usize = 64;
-/// The initial size of a group's buffers.
+/// The size of a group's buffers from its second read on.
 const READS_EXPECTED: usize = 16;
 const VALUE_BYTES_EXPECTED: usize = 2 << 10;
 
@@ -73,7 +75,7 @@ struct GroupedRead {
     waited_ms: u16,
     partition: u16,
     epoch: Epoch,
-    /// `None` if the value is on disk. The read then continues here after the check.
+    /// `None` if the value is on disk, large or unconfirmed. The read then continues here after the check.
     status: Option<Status>,
     /// The value's place in the group, and its version.
     value: Option<(Range<usize>, i32)>,
@@ -102,7 +104,9 @@ impl ReadGroup {
         response: Option<&Response<'_>>,
     ) {
         if self.reads.is_empty() {
-            self.reads.reserve(READS_EXPECTED);
+            self.reads.reserve_exact(1);
+        } else if self.reads.len() == 1 {
+            self.reads.reserve(READS_EXPECTED - 1);
             self.values.reserve(VALUE_BYTES_EXPECTED);
         }
         for id in slot.link.members() {
@@ -138,12 +142,11 @@ impl ReadGroup {
 impl Strict {
     /// Whether a read at this member of a chain may join a group. If so, the group now lists the other members.
     #[inline]
-    pub(super) fn may_group(&self, turn: &Turn<'_>, group: &mut ReadGroup, slot: &Slot, key: &Key) -> bool {
+    pub(super) fn may_group(&self, turn: &Turn<'_>, group: &mut ReadGroup, slot: &Slot) -> bool {
         let (groups, members) = (&self.read_groups, slot.link.members());
         let is_eligible = 1 < members.len()
             && group.reads.len() < READS_MAX
             && groups.bytes.load(Ordering::Relaxed) + group.bytes() < groups.bytes_max
-            && (slot.is_committed(key) || inject!(self, grouped_reads_see_unconfirmed_writes))
             && !self.space.is_any_overdue(members);
         if !is_eligible {
             return false;
@@ -157,6 +160,12 @@ impl Strict {
             }
         }
         true
+    }
+
+    /// Runs a single read as a group of one.
+    #[cold]
+    pub(super) fn check_alone(&self, turn: &mut Turn<'_>, request: Request<'_>) {
+        self.batching(turn, |turn, output| self.route(turn, output, request, None, Duration::ZERO));
     }
 
     /// Asks the members to vouch for a group's reads.

@@ -1,5 +1,6 @@
 //! GET: the request visits every member of the chain, and the last one answers if it has no unconfirmed write; otherwise the
-//! tail does. The reads of a batch join a [group](super::read_groups) instead. Also replaces values that the disk does not return.
+//! tail does. The reads of a batch, and those of a chain with distant members, join a [group](super::read_groups)  instead.
+//! Also replaces values that the disk does not return.
 //!
 //! Invariant: a value is sent only after all members have vouched for the epoch. A chain that was replaced has a member that
 //! has moved on or a head that is sealed, so it cannot answer.
@@ -14,6 +15,7 @@ use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::metrics::times::Timer;
+use crate::peer::message::batched::ENTRY_BYTES_MAX;
 use crate::peer::{self, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::Shared;
@@ -65,11 +67,31 @@ impl Strict {
             self.shared.shed(turn, &self.local(request.client), Metric::DroppedUnavailable);
             return Routed::Done;
         }
+        let is_distant = || {
+            turn.view.replicas_of(partition).iter().any(|replica| turn.view.member(*replica).peer.is_far())
+        };
+        if is_first_member && !output.is_bundled() && is_distant() {
+            return Routed::Check;
+        }
         request.command = Command::Get { epoch: link.epoch(), vouched };
+        let is_committed =
+            || slot.is_committed(&request.key) || inject!(self, grouped_reads_see_unconfirmed_writes);
         let is_grouped = is_first_member
-            && output.reads.as_mut().is_some_and(|group| self.may_group(turn, group, &slot, &request.key));
-        if !is_grouped && let Some(next) = self.next_reader(&slot, vouched) {
+            && output
+                .reads
+                .as_mut()
+                .is_some_and(|group| (is_committed() || is_distant()) && self.may_group(turn, group, &slot));
+        if !is_grouped && let Some(next) = self.next_reader(&slot, vouched, &request.key) {
+            let next = if vouched == 0 && is_distant() {
+                self.nearest(turn, link.members()).unwrap_or(next)
+            } else {
+                next
+            };
             return self.towards(turn, next, link.members(), request);
+        }
+        if let Some(group) = output.reads.as_mut().filter(|_| is_grouped && !is_committed()) {
+            group.push(partition, &slot, request, None);
+            return Routed::Done;
         }
         let mut bytes = turn.outbox.lend();
         let mut found = self.shared.read(turn, partition, &request.key, Want::Value, &mut bytes);
@@ -85,6 +107,9 @@ impl Strict {
         let (client, now) = (self.local(request.client), turn.now);
         match (output.reads.as_mut().filter(|_| is_grouped), found) {
             (Some(group), Lookup::Cold(_)) => group.push(partition, &slot, request, None),
+            (Some(group), Lookup::Hit(hit)) if ENTRY_BYTES_MAX < hit.value.bytes.len() => {
+                group.push(partition, &slot, request, None)
+            }
             (Some(group), _) => self.respond(now, &client, &found, |response| {
                 group.push(partition, &slot, request, Some(response))
             }),
@@ -127,11 +152,19 @@ impl Strict {
 
     /// The member that a read must visit next, unless this one may answer it.
     #[inline]
-    fn next_reader(&self, Slot { link, .. }: &Slot, vouched: u8) -> Option<Id> {
+    fn next_reader(&self, slot @ Slot { link, .. }: &Slot, vouched: u8, key: &Key) -> Option<Id> {
         let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
-        let may_answer = link.is_drained() || inject!(self, reads_see_unconfirmed_writes);
+        let may_answer = link.is_drained()
+            || (vouched == u8::MAX && slot.is_committed(key))
+            || inject!(self, reads_see_unconfirmed_writes);
         let tail = link.members().last().filter(|_| !may_answer || link.place().is_none());
         unvisited.map(|(_, next)| next).or(tail).copied()
+    }
+
+    /// The other member of a chain with the lowest RTT.
+    #[cold]
+    fn nearest(&self, turn: &Turn<'_>, members: &[Id]) -> Option<Id> {
+        members.iter().copied().filter(|id| *id != self.me).min_by_key(|id| turn.round_trip(MemberId(*id)))
     }
 
     /// Whether this node is on a minority side that lacks a part of the chain.

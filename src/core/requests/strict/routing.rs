@@ -35,6 +35,8 @@ pub(super) enum Routed {
     As(Command<'static>),
     /// It must wait.
     Hold,
+    /// It is a read that needs an epoch check of its own.
+    Check,
 }
 
 impl Strict {
@@ -175,6 +177,7 @@ impl Strict {
                 self.ramcloud.iter().for_each(|cloud| _ = cloud.check_credit())
             }
             Routed::Done => self.ramcloud.iter().for_each(|cloud| self.pump_replies(turn, cloud)),
+            Routed::Check => self.check_alone(turn, request),
             Routed::To(_) if HOPS_MAX <= request.hops => turn.outbox.count(Metric::DroppedHops),
             Routed::To(next) => {
                 turn.outbox.count(Metric::Forwarded);

@@ -1,6 +1,6 @@
 //! What a scan needs to know about chains and rounds.
 //!
-//! Invariant: as for a GET, the tail's copy is listed only in an epoch that all members have vouched for since the scan began.
+//! Invariant: as for a GET, a committed copy is listed only in an epoch that all members have vouched for since the scan began.
 
 use super::Strict;
 use super::chains::{Epoch, Ids};
@@ -39,6 +39,12 @@ impl Strict {
         let link = &self.slots.get(partition)?.link;
         (link.vouches_for(link.epoch()) && !self.is_closed.load(Ordering::Relaxed))
             .then(|| self.stamp(link.epoch()))
+    }
+
+    /// Whether this member's copy has only committed writes.
+    pub(crate) fn is_committed(&self, partition: u16) -> bool {
+        self.slots.get(partition).is_some_and(|slot| slot.link.is_tail() || slot.link.is_drained())
+            || inject!(self, scans_see_unconfirmed_writes)
     }
 
     /// With `backups`, the mark to pass to [`Self::round_after`].

@@ -4,6 +4,7 @@
 //! partitioned or took over within the reply window, or if a request was delayed so long that its retry may have run
 //! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
 //! state only the update of a sibling set sends one. A write also waits here for a [handover](super::handover).
+//! A member that answers has released its [witnessed](super::fast_path) copy, so a wide-area refusal needs a check too.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -37,6 +38,8 @@ pub struct CompletionCheck {
     request: RequestKey,
     asked_at: Instant,
     waiting: Vec<MemberId>,
+    /// The members that may still witness it.
+    witnesses: Vec<MemberId>,
     reservation: Reservation,
     /// `None` until this node leads the partition.
     permit: Option<Permit>,
@@ -106,6 +109,8 @@ impl Coordinator {
         let (others, room, needs_lead) =
             (members_to_query(turn, mutation), reservation.room(), permit.is_none());
         let token = self.completion_checks.token();
+        // The check releases the witnesses, so a delayed first attempt can no longer rely on them.
+        self.shared.replica.witnesses.decline(arrival.request, turn.now + self.shared.settings.reply_window);
         self.reply_cache.record_or_count(turn, arrival.request, Progress::Asking);
         for &to in &others {
             let session = self.shared.session_for(turn, to, &arrival.op.client);
@@ -118,6 +123,7 @@ impl Coordinator {
             request: arrival.request,
             asked_at: turn.now,
             waiting: others.iter().map(|member| turn.view.member(*member).id).collect(),
+            witnesses: self.possible_witnesses(turn, arrival.op),
             reservation,
             permit,
         };
@@ -153,6 +159,7 @@ impl Coordinator {
         let member = turn.view.member(from).id;
         let changed = self.completion_checks.update(token, |op| {
             op.waiting.retain(|waiting| *waiting != member);
+            op.witnesses.retain(|witness| *witness != member);
             if known == CompletionRecord::NoRoom
                 && let Reservation::Made { is_new_key: true, .. } =
                     std::mem::replace(&mut op.reservation, Reservation::Refused)
@@ -265,9 +272,7 @@ impl Coordinator {
             Some(Progress::Replicated) => true,
             Some(Progress::Running | Progress::Asking) | None => resumed,
         };
-        if matches!(check.reservation, Reservation::Refused) && !resumed {
-            return self.refuse_space(turn, op.partition, &op.client, check.request);
-        }
+
         let change = op.action.change().expect("only mutations are checked");
         let holders = turn.view.holders(op.partition, turn.now, turn.suspect_after);
         self.reply_cache.record_or_count(turn, check.request, Progress::Running);
@@ -275,7 +280,11 @@ impl Coordinator {
         if resumed {
             return self.resume_write(turn, arrival, &mutation);
         }
+        let start = if check.witnesses.is_empty() { Start::Checked } else { Start::PartlyChecked };
+        if matches!(check.reservation, Reservation::Refused) {
+            return self.refuse_space(turn, arrival, &mutation, None, start);
+        }
         let permit = check.permit.clone().expect("the check of a new mutation waits for its permit");
-        self.run_write(turn, arrival, &mutation, permit, Start::Checked);
+        self.run_write(turn, arrival, &mutation, permit, start);
     }
 }

@@ -1,12 +1,18 @@
 //! The coordinator's part of a CURP [witnessed write](crate::requests::available::front_end::fast_path).
 //!
-//! Invariant: it confirms only a write that it has stored under the front end's version.
+//! Invariant: it confirms only a write that it has stored under the front end's version, and refuses only one that no
+//! witness can replay.
 
 use super::Coordinator;
+use super::write_op::{Ack, WriteOp};
+use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::{HolderInfo, Turn};
-use crate::ids::MemberId;
-use crate::peer::{FastPath, Message};
+use crate::ids::{MemberId, Token};
+use crate::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
 use crate::requests::available::mutation::sum_of;
+use crate::requests::op::Op;
+use crate::requests::shared::pending::Next;
+use crate::requests::shared::targets::Target;
 use crate::storage::Meta;
 use crate::time::Instant;
 
@@ -24,12 +30,80 @@ impl Coordinator {
         let now = self.shared.clock.latest(turn.now);
         let is_near = at.since(now).max(now.since(at)) < self.shared.settings.patience;
         let is_newest = held.is_none_or(|held| held.version < fast_path.version)
-            && self.shared.replica.wiped_at() < fast_path.version.time;
+            && self.shared.replica.wiped_at().max(self.shared.replica.eviction.floor())
+                < fast_path.version.time;
         is_near
             && !self.shared.is_sync()
             && is_newest
             && fast_path.holders == sum_of(turn, holders)
             && !self.shared.is_short(turn, holders)
+    }
+
+    /// Sends a witness only the version of a write, if that saves packets. Returns whether it did.
+    #[inline]
+    pub(super) fn send_commit(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &WriteOp,
+        target: &Target,
+        write: &Write<'_>,
+    ) -> bool {
+        if op.ack != Ack::Delegated
+            || op.restarts != 0
+            || write.value.is_none_or(|value| value.bytes.len() <= SMALL_BYTES_MAX)
+        {
+            return false;
+        }
+        let understands =
+            |to: &u16| self.shared.link.speaks(&turn.view.member(*to).peer, WITNESSED_SETS_SINCE);
+        let Some(to) = turn.view.index_of(target.member).filter(understands) else { return false };
+        let (Write { key, version, request, .. }, session) =
+            (*write, self.shared.session_for(turn, to, &op.client));
+        self.shared.send(turn, to, &Message::Commit { token, key, version, request, session });
+        true
+    }
+
+    /// Sends the value to a holder that turns out to be no witness.
+    pub(crate) fn on_not_witnessed(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
+        let (member, mut bytes) = (turn.view.member(from).id, Vec::new());
+        let found = self.writes.update(token, |op| {
+            let target =
+                op.targets.iter_mut().find(|target| target.member == member && target.state.is_open());
+            let Some(target) = target else { return (Next::Keep, None) };
+            target.sent_at = turn.now;
+            let target = *target;
+            (Next::WakeAt(self.retry_at(turn, op)), Some((target, op.clone())))
+        });
+        if let Some((Some((target, op)), _)) = found
+            && !self.is_overtaken(turn, token, &op)
+            && let Ok(write) = self.write_as_held(&op, &mut bytes)
+        {
+            self.send_write(turn, token, &op, &target, &write);
+        }
+    }
+
+    /// The members that may witness a request, if only from an earlier attempt. A [check](super::completion) releases them.
+    #[cold]
+    pub(super) fn possible_witnesses(&self, turn: &Turn<'_>, op: &Op<'_>) -> Vec<MemberId> {
+        let has_distant_front_end =
+            op.client.fast_path != 0 || turn.view.members().iter().any(|member| member.peer.is_far());
+        if !has_distant_front_end
+            || self.shared.witnessable_bytes(&op.action).is_none()
+            || inject!(self.shared.replica, refusals_ignore_witnesses)
+        {
+            return Vec::new();
+        }
+        let was_there = |index: &u16| {
+            turn.is_usable(*index)
+                || turn.now.since(turn.view.member(*index).peer.heard_at())
+                    < self.shared.settings.reply_window
+        };
+        turn.view
+            .other_replicas(op.partition)
+            .filter(was_there)
+            .map(|index| turn.view.member(index).id)
+            .collect()
     }
 
     /// Confirms the write to the front end, which may then acknowledge it before replication completes.

@@ -8,12 +8,12 @@ use crate::cluster::Turn;
 use crate::config::BatchExecution;
 use crate::ids::RequestKey;
 use crate::metrics::Metric;
-use crate::peer::Message;
 use crate::peer::message::batched::SlotEntry;
+use crate::peer::{FastPath, Message};
 use crate::replica::state::Candidacy;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{Change, Decoded, Op, ReplyRoute, ReplyTo, decode, decode_into};
+use crate::requests::op::{Action, Change, Decoded, Op, ReplyRoute, ReplyTo, decode, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::places_in;
 use crate::requests::shared::cold::Sender;
@@ -21,6 +21,7 @@ use crate::requests::shared::replies::Replies;
 use crate::time::Duration;
 use violet_client::Status;
 use violet_client::wire::Accept;
+use violet_client::wire::item::Expiry;
 
 impl Coordinator {
     /// Handles [`Message::Forwards`].
@@ -102,7 +103,14 @@ impl Coordinator {
             needs_proxy: client.needs_proxy,
             fast_path: fast_path.map_or(0, |fast_path| fast_path.token),
         };
-        let decoded = decode(turn.view, datagram, Accept::Auto, route);
+        let mut decoded = decode(turn.view, datagram, Accept::Auto, route);
+        if let Some(FastPath { expires_at: at @ 1.., .. }) = fast_path
+            && let Decoded::Op(Op { action: Action::Item(command), .. }) = &mut decoded
+            && !inject!(self.shared.replica, coordinators_restart_ttls)
+        {
+            // One version must name one item, whether it comes from here or from a witness.
+            command.expiry = Expiry::AtMs(at);
+        }
         let op = match &decoded {
             Decoded::Op(op) => op,
             Decoded::Invalid(..) | Decoded::Dropped(_) => return turn.outbox.count(Metric::DroppedTooShort),

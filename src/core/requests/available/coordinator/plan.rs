@@ -76,7 +76,9 @@ impl Coordinator {
             Decision::Store { .. } if let Some(fast_path) = fast_path => {
                 // Later writes must supersede what the witnesses hold, even if this version is not used.
                 self.shared.clock.observe(fast_path.version.time);
-                if self.takes_version(turn, fast_path, held.copied(), holders) {
+                if self.takes_version(turn, fast_path, held.copied(), holders)
+                    && !self.shared.replica.witnesses.is_declined(turn.now, op.request)
+                {
                     return Plan::Store(Versioning::Given(fast_path.version));
                 }
             }

@@ -41,6 +41,8 @@ pub(super) enum Start {
     Unchecked,
     /// Nor do the other holders.
     Checked,
+    /// Nor do those that have answered, but a silent one may be a witness.
+    PartlyChecked,
 }
 
 impl Coordinator {
@@ -77,8 +79,8 @@ impl Coordinator {
         let needs_check =
             (may_be_known || reservation.room().is_some()) && !members_to_query(turn, mutation).is_empty();
         match (permit, reservation) {
-            (Some(_), Reservation::Refused) if !needs_check => {
-                self.refuse_space(turn, partition, &arrival.op.client, arrival.request)
+            (permit @ Some(_), Reservation::Refused) if !needs_check => {
+                self.refuse_space(turn, arrival, mutation, permit, Start::Unchecked)
             }
             (Some(permit), _) if !needs_check => {
                 self.run_write(turn, arrival, mutation, permit, Start::Unchecked)
@@ -207,7 +209,7 @@ impl Coordinator {
             Executed::Cold(cold) => return self.restart_later(turn, arrival, cold),
         }
         match plan {
-            Plan::Refuse => return self.refuse_space(turn, op.partition, &op.client, op.request),
+            Plan::Refuse => return self.refuse_space(turn, arrival, mutation, op.permit, start),
             Plan::CheckFirst => {
                 return self.check_completion(turn, arrival, mutation, op.permit, Reservation::NotNeeded);
             }
@@ -222,11 +224,13 @@ impl Coordinator {
             }
             Plan::Store(_) | Plan::AskHolders => {
                 write.request = op.recorded_request();
+                if matches!(plan, Plan::Store(Versioning::Given(_))) {
+                    op.ack = Ack::Delegated;
+                }
                 self.send_new_write(turn, token, &mut op, &write, mutation);
             }
         }
         if let (Plan::Store(Versioning::Given(_)), Some(fast_path)) = (plan, &arrival.fast_path) {
-            op.ack = Ack::Delegated;
             self.promise(turn, op.client.front_end, fast_path);
         }
         self.wait_or_finish(turn, token, op);
@@ -240,7 +244,7 @@ impl Coordinator {
     }
 
     #[inline]
-    pub(super) fn update_of<'a>(
+    pub(crate) fn update_of<'a>(
         &self,
         op: &'a Op<'_>,
         change: &'a Change<'a>,
@@ -335,15 +339,24 @@ impl Coordinator {
         }
     }
 
-    /// Rejects a write that does not fit and has reached no other node. It is only shed while the reply cache holds memory
-    /// that it will return.
+    /// Rejects a write that does not fit, once no witness has it. It is only shed while the reply cache holds memory that it will
+    /// return.
+    #[cold]
     pub(super) fn refuse_space(
         &self,
         turn: &mut Turn<'_>,
-        partition: u16,
-        client: &Client,
-        request: RequestKey,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+        permit: Option<Permit>,
+        start: Start,
     ) {
+        let (client, request, partition) = (&arrival.op.client, arrival.request, mutation.partition);
+        if start == Start::PartlyChecked {
+            return self.drop_unexecuted(turn, request);
+        }
+        if start == Start::Unchecked && !self.possible_witnesses(turn, arrival.op).is_empty() {
+            return self.check_completion(turn, arrival, mutation, permit, Reservation::Refused);
+        }
         if client.fast_path == 0 && self.reply_cache.is_borrowing() {
             self.reply_cache.forget(request);
             return self.shed_unrecorded(turn, client, (request, Some(partition)), Metric::ShedPending);
@@ -364,22 +377,20 @@ impl Coordinator {
             if to == turn.view.me() || !turn.view.is_up(to) {
                 continue;
             }
-            if client.fast_path != 0 {
-                // Release the witness. It would block reads of the key until its timeout, and replay the write if
-                // this node failed first.
-                let known = CompletionRecord::Nothing;
-                self.shared.send(
-                    turn,
-                    to,
-                    &Message::Completion { token: request.short(), known, number: None },
-                );
-            }
             if self.shared.link.speaks(&turn.view.member(to).peer, HANDOVERS_SINCE) {
                 let session = self.shared.session_for(turn, to, client);
                 self.shared.send(
                     turn,
                     to,
                     &Message::Finished { request, session, status: Status::OutOfSpace },
+                );
+            } else if client.fast_path != 0 {
+                // A witness of an earlier release is not released by the check.
+                let known = CompletionRecord::Nothing;
+                self.shared.send(
+                    turn,
+                    to,
+                    &Message::Completion { token: request.short(), known, number: None },
                 );
             }
         }

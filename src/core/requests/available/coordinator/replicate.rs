@@ -12,6 +12,7 @@
 use super::Coordinator;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
+use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token, Version};
 use crate::metrics::Metric;
 use crate::outbox::ColdRead;
@@ -146,7 +147,9 @@ impl Coordinator {
     ) {
         self.add_targets(turn, op, holders);
         for target in &op.targets {
-            self.send_write(turn, token, op, target, write);
+            if !self.send_commit(turn, token, op, target, write) {
+                self.send_write(turn, token, op, target, write);
+            }
         }
         self.keep_uncovered_hints(turn, op, write, holders);
     }
@@ -167,7 +170,7 @@ impl Coordinator {
             let me = turn.view.me();
             let is_covered =
                 holders.iter().any(|holder| holder.member != me && holder.fallback_for == Some(primary));
-            if !is_holder && !is_covered {
+            if !is_holder && !is_covered && !turn.view.member(primary).peer.is_retained() {
                 self.holder.keep_hint(turn, turn.view.member(primary).id, write);
             }
         }
@@ -348,7 +351,8 @@ impl Coordinator {
     /// Whether the wipeout of a target may have been requested after this write, and so must erase it.
     fn may_precede_wipe(&self, op: &WriteOp, target: &Target) -> bool {
         // A witness knows the order itself, and would have answered `Applied`.
-        let is_witness = op.client.fast_path != 0 && target.hint_for.is_none();
+        let is_witness =
+            op.client.fast_path != 0 && target.hint_for.is_none() && op.rule == WriteRule::AllLive;
         // A restart would give the newer write's value a version above the wipeout, even if it was acknowledged before.
         let is_superseded =
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);

@@ -1,49 +1,93 @@
-//! Witnessed writes: a wide-area PUT in one RTT to the farthest replica (CURP, Park and Ousterhout, NSDI 2019).
+//! Witnessed writes: a wide-area PUT or unconditional set in one RTT to the farthest replica (CURP, Park and Ousterhout,
+//! NSDI 2019).
 //!
-//! The front end proposes a version and sends the write to the coordinator, which alone orders it, and in parallel to
-//! the other replicas as *witnesses*. Normal replication follows. Until then a witness answers reads of the key with
-//! "unknown", though a read through the same front end normally arrives later. If the coordinator fails, any witness
+//! The front end proposes a version, fixes an item's expiry and token, and sends the write to the coordinator, which alone orders
+//! it, and in parallel to the other replicas as *witnesses*. Normal replication follows. Until then a witness answers reads of the
+//! key with "unknown", though a read through the same front end normally arrives later. If the coordinator fails, any witness
 //! replays the write. CURP's witnesses reject writes that do not commute; here the version orders them.
 //!
 //! Packet loss or disagreement about the holders costs only latency. The coordinator's reply goes through the front
 //! end, which relays it unless it has already replied.
 //!
-//! Invariant: the front end acknowledges only after the coordinator has accepted the version and all witnesses confirm.
+//! Invariant: the front end acknowledges only after the coordinator has accepted the version, and enough witnesses for the
+//! write rule have confirmed.
 //!
-//! This path is taken if the coordinator is at least 2 ms away, and the links have room to send each witness the value twice.
-//! Coordinating at the nearest replica would be as fast, but a retry through another node would get a second version.
-//! REMOVE takes the normal path, because its status depends on the stored record.
+//! This path is taken if the coordinator is at least 2 ms away, and the links have room. Coordinating at the nearest replica would be
+//! as fast, but a retry through another node would get a second version. Any other change takes the normal path, because its
+//! status depends on the stored record.
 //!
 //! A witness reserves memory for the write. A node is no witness for `reply-window-ms` after an absence, because it
 //! could mistake a retry for a new write.
 
 use super::FrontEnd;
-use crate::cluster::Turn;
+use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token};
 use crate::metrics::Metric;
 use crate::metrics::times::Timer;
-use crate::peer::{FastPath, Message, Write};
+use crate::peer::message::batched::ENTRY_BYTES_MAX;
+use crate::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::{Mutation, sum_of};
-use crate::requests::op::{Change, Client};
-use crate::requests::shared::InlineVec;
+use crate::requests::op::{Action, Client, Op, is_conditional};
 use crate::requests::shared::commit::Evidence;
+use crate::requests::shared::items::encoded;
 use crate::requests::shared::pending::Next;
+use crate::requests::shared::{InlineVec, Shared};
 use crate::time::Instant;
+use violet_client::members::item::Item;
+use violet_client::wire::item::Verb;
 
-/// A write that this front end answers as soon as all holders have it.
+/// A write that this front end answers as soon as enough holders have it.
 #[derive(Debug)]
 pub struct FastWrite {
     client: Client,
     received_at: Instant,
-    /// The holders that have not confirmed.
+    coordinator: MemberId,
+    holders: usize,
+    /// The holders that have not confirmed; none once it is answered.
     waits_for: InlineVec<MemberId>,
+    /// The value of the reply to a set.
+    payload: Option<Box<[u8]>>,
+}
+
+impl Shared {
+    /// The length of an action's value, if the action and the settings allow witnesses.
+    pub(in crate::requests::available) fn witnessable_bytes(&self, action: &Action<'_>) -> Option<usize> {
+        let bytes = match action {
+            Action::Put(value) => value.bytes.len(),
+            Action::Item(command) if command.verb == Verb::Set && !is_conditional(command) => {
+                command.value.bytes.len()
+            }
+            _ => return None,
+        };
+        (bytes <= ENTRY_BYTES_MAX && !self.is_sync() && self.settings.write_rule != WriteRule::One)
+            .then_some(bytes)
+    }
 }
 
 impl FrontEnd {
-    /// Sends a PUT to the witnesses if its coordinator, `leader`, is distant and the layout is settled. The result is
-    /// forwarded with the request.
+    /// Whether a write with a distant coordinator can take this path now.
+    pub(super) fn has_fast_path(&self, turn: &Turn<'_>, op: &Op<'_>, holders: &[HolderInfo]) -> bool {
+        let shared = &*self.shared;
+        let Some(bytes) = shared.witnessable_bytes(&op.action) else { return false };
+        let suits_any_release =
+            matches!(op.action, Action::Put(_)) && shared.settings.write_rule == WriteRule::AllLive;
+        let is_able = |holder: &HolderInfo| {
+            let peer = &turn.view.member(holder.member).peer;
+            let understands = suits_any_release
+                || holder.member == turn.view.me()
+                || shared.link.speaks(peer, WITNESSED_SETS_SINCE);
+            holder.primary && understands && peer.flow.has_spare_room(bytes)
+        };
+        turn.view.is_settled()
+            && holders.iter().all(is_able)
+            && !shared.is_short(turn, holders)
+            && !self.fast_path.is_full()
+    }
+
+    /// Sends a write to the witnesses if it can take this path. The result is forwarded to `leader` with the request.
+    #[inline(never)]
     pub(super) fn begin_fast_path(
         &self,
         turn: &mut Turn<'_>,
@@ -51,56 +95,59 @@ impl FrontEnd {
         mutation: &Mutation<'_>,
         leader: u16,
     ) -> Option<FastPath> {
-        let Mutation { key, change: Change::Put(value), holders, .. } = *mutation else { return None };
-        let is_worth_it = turn.view.member(leader).peer.is_far() && arrival.hops == 0;
-        let is_calm = || turn.view.is_settled() && holders.iter().all(|holder| holder.primary);
-        if !is_worth_it
-            || self.shared.is_sync()
-            || !is_calm()
-            || self.shared.is_short(turn, holders)
-            || self.shared.settings.write_rule != WriteRule::AllLive
-            || self.fast_path.is_full()
-            || !holders
-                .iter()
-                .all(|it| turn.view.member(it.member).peer.flow.has_spare_room(value.bytes.len()))
-        {
+        let (shared, holders) = (&*self.shared, mutation.holders);
+        if arrival.hops != 0 || !self.has_fast_path(turn, arrival.op, holders) {
             return None;
         }
-        let version = self.shared.clock.next(turn.now);
-        let write = Write { key, version, value: Some(value), form: Form::Plain, request: arrival.request };
+        let (update, mut item) =
+            (self.coordinator.update_of(arrival.op, &mutation.change, arrival.request), Vec::new());
+        let decision = shared.decide(turn.now, &update, &mut item).ok()?.decision;
+        let write = Write { version: shared.clock.next(turn.now), ..update.write(decision, &item) };
         let coordinator = turn.view.member(leader).id;
-        let (others, mine): (InlineVec<_>, InlineVec<_>) =
+        let (others, mine): (InlineVec<&HolderInfo>, InlineVec<_>) =
             holders.iter().partition(|holder| holder.member != turn.view.me());
         if !mine.is_empty() && !self.holder.keep_witnessed(turn, coordinator, &write, arrival.id()) {
             return None;
         }
         let token = self.fast_path.token();
-        let waits_for = others.iter().map(|holder| turn.view.member(holder.member).id).collect();
-        for holder in others {
-            if holder.member != leader {
-                let session = self.shared.session_for(turn, holder.member, &arrival.op.client);
-                let message = Message::Witness { token, coordinator, write, session };
-                self.shared.send(turn, holder.member, &message);
-            }
+        for holder in others.iter().filter(|holder| holder.member != leader) {
+            let session = shared.session_for(turn, holder.member, &arrival.op.client);
+            shared.send(turn, holder.member, &Message::Witness { token, coordinator, write, session });
         }
-        let op = FastWrite { client: arrival.op.client, received_at: turn.now - arrival.waited, waits_for };
-        self.fast_path.insert(token, turn.now + self.shared.settings.patience, op);
-        Some(FastPath { token, version, holders: sum_of(turn, holders) })
+        let reply = shared.reply_to_write(turn.now, write.value.filter(|_| write.form == Form::Item));
+        let op = FastWrite {
+            client: arrival.op.client,
+            received_at: turn.now - arrival.waited,
+            coordinator,
+            holders: holders.len(),
+            waits_for: others.iter().map(|holder| turn.view.member(holder.member).id).collect(),
+            payload: reply.as_ref().map(encoded),
+        };
+        self.fast_path.insert(token, turn.now + shared.settings.patience, op);
+        let expires_at = Item::decode(&item).map_or(0, |item| item.expires_at);
+        Some(FastPath { token, version: write.version, holders: sum_of(turn, holders), expires_at })
     }
 
-    /// Handles a holder's confirmation, and acknowledges the write after the last one.
+    /// Handles a holder's confirmation, and acknowledges the write once it satisfies the write rule.
     pub fn on_witnessed(&self, turn: &mut Turn<'_>, from: u16, token: Token) {
         let member = turn.view.member(from).id;
-        let committed = self.fast_path.update(token, |op| {
-            let was_open = !op.waits_for.is_empty();
-            op.waits_for.retain(|waiting| *waiting != member);
-            let committed = self.shared.commit(turn, Evidence::Witnessed { missing: &op.waits_for });
-            (Next::Keep, committed.filter(|_| was_open).zip(Some((op.client, op.received_at))))
-        });
-        let Some((Some((committed, (client, received_at))), _)) = committed else { return };
+        let confirm = |op: &mut FastWrite| {
+            op.waits_for.remove(op.waits_for.iter().position(|waiting| *waiting == member)?);
+            let (is_ordered, missing) = (!op.waits_for.contains(&op.coordinator), op.waits_for.len());
+            let committed = self
+                .shared
+                .commit(turn, Evidence::Witnessed { is_ordered, copies: op.holders - missing, missing })?;
+            op.waits_for.clear();
+            Some((committed, op.client, op.received_at, op.payload.take()))
+        };
+        let Some((Some((committed, client, received_at, payload)), _)) =
+            self.fast_path.update(token, |op| (Next::Keep, confirm(op)))
+        else {
+            return;
+        };
         turn.outbox.count(Metric::RepliesEarly);
         turn.outbox.time(Timer::Commit, received_at);
-        self.shared.acknowledge(turn, &client, committed, None);
+        self.shared.acknowledge(turn, &client, committed, payload.as_deref());
     }
 
     /// Ends the operation on the coordinator's reply. Returns whether the client was already answered.

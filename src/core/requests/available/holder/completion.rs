@@ -22,8 +22,9 @@ impl Holder {
         request: RequestId,
         room: Option<&Room>,
     ) {
+        let is_witness = self.release_for(turn, from, request.key);
         let known = match self.reply_cache.look_up(turn.now, request) {
-            None if self.is_witness_of(turn, from, request.key) => CompletionRecord::Replicated,
+            None if is_witness => CompletionRecord::Replicated,
             None if room.is_some_and(|room| !self.reserve_memory(turn, room)) => CompletionRecord::NoRoom,
             None => CompletionRecord::Nothing,
             Some(Progress::Retired) if inject!(self.shared.replica, completion_checks_ignore_sessions) => {

@@ -7,6 +7,7 @@
 use super::Holder;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
+use crate::peer::notice::Notice;
 use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
 use crate::requests::available::reply_cache::RequestId;
@@ -22,6 +23,22 @@ impl Holder {
         if self.keep_witnessed(turn, coordinator, &write, RequestId { key: write.request, session }) {
             self.shared.send(turn, from, &Message::Witnessed { token });
         }
+    }
+
+    /// Stores a witnessed write that its coordinator has accepted.
+    pub fn on_commit(&self, turn: &mut Turn<'_>, from: u16, message: &Message<'_>) {
+        let Message::Commit { token, key, version, request, session } = *message else { return };
+        let witnessed = self.shared.replica.witnesses.of_key(&key);
+        let Some(write) =
+            witnessed.iter().find(|it| (it.request, it.version) == (request, version)).map(Witnessed::write)
+        else {
+            return self.shared.send(turn, from, &Message::Notice(&Notice::NotWitnessed(token).encode()));
+        };
+        self.on_write(
+            turn,
+            from,
+            &Message::Write { token, write, session, hint_for: None, replaces: true, only_if_present: false },
+        );
     }
 
     /// Tries to witness a write. Returns whether it is now witnessed, stored or superseded here.
@@ -76,7 +93,8 @@ impl Holder {
         let arrives_by =
             if inject!(self.shared.replica, late_requests_are_lost) { turn.now } else { arrives_by };
         let witnessed = Witnessed::new(write, process, due, arrives_by);
-        let is_kept = witnessed.is_some_and(|witnessed| self.shared.replica.witnesses.keep(witnessed));
+        let is_kept =
+            witnessed.is_some_and(|witnessed| self.shared.replica.witnesses.keep(turn.now, witnessed));
         if is_kept {
             // Start the silence timer. Otherwise a dead coordinator is never suspected, and retries keep going to it.
             coordinator.peer.note_asked(turn.now);
@@ -141,11 +159,17 @@ impl Holder {
         true
     }
 
-    /// Whether this node witnesses the request for a coordinator process other than `asker`.
-    pub(crate) fn is_witness_of(&self, turn: &Turn<'_>, asker: u16, request: RequestKey) -> bool {
-        let member = turn.view.member(asker);
-        let witnessed = self.shared.replica.witnesses.of_request(|known| known == request);
-        witnessed.is_some_and(|one| one.coordinator != (member.id, member.peer.generation()))
+    /// Stops witnessing a request that its coordinator checks, and so has not confirmed. Returns whether this node witnesses it for
+    /// another process than `asker`.
+    pub(super) fn release_for(&self, turn: &Turn<'_>, asker: u16, request: RequestKey) -> bool {
+        let (member, witnesses) = (turn.view.member(asker), &self.shared.replica.witnesses);
+        witnesses.decline(request, turn.now + self.shared.settings.reply_window);
+        let Some(witnessed) = witnesses.of_request(|known| known == request) else { return false };
+        let is_askers = witnessed.coordinator == (member.id, member.peer.generation());
+        if is_askers {
+            witnesses.release(&witnessed.write().key, request);
+        }
+        !is_askers
     }
 
     /// Must be called before coordinating a key. Returns the live coordinator of a witnessed write, which keeps
