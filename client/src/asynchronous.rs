@@ -90,7 +90,7 @@ impl AsyncClient {
     fn start(pipeline: Result<Pipeline, OptionsError>, options: &Options) -> io::Result<Self> {
         let mut pipeline = pipeline.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let interrupt = Arc::new(pipeline.waker()?);
-        let (state, started) = (Arc::default(), options.deadline.map(|_| pipeline.started()));
+        let (state, started) = (Arc::default(), options.deadline.map(|_| pipeline.started));
         let driver = Driver {
             pipeline,
             state: Arc::clone(&state),

@@ -1,6 +1,6 @@
 //! A synchronous client with retries and failover.
 //!
-//! Each key operation goes to a random server. If the first retry also times out, later retries rotate
+//! Each key operation goes to one of the nearest servers. If the first retry also times out, later retries rotate
 //! through the other servers. Any member may reply, so the sockets are unconnected and replies are matched by
 //! message ID. Administrative requests name their server; [`Client::ask_each`] sends to several concurrently.
 //!
@@ -26,6 +26,7 @@
 mod calls;
 mod execute;
 mod names;
+mod nearest;
 mod suspects;
 
 use std::net::SocketAddr;
@@ -347,7 +348,7 @@ impl Client {
         self.ask_well(server, Operation::Shutdown).map(|_| ())
     }
 
-    /// Sends a request to a random server, failing over after one unanswered retry. With
+    /// Sends a request to one of the nearest servers, failing over after one unanswered retry. With
     /// [`Self::with_zero_hop`], key operations go to the key's replicas first. Returns the server contacted
     /// and the reply, regardless of its status.
     ///
@@ -456,11 +457,12 @@ impl Client {
         servers.retain(|server| server.is_ipv4() == is_ipv4);
         let id = earlier.as_ref().map_or_else(|| self.draw_query_id(&query), |earlier| earlier.id);
         let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
-        let adapted = self.pace().map(Pace::policy);
+        let adapted = self.adapted_policy(&query.operation);
         let exchange = self.exchange(id, query, adapted.as_ref().unwrap_or(&self.options.policy));
         let mut call = Call::of(servers, exchange.continuing(first_sent_at));
         call.follows_list = self.options.failover;
         self.sockets.probe(self.options.format, &mut self.ids);
+        self.probe_distances();
         self.run(std::slice::from_mut(&mut call));
         self.learn_from(&call, &query.operation);
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
@@ -573,18 +575,22 @@ impl Client {
         self.servers[place]
     }
 
-    /// The servers of the list in a random order with suspects last, in which they are asked until one replies; a single one for a client that
-    /// asks no second.
+    /// The listed servers in the order in which they are asked: by distance, at random among equals, and suspects last. Only one
+    /// without failover.
     pub(crate) fn turns(&mut self) -> Vec<SocketAddr> {
-        if !self.options.failover {
-            return vec![self.random_server()];
-        }
         let mut servers = self.servers.clone();
+        self.shuffle(&mut servers);
+        self.sort_by_distance(&mut servers, &[]);
+        if !self.options.failover {
+            servers.truncate(1);
+        }
+        servers
+    }
+
+    pub(crate) fn shuffle(&mut self, servers: &mut [SocketAddr]) {
         for place in (1..servers.len()).rev() {
             servers.swap(place, self.random_below(place + 1));
         }
-        servers.sort_by_key(|&server| self.is_suspect(server));
-        servers
     }
 
     pub(crate) fn random_below(&mut self, bound: usize) -> usize {

@@ -23,6 +23,7 @@ pub mod asynchronous;
 pub mod blocking;
 mod command;
 mod cookies;
+mod distances;
 pub mod exchange;
 pub mod extensions;
 pub mod ids;

@@ -142,6 +142,7 @@ impl Client {
 
     fn keep_pipeline(&mut self, mut pipeline: Box<Pipeline>) {
         pipeline.engine.outage = None;
+        pipeline.engine.distances().hand_over(self.distances());
         self.adopt_list(pipeline.list.as_ref());
         self.pipeline = Some(AssertUnwindSafe(pipeline));
     }
@@ -157,6 +158,7 @@ impl Client {
             pipeline.list = self.list().cloned();
             Box::new(pipeline)
         });
+        self.lend_distances(&mut pipeline);
         if let Some(placement) = self.placement() {
             pipeline.engine.seed_placement(pipeline.now(), placement);
         }

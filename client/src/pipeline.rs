@@ -63,7 +63,8 @@ pub struct Pipeline {
     sockets: Sockets,
     streams: Streams<mio::net::TcpStream>,
     datagrams: Datagrams,
-    started: Instant,
+    /// The origin of [`Self::now`].
+    pub(crate) started: Instant,
 }
 
 impl Pipeline {
@@ -166,6 +167,7 @@ impl Pipeline {
 
     /// Sends, then waits for a datagram, a timer, `until` or the waker, and handles what arrived.
     pub(crate) fn run_once(&mut self, mut until: Duration) {
+        self.engine.distances().resume(self.started.elapsed());
         self.follow_list();
         self.send(Flush::Due);
         if self.list.is_some() && self.engine.is_stalled() {
@@ -177,7 +179,9 @@ impl Pipeline {
         }
         self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
-        self.engine.on_timeout(self.now());
+        let now = self.now();
+        self.engine.on_timeout(now);
+        self.engine.distances().pause(now);
         self.follow_list();
     }
 
@@ -205,6 +209,7 @@ impl Pipeline {
     fn send(&mut self, flush: Flush) {
         if self.engine.has_overdue(self.now()) {
             // Its reply may have arrived while the caller was not polling.
+            self.engine.distances().resume(self.started.elapsed());
             self.receive();
         }
         let now = self.now();
@@ -229,12 +234,6 @@ impl Pipeline {
         for (job, end) in self.streams.run(now, timeouts, &mut |server| self.sockets.connect(server)) {
             self.engine.on_stream_end(&job, end);
         }
-    }
-
-    /// The origin of [`Self::now`].
-    #[cfg(any(feature = "async", test))]
-    pub(crate) fn started(&self) -> Instant {
-        self.started
     }
 
     pub(crate) fn now(&self) -> Duration {

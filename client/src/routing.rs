@@ -110,6 +110,14 @@ impl ZeroHop {
         targets
     }
 
+    /// The replicas of a key that are down or silent.
+    pub(crate) fn unavailable(&self, now: Duration, key: &[u8]) -> Vec<SocketAddr> {
+        let Some(placement) = &self.placement else { return Vec::new() };
+        let replicas = placement.replicas(key).iter().map(|&number| placement.members()[usize::from(number)]);
+        let is_alive = |address| replicas.clone().any(|member| member.is_alive && member.address == address);
+        placement.holders(key).filter(|&address| !is_alive(address) || self.is_silent(now, address)).collect()
+    }
+
     pub(crate) fn is_silent(&self, now: Duration, member: SocketAddr) -> bool {
         self.silent_until.get(&member).is_some_and(|until| now < *until)
     }

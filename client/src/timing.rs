@@ -75,6 +75,20 @@ impl Pace {
     }
 }
 
+/// Raises the timeout of an attempt to `wait_min`. A deadline must leave time for failover, so it allows that only once.
+pub(crate) fn stretch(
+    wait: Duration,
+    wait_min: Duration,
+    attempt: usize,
+    deadline: Option<Duration>,
+) -> Duration {
+    match deadline {
+        None => wait.max(wait_min),
+        Some(deadline) if attempt == 0 => wait.max(wait_min.min(deadline / 5 * 2)),
+        Some(_) => wait,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

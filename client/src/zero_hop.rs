@@ -2,7 +2,8 @@
 //! [`Client::with_zero_hop`].
 //!
 //! [`ZeroHop`] holds the routing state and does no I/O. Writes go to the first replica, which coordinates
-//! them, and reads go to any replica. Replicas that are down or recently timed out are tried last. Each retry
+//! them, unless another node is much nearer. Reads go to one of the nearest replicas.
+//! Replicas that are down or recently timed out are tried last. Each retry
 //! goes to the next replica with the same ID and bytes. Every member accepts every request, and the key's
 //! replicas deduplicate retries, so correctness does not depend on a current [`Placement`].
 //!
@@ -27,7 +28,7 @@ const PAGES_MAX: usize = 768;
 
 impl Client {
     /// Enables routing directly to each key's replicas. With servers other than Violet, the client falls back
-    /// to a random server. Fetching the placement occasionally costs a few round trips, so this suits
+    /// to a listed server. Fetching the placement occasionally costs a few round trips, so this suits
     /// long-lived clients.
     #[must_use]
     pub fn with_zero_hop(mut self) -> Self {
@@ -69,12 +70,7 @@ impl Client {
     /// Asks the members that hold a key, the best one first, and other servers when all of them are silent.
     pub(crate) fn ask_holders(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
         self.refresh_placement();
-        let draw = self.random_below(usize::MAX);
-        let mut targets = self.holders(&query.operation, draw);
-        let mut listed = self.turns();
-        listed.retain(|server| !targets.contains(server));
-        targets.extend(listed);
-        targets.sort_by_key(|&server| self.is_suspect(server));
+        let mut targets = self.targets(&query.operation);
         let first = targets[0];
         if !self.options.failover {
             targets.truncate(1);
@@ -98,9 +94,27 @@ impl Client {
         Ok((server, told.result?))
     }
 
-    fn holders(&self, operation: &Operation<'_>, draw: usize) -> Vec<SocketAddr> {
-        let (Some(known), Some(key)) = (&self.zero_hop, operation.key()) else { return Vec::new() };
-        known.targets(self.now(), stored_key(self.options.format, key).as_bytes(), operation.is_write(), draw)
+    /// The key's replicas and the listed servers, in the order in which they are asked.
+    pub(crate) fn targets(&mut self, operation: &Operation<'_>) -> Vec<SocketAddr> {
+        let (mut listed, draw) = (self.turns(), self.random_below(usize::MAX));
+        let is_by_distance = self.distances().differ();
+        let (Some(known), Some(key)) = (&self.zero_hop, operation.key()) else { return listed };
+        let (now, key) = (self.now(), stored_key(self.options.format, key));
+        let mut targets = known.targets(now, key.as_bytes(), operation.is_write(), draw);
+        let replicas = targets.len();
+        listed.retain(|server| !targets.contains(server));
+        targets.extend(listed);
+        if is_by_distance {
+            let down = known.unavailable(now, key.as_bytes());
+            if operation.is_write() {
+                self.sort_by_distance(&mut targets, &down);
+            } else {
+                self.shuffle(&mut targets[..replicas]);
+                self.sort_by_distance(&mut targets[..replicas], &down);
+            }
+        }
+        targets.sort_by_key(|&server| self.is_suspect(server));
+        targets
     }
 
     fn note_told(&mut self, told: &Told) {

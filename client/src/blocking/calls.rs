@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use super::Error;
 use super::suspects::Suspects;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
+use crate::distances::Distances;
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 use crate::ids::{MessageIds, random_number};
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
 use crate::udp::{is_passing, is_too_large, open, too_large};
 use crate::wire::access::RefusalReply;
-use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
+use crate::wire::{self, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
 /// The shortest socket timeout; zero would disable it.
 const RECEIVE_WAIT_MIN: Duration = Duration::from_millis(1);
@@ -230,6 +231,9 @@ pub(super) struct Sockets {
     pub(super) started: Instant,
     pub(super) cookies: Cookies,
     pub(super) suspects: Suspects,
+    pub(super) distances: Distances,
+    /// If set, all calls end this long after the first reply.
+    pub(super) grace: Option<Duration>,
     /// When the current call of the client must end, measured from `started`.
     pub(super) deadline: Option<Duration>,
     /// The client's list, if it has host names.
@@ -247,6 +251,8 @@ impl Sockets {
             started: Instant::now(),
             cookies: Cookies::default(),
             suspects: Suspects::default(),
+            distances: Distances::default(),
+            grace: None,
             deadline: None,
             list: None,
             ipv4: None,
@@ -264,14 +270,15 @@ impl Sockets {
     /// Sends the probes that are due. Even a refusal shows that a server is alive.
     pub(super) fn probe(&mut self, format: Format, ids: &mut MessageIds) {
         while let Some((server, datagram)) = self.suspects.next_probe(self.started.elapsed(), format, ids) {
-            if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
-                // After an error it stays a suspect.
-                let _ = Sender { socket, cookies: &mut self.cookies }.send(
-                    self.started.elapsed(),
-                    server,
-                    &datagram,
-                );
-            }
+            self.send_probe(server, &datagram);
+        }
+    }
+
+    /// An error has the same effect as no reply.
+    pub(super) fn send_probe(&mut self, server: SocketAddr, datagram: &[u8]) {
+        if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
+            let _ =
+                Sender { socket, cookies: &mut self.cookies }.send(self.started.elapsed(), server, datagram);
         }
     }
 
@@ -279,11 +286,13 @@ impl Sockets {
     pub(super) fn run(&mut self, calls: &mut [Call]) {
         let (mut ipv4, mut ipv6): (Vec<&mut Call>, Vec<&mut Call>) =
             calls.iter_mut().partition(|call| call.server().is_ipv4());
+        self.distances.resume(self.started.elapsed());
         for calls in [&mut ipv4, &mut ipv6] {
             if let Err(error) = self.run_family(calls) {
                 calls.iter_mut().for_each(|call| call.fail(&error));
             }
         }
+        self.distances.pause(self.started.elapsed());
         if let Some(list) = &mut self.list
             && calls.iter().any(|call| call.answered_by.is_none())
         {
@@ -301,7 +310,7 @@ impl Sockets {
         };
         let socket = &*slot.insert(socket);
         let mut sender = Sender { socket, cookies: &mut self.cookies };
-        let deadline = self.deadline.unwrap_or(Duration::MAX);
+        let mut deadline = self.deadline.unwrap_or(Duration::MAX);
         loop {
             let now = self.started.elapsed();
             if deadline <= now {
@@ -330,10 +339,20 @@ impl Sockets {
             let reply = sender.cookies.open(from, format, bytes, &mut self.plaintext);
             self.suspects.on_datagram(from, reply.unwrap_or_default());
             let Some(bytes) = reply else { continue };
-            // The id tells which call a reply belongs to. A reply that fits no call is late or foreign.
-            let _ = calls.iter_mut().any(|call| {
+            // The id tells which call a reply belongs to. A reply that fits no call is late, foreign or for a probe.
+            let is_for_call = calls.iter_mut().any(|call| {
                 call.on_challenge(now, from, bytes, &mut sender) || call.on_datagram(now, from, bytes)
             });
+            if !is_for_call
+                && let Ok(reply) = wire::decode_response(format, Operation::IsAlive.command(), bytes)
+            {
+                self.distances.on_reply(now, reply.id);
+            }
+            if let Some(grace) = self.grace
+                && calls.iter().any(|call| call.answered_by.is_some())
+            {
+                deadline = deadline.min(now + grace);
+            }
         }
     }
 }

@@ -61,19 +61,23 @@ impl Client {
     /// Records a silent server, if this client may prefer another.
     pub(crate) fn suspect(&mut self, server: SocketAddr) {
         let has_choice = 1 < self.servers.len() || self.placement().is_some();
-        if self.options.adaptive && self.options.failover && has_choice {
+        // Under any policy, a dead server must not attract all calls by being the nearest.
+        if (self.options.adaptive && self.options.failover && has_choice) || self.sockets.distances.differ() {
             let suspect = Suspect { probe_at: self.now() + PROBE_INTERVAL, last_probe: None };
             self.sockets.suspects.0.entry(server).or_insert(suspect);
         }
     }
 
-    /// Updates the RTT and the suspects after a call.
+    /// Updates the RTT, the distances and the suspects after a call.
     pub(super) fn learn_from(&mut self, call: &Call, operation: &Operation<'_>) {
         let asked = call.asked();
         let is_from_first = asked.len() == 1 || asked.first() == call.answered_by.as_ref();
         // Requests without a key, such as scans, take longer.
         if let Some(took) = call.took.filter(|_| is_from_first && operation.key().is_some()) {
             self.rtt.record(took);
+        }
+        if let (Some(took), Some(&first)) = (call.took, asked.first()) {
+            self.sockets.distances.on_answer(self.now(), first, took, operation.is_write(), asked.len() == 1);
         }
         // The last one may have forwarded the request to the node that replied.
         let silent = asked

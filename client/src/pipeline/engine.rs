@@ -27,6 +27,7 @@ use super::router::Router;
 use super::window::Window;
 use super::{Command, Completion, Datagrams, Error, Options, OptionsError, Output, SubmitError, Ticket};
 use crate::cookies::Cookies;
+use crate::distances::Distances;
 use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
 use crate::placement::Placement;
@@ -190,6 +191,7 @@ struct Flight {
     batch_id: Option<MessageId>,
     /// It went in pieces, which a single request does as a batch of one.
     is_cut: bool,
+    has_write: bool,
     server: usize,
     sequences: Vec<u32>,
     /// Operations still in this flight; 0 if the entry is free.
@@ -414,6 +416,10 @@ impl Engine {
         Ticket(self.submitted)
     }
 
+    pub(crate) fn distances(&mut self) -> &mut Distances {
+        &mut self.router.distances
+    }
+
     pub(crate) fn seed_placement(&mut self, now: Duration, placement: &Placement) {
         self.router.seed_placement(now, placement);
     }
@@ -439,7 +445,7 @@ impl Engine {
             && self.links[slot.server].send_error.is_none();
         if is_new || (self.options.failover && !stays) {
             let spread = slot.sequence as usize / REQUESTS_MAX;
-            slot.server = self.router.route(slot.hash, spread, slot.attempts.retries as usize);
+            slot.server = self.router.route(slot.hash, slot.kind, spread, slot.attempts.retries as usize);
         }
         if self.links.len() <= slot.server {
             self.links.resize_with(slot.server + 1, Link::default);

@@ -1,4 +1,4 @@
-//! Server selection for the pipeline: the placement, its background refresh, and failure detection.
+//! Server selection for the pipeline: the placement, its background refresh, distances, and failure detection.
 //!
 //! A server that stays silent for a whole timeout becomes a suspect. It gets health probes instead of
 //! operations until it replies, so a dead or firewalled node costs one timeout.
@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use super::types::default_datagram_bytes;
 use crate::cookies::{CHALLENGES_MAX, Cookies};
+use crate::distances::{Distances, about};
 use crate::exchange::{Exchange, Outcome, Step, Verdict};
 use crate::placement::{Pages, Placement};
+use crate::prepared::Kind;
 use crate::routing::{ZeroHop, page_policy};
 use crate::wire::access::RefusalReply;
 use crate::wire::placement::Page;
@@ -56,6 +58,9 @@ pub(super) struct Router {
     fetch: Option<Fetch>,
     fetches: usize,
     next_id: u64,
+    pub(super) distances: Distances,
+    /// The servers whose distance probes are due.
+    to_measure: Vec<SocketAddr>,
 }
 
 impl Router {
@@ -72,6 +77,8 @@ impl Router {
             fetch: None,
             fetches: 0,
             next_id: seed,
+            distances: Distances::default(),
+            to_measure: Vec::new(),
         };
         router.set_listed(Duration::ZERO, list);
         router
@@ -142,15 +149,37 @@ impl Router {
     }
 
     /// Picks a server for a key: its replicas in order, then the list from position `spread`. The first retry
-    /// stays with a healthy first choice, and later ones rotate.
+    /// stays with a healthy first choice, and later ones rotate. If distances differ, they decide the first choice.
     #[inline]
-    pub(super) fn route(&self, hash: u64, spread: usize, retries: usize) -> usize {
+    pub(super) fn route(&self, hash: u64, kind: Kind, spread: usize, retries: usize) -> usize {
         let replicas = self.replicas(hash);
+        if self.distances.differ()
+            && retries < 2
+            && let Some(server) = self.route_near(replicas, kind, spread)
+        {
+            return server;
+        }
         let coordinator = replicas.first().and_then(|&member| self.members[usize::from(member)]);
         match coordinator {
             Some(server) if retries == 0 && self.is_healthy(server) => server,
             _ => self.route_among(replicas, spread, retries),
         }
+    }
+
+    /// For a read, one of the nearest replicas. Otherwise a nearest node: the coordinator, another replica, or a listed server.
+    fn route_near(&self, replicas: &[u16], kind: Kind, spread: usize) -> Option<usize> {
+        let distance = |server: usize| self.distances.of(self.address(server));
+        let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
+        let mut replicas = replicas.filter(|&server| self.is_healthy(server));
+        let listed = self.listed.iter().copied().filter(|&server| self.is_healthy(server));
+        let nearest = match replicas.clone().map(distance).min() {
+            Some(nearest) if nearest.is_zero() || (kind.is_read() && !kind.is_scan()) => nearest,
+            nearest => listed.clone().map(distance).chain(nearest).min()?,
+        };
+        let is_near = |&server: &usize| distance(server) <= about(nearest);
+        let replica =
+            if kind.is_read() { pick(replicas.filter(is_near), spread) } else { replicas.find(is_near) };
+        replica.or_else(|| pick(listed.filter(is_near), spread))
     }
 
     #[inline]
@@ -161,13 +190,15 @@ impl Router {
         }
     }
 
-    /// Up to `count` distinct servers for a key: its coordinator, then the list, with suspects last.
-    pub(super) fn candidates(&self, hash: u64, count: usize) -> Vec<SocketAddr> {
-        let coordinator = self.replicas(hash).first().and_then(|&member| self.members[usize::from(member)]);
-        let listed = self.listed.iter().copied().filter(|&server| Some(server) != coordinator);
-        let mut servers = Vec::from_iter(coordinator.into_iter().chain(listed));
-        servers.sort_by_key(|&server| !self.is_healthy(server));
-        servers.into_iter().take(count).map(|server| self.address(server)).collect()
+    /// Up to `count` distinct servers for a key: its first choice, then the list by distance, with suspects last.
+    pub(super) fn candidates(&self, hash: u64, kind: Kind, count: usize) -> Vec<SocketAddr> {
+        let first = self.address(self.route(hash, kind, 0, 0));
+        let mut listed = Vec::from_iter(self.listed.iter().map(|&server| self.address(server)));
+        self.distances.sort(&mut listed, |address| !self.is_healthy(self.indices[&address]));
+        std::iter::once(first)
+            .chain(listed.into_iter().filter(|&address| address != first))
+            .take(count)
+            .collect()
     }
 
     /// Adopts the caller's suspicion of a server that has never replied here.
@@ -240,6 +271,16 @@ impl Router {
         }
     }
 
+    /// Starts a round of distance probes if one is due.
+    #[inline]
+    pub(super) fn plan_probes(&mut self, now: Duration) {
+        if self.distances.is_round_due(now) {
+            let all = self.listed.iter().chain(self.members.iter().flatten());
+            let addresses = all.map(|&server| self.address(server)).collect();
+            self.to_measure = self.distances.start_round(now, addresses);
+        }
+    }
+
     fn request_page(&mut self, server: usize, pages: Pages, challenges: u32) {
         let request = self.request(server, Operation::GetPlacement { offset: pages.wanted() });
         self.fetch =
@@ -263,6 +304,13 @@ impl Router {
                 Step::WaitUntil(_) => {}
                 Step::Done => self.end_page(now),
             }
+        }
+        if let Some(address) = self.to_measure.pop() {
+            let server = self.indices[&address];
+            let request = self.request(server, Operation::IsAlive);
+            self.distances.on_probe_sent(now, address, request.id);
+            out.push(|out| wire::encode_request(&request, out));
+            return Some(server);
         }
         let server = (0..self.servers.len()).find(|&server| {
             self.servers[server].probe_at.is_some_and(|time| time <= now)
@@ -290,7 +338,7 @@ impl Router {
         fetch.map(|fetch| self.request_page(fetch.server, fetch.pages, fetch.challenges + 1)).is_some()
     }
 
-    /// Handles a reply to a page request or probe. Returns whether it was one.
+    /// Handles a reply to a page request or probe. Returns whether it was a page or a health probe.
     pub(super) fn on_reply(&mut self, now: Duration, id: MessageId, datagram: &[u8]) -> bool {
         if let Some(fetch) = &mut self.fetch
             && fetch.exchange.on_datagram(now, datagram) == Verdict::Accepted
@@ -298,6 +346,7 @@ impl Router {
             self.end_page(now);
             return true;
         }
+        self.distances.on_reply(now, id);
         let probed = self.servers.iter().position(|server| server.probe_id == Some(id));
         probed.inspect(|&server| self.on_heard(now, server)).is_some()
     }
@@ -312,4 +361,10 @@ impl Router {
             Ok(None) | Err(_) => self.table.on_untold(now),
         }
     }
+}
+
+/// Spreads evenly over these servers.
+fn pick(mut servers: impl Iterator<Item = usize> + Clone, spread: usize) -> Option<usize> {
+    let position = spread.checked_rem(servers.clone().count())?;
+    servers.nth(position)
 }

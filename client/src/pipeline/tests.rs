@@ -6,6 +6,7 @@ mod deadlines;
 mod guard;
 mod items;
 mod network;
+mod sites;
 mod world;
 
 use super::*;

@@ -36,7 +36,7 @@ pub struct Options {
     pub patient: bool,
     /// Retry at other servers. Default: on.
     pub failover: bool,
-    /// Fetch the placement and send to each key's coordinator. Default: on.
+    /// Fetch the placement and send to each key's coordinator, or to a much nearer node. Default: on.
     pub routing: bool,
     /// Always retry under a new ID after an overload reply, for servers that cache it. Default: only if the server
     /// rejects batches. A delayed copy of the refused write may then execute as well.

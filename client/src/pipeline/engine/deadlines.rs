@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Engine;
+use super::{Engine, Slot};
 use crate::pipeline::Ticket;
 use crate::results::Error;
-use crate::timing::Pace;
+use crate::timing::{Pace, stretch};
 
 /// The deadline of an operation, which may have completed since.
 #[derive(Clone, Copy, Debug)]
@@ -37,14 +37,23 @@ impl Engine {
 
     /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
     pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize) {
-        let attempts = &self.slots[index].attempts;
-        if let Some(started_at) = attempts.started_at
-            && !self.slots[index].kind.is_scan()
-            && (attempts.sent == 1 || from == self.router.address(attempts.first_server))
-        {
-            self.rtt.record(now.saturating_sub(started_at));
+        let Slot { kind, attempts, .. } = &self.slots[index];
+        let Some(started_at) = attempts.started_at else { return };
+        let (first, took) = (self.router.address(attempts.first_server), now.saturating_sub(started_at));
+        // In a mixed batch, the first reply is usually that of a read.
+        let has_write =
+            self.slots[index].flight.map_or(!kind.is_read(), |number| self.flights[number].has_write);
+        self.router.distances.on_answer(now, first, took, has_write, attempts.sent == 1);
+        if !kind.is_scan() && (attempts.sent == 1 || from == first) {
+            self.rtt.record(took);
             self.update_policy();
         }
+    }
+
+    /// The timeout of a flight.
+    pub(super) fn wait(&self, attempt: usize, has_write: bool) -> Duration {
+        let wait_min = self.pace.map_or(Duration::ZERO, |_| self.router.distances.wait_min(has_write));
+        stretch(self.options.policy.waits[attempt], wait_min, attempt, self.options.deadline)
     }
 
     fn update_policy(&mut self) {

@@ -58,10 +58,10 @@ impl Engine {
     pub(in crate::pipeline) fn next_stream_job(&mut self) -> Option<Job> {
         let mut queued = std::iter::from_fn(|| self.stream_queue.pop_front());
         let index = queued.find_map(|sequence| self.window.slot(sequence))?;
-        let Slot { ticket, hash, sequence, id, .. } = self.slots[index];
+        let Slot { ticket, kind, hash, sequence, id, .. } = self.slots[index];
         let command = self.stream_commands.remove(&sequence).expect("it is queued once");
         let servers =
-            self.router.candidates(hash, if self.options.failover { STREAM_SERVERS_MAX } else { 1 });
+            self.router.candidates(hash, kind, if self.options.failover { STREAM_SERVERS_MAX } else { 1 });
         Some(Job { ticket, sequence, id, command, servers, expires_at: self.expiry_of(ticket) })
     }
 
@@ -75,6 +75,8 @@ impl Engine {
         let result = match end {
             End::Answered(result) => {
                 self.answered += 1;
+                // The duration of a transfer does not show whether its server is near.
+                self.router.distances.start_probing();
                 result
             }
             // Only a limited read can have been refused a value that fits a datagram.

@@ -55,6 +55,9 @@ impl Engine {
         {
             self.router.refresh(now);
         }
+        if 0 < self.pending() {
+            self.router.plan_probes(now);
+        }
         if let Some(server) = self.router.transmit(now, out) {
             return Some(self.seal(now, server, out));
         }
@@ -208,6 +211,7 @@ impl Engine {
         });
         let mut sequences = std::mem::take(&mut self.flights[number].sequences);
         sequences.clear();
+        let mut has_write = false;
         for &index in &selection.slots[..selection.count] {
             let slot = &mut self.slots[index];
             if slot.attempts.sent == 0 {
@@ -217,6 +221,7 @@ impl Engine {
             slot.attempts.sent += 1;
             slot.attempts.started_at.get_or_insert(now);
             slot.flight = Some(number);
+            has_write |= !slot.kind.is_read();
             sequences.push(slot.sequence);
         }
         // The last two bytes of a batch ID are the flight's number.
@@ -227,13 +232,14 @@ impl Engine {
             .then(|| batch::split_reply_id(limit, self.next_batch << 16 | number as u64));
         let attempts = &self.slots[selection.slots[0]].attempts;
         let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
-        let deadline = now.saturating_add(self.options.policy.waits[attempt as usize]);
+        let deadline = now.saturating_add(self.wait(attempt as usize, has_write));
         let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
         let request_bytes = if selection.is_cut { limit.into() } else { request_bytes };
         let bytes = selection.request_bytes.max(selection.reply_bytes) + DATAGRAM_OVERHEAD_BYTES;
         self.flights[number] = Flight {
             batch_id,
             is_cut: selection.is_cut,
+            has_write,
             server,
             sequences,
             open,

@@ -35,6 +35,8 @@ pub(crate) struct Cluster {
     pub(crate) batches: usize,
     /// Operations that arrived at another node than their coordinator.
     pub(crate) forwarded: usize,
+    /// The nodes at which operations arrived.
+    pub(crate) serving: BTreeSet<SocketAddr>,
     pub(crate) random: u64,
     store: BTreeMap<Key, (Vec<u8>, i32)>,
     records: BTreeMap<u64, Status>,
@@ -123,6 +125,7 @@ impl Cluster {
         let request = wire::decode_request(datagram, Accept::Auto).unwrap();
         let key = request.operation.key().filter(|&&key| Some(key) != self.ignored_key)?;
         let partition = (xxh3_64(key.as_bytes()) >> (64 - PARTITIONS_LOG2)) as usize;
+        self.serving.insert(node);
         self.forwarded += usize::from(node != self.members[partition % self.members.len()]);
         if self.below(100) < self.overload_percent || self.refused.contains(&request.id) {
             self.refused.extend(self.caches_overload.then_some(request.id));

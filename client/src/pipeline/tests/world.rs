@@ -20,6 +20,8 @@ pub(super) struct World {
     pub(super) guard: Guard,
     pub(super) now: Duration,
     pub(super) delay: Duration,
+    /// What each direction adds for a distant node.
+    pub(super) extra_delays: BTreeMap<SocketAddr, Duration>,
     /// The chance of loss, of duplication and of a delay of up to 400 ms, each.
     pub(super) fault_percent: u64,
     pub(super) dead: Vec<SocketAddr>,
@@ -50,6 +52,7 @@ impl World {
             cluster: Cluster::new(members),
             now: Duration::ZERO,
             delay: Duration::from_micros(100),
+            extra_delays: BTreeMap::new(),
             fault_percent: 0,
             dead: Vec::new(),
             unroutable: Vec::new(),
@@ -175,7 +178,8 @@ impl World {
         }
         for _ in 0..1 + usize::from(self.is_faulty()) {
             let jitter = if self.is_faulty() { 400_000 } else { 50 };
-            let time = self.now + self.delay + Duration::from_micros(self.cluster.below(jitter));
+            let delay = self.delay + self.extra_delays.get(&node).copied().unwrap_or_default();
+            let time = self.now + delay + Duration::from_micros(self.cluster.below(jitter));
             self.network.insert((time, self.cluster.random), (node, is_request, datagram.into()));
             self.buffered += if is_request { 0 } else { truesize(datagram) };
             self.buffered_max = self.buffered_max.max(self.buffered);
