@@ -20,7 +20,7 @@ use violet_client::{Format, RetryPolicy};
 
 const AFTER_HELP: &str = "\
 Server selection:
-  put, get, remove,        a random listed server, with failover to the others;
+  put, get, remove,        a nearby listed server, with failover to the others;
   *-many, siblings,        with --zero-hop, the key's replicas first (for a
   add, replace, cas,       write, starting with the coordinator); *-many with
   touch, incr, decr, ttl,  many keys switches to the coordinators by itself
@@ -71,6 +71,10 @@ pub struct Arguments {
     /// A file with one HOST:PORT per line, or HOST:PORT[,HOST:PORT...]
     #[arg(long, short, env = "VIOLET_SERVERS", global = true, value_name = "LIST")]
     pub servers: Option<String>,
+
+    /// Prefer the servers that the list's second column puts in this site; by default, the site that replies first
+    #[arg(long, env = crate::site::VARIABLE, global = true, value_name = "NAME")]
+    pub site: Option<String>,
 
     /// Wire format: raw for the 2015 and 2016 protocol, protobuf for 2017 and later
     #[arg(long, short, default_value = "protobuf", global = true)]
@@ -288,6 +292,24 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it reads or writes keys through any server.
+    pub fn accesses_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::Put { .. }
+                | Self::Siblings { .. }
+                | Self::Get { .. }
+                | Self::Remove { .. }
+                | Self::Item(_)
+                | Self::GetMany(_)
+                | Self::PutMany { .. }
+                | Self::RemoveMany(_)
+                | Self::SetMany { .. }
+                | Self::Batch { .. }
+                | Self::Scan { .. }
+        )
+    }
+
     /// Whether it is an operator's command, which presents the cluster key to nodes that ask for a key.
     pub fn is_administrative(&self) -> bool {
         matches!(

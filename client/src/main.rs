@@ -15,6 +15,7 @@ mod many_keys;
 mod recover;
 mod replicas;
 mod report;
+mod site;
 mod top;
 mod watch;
 
@@ -115,7 +116,13 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
     if !arguments.command.asks_each() {
         unknown.iter().for_each(|error| report.hint(&format!("{error}; skipping this server")));
     }
-    let mut session = Session { client, format: arguments.format, servers, unknown, report, limit };
+    let local = match site::named(arguments.site.as_deref(), &servers, report)? {
+        Some(local) => local,
+        None if arguments.command.accesses_keys() => site::nearest(&mut client, &servers),
+        None => Vec::new(),
+    };
+    let client = client.with_local_servers(&local);
+    let mut session = Session { client, format: arguments.format, servers, local, unknown, report, limit };
     match arguments.command {
         Command::Put { store, context: None } => session.put(store),
         Command::Put { store, context: Some(context) } => session.put_with_context(
@@ -185,6 +192,8 @@ struct Session<'a> {
     client: Client,
     format: FormatName,
     servers: Vec<Server>,
+    /// Those of the client's site, if that is known.
+    local: Vec<SocketAddr>,
     /// Servers of the list whose hosts have no address.
     unknown: Vec<ServersError>,
     report: &'a mut Report,
@@ -265,7 +274,7 @@ impl<'a> Session<'a> {
         let time_left = self.limit.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
         let found = Client::new(servers)
             .map(|client| client.with_format(format).with_keys(self.client.keys().clone()))
-            .and_then(|client| client.with_deadline(time_left).get(other));
+            .and_then(|client| client.with_local_servers(&self.local).with_deadline(time_left).get(other));
         if matches!(found, Ok(Some(_))) {
             let name = if is_raw { "raw" } else { "protobuf" };
             self.report.hint(&format!("the key exists in the other wire format; use --format {name}"));

@@ -9,6 +9,7 @@ mod large;
 mod many;
 mod recover;
 mod servers;
+mod sites;
 
 use std::io::Write;
 use std::process::{Command, Stdio};
