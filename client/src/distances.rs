@@ -1,8 +1,9 @@
 //! Learns which servers are far away, so that clients can prefer the others. No I/O.
 //!
-//! A server's distance is the least RTT of its recent IsAlive probes, which filters out queueing. The reply to an operation
-//! may include WAN time behind the server, so it counts only if it is too fast for that. Probing starts with the first slow
-//! reply, and never on loopback. A server is near until it is measured to be far. The Python and Java clients follow the same rules.
+//! A server's distance is the least RTT of its recent IsAlive probes, if several agree on it: queueing delays vary.
+//! The reply to an operation may include WAN time behind the server, so it counts only if it is too fast for that.
+//! Probing starts with the first slow reply, and never on loopback. A server is near until it is measured to be far.
+//! The Python and Java clients follow the same rules.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use crate::wire::MessageId;
 const LOCAL_RTT_MAX: Duration = Duration::from_millis(10);
 /// The assumed distance of an unmeasured server outside the client's site.
 const ASSUMED_RTT: Duration = Duration::from_millis(150);
-/// It takes this many slow samples to make a new server far.
+/// This many slow samples must agree to make a server far.
 const SAMPLES_MIN: usize = 3;
 /// It takes this many in a row to make a near server far.
 const SAMPLES_MAX: usize = 8;
@@ -66,7 +67,7 @@ impl Distances {
     pub(crate) fn of(&self, server: SocketAddr) -> Duration {
         let is_assumed = !self.site.is_empty()
             && !self.site.contains(&server)
-            && self.paths.get(&server).is_none_or(|path| path.distance.is_none());
+            && self.paths.get(&server).is_none_or(|path| !path.is_ranked);
         if is_assumed { ASSUMED_RTT } else { self.far.get(&server).copied().unwrap_or_default() }
     }
 
@@ -108,8 +109,7 @@ impl Distances {
         }
         if was_sent_once && took <= LOCAL_RTT_MAX {
             let path = self.paths.entry(server).or_default();
-            path.samples.push(took);
-            path.probe_at = now + PROBE_INTERVAL;
+            path.probe_at = now + path.record(took, false);
         }
         if LOCAL_RTT_MAX < took || !self.site.is_empty() {
             self.start_probing();
@@ -136,7 +136,7 @@ impl Distances {
         self.paths.retain(|server, path| {
             now < path.probe_at + REMEMBERED_FOR || servers.binary_search(server).is_ok()
         });
-        self.paths.values_mut().for_each(|path| path.distance = path.samples.distance());
+        self.paths.values_mut().for_each(|path| path.is_ranked = path.distance.is_some());
         let measured = self.paths.iter().filter_map(|(&server, path)| Some((server, path.distance?)));
         let limit = about(measured.clone().map(|(_, distance)| distance).min().unwrap_or_default());
         self.far = measured.filter(|&(_, distance)| limit < distance).collect();
@@ -186,8 +186,10 @@ impl Distances {
 #[derive(Debug, Default)]
 struct Path {
     samples: Samples,
-    /// As of the last round.
+    /// `None` until the samples are conclusive.
     distance: Option<Duration>,
+    /// A round has decided whether it is far.
+    is_ranked: bool,
     probe_at: Duration,
     /// The unanswered probe, and when it was sent.
     probe: Option<(MessageId, Duration)>,
@@ -196,12 +198,15 @@ struct Path {
 impl Path {
     /// Returns the time until the next probe. A reply that waited in the socket can only shorten the distance.
     fn record(&mut self, rtt: Duration, was_unread: bool) -> Duration {
-        let old = self.samples.distance();
+        let old = self.distance;
         if was_unread && old.unwrap_or(LOCAL_RTT_MAX) < rtt {
             return if old.is_some() { PROBE_INTERVAL } else { RECHECK_INTERVAL };
         }
         self.samples.push(rtt);
-        let Some(distance) = self.samples.distance() else { return Duration::ZERO };
+        self.distance = self.samples.distance().or(old.map(|old| old.min(rtt)));
+        let Some(distance) = self.distance else {
+            return if self.samples.0.len() < SAMPLES_MAX { Duration::ZERO } else { RECHECK_INTERVAL };
+        };
         let is_settled =
             rtt <= LOCAL_RTT_MAX || (rtt <= about(distance) && self.samples.0.len() == SAMPLES_MAX);
         if is_settled { PROBE_INTERVAL } else { RECHECK_INTERVAL }
@@ -219,7 +224,9 @@ impl Samples {
     }
 
     fn distance(&self) -> Option<Duration> {
-        self.0.iter().copied().min().filter(|&least| least <= LOCAL_RTT_MAX || SAMPLES_MIN <= self.0.len())
+        let least = *self.0.iter().min()?;
+        let agreeing = self.0.iter().filter(|&&sample| sample <= least * 9 / 8);
+        (least <= LOCAL_RTT_MAX || SAMPLES_MIN <= agreeing.count()).then_some(least)
     }
 
     /// `None` if all are local.
@@ -274,6 +281,15 @@ mod tests {
         let mut distances = Distances::default();
         for (rounds, rtt_ms) in [(2, 90), (100, 1), (70, 90)] {
             run(&mut distances, 3, rounds, |number| if number == 0 { rtt_ms } else { 1 });
+            assert!(!distances.differ());
+        }
+    }
+
+    #[test]
+    fn lasting_but_varying_delays_make_no_server_far() {
+        let mut distances = Distances::default();
+        for rtt_ms in [477, 49, 135, 348, 248, 813, 60].repeat(50) {
+            run(&mut distances, 3, 1, |number| if number == 0 { rtt_ms } else { 1 });
             assert!(!distances.differ());
         }
     }
