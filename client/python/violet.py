@@ -132,6 +132,19 @@ _PROBE_INTERVAL, _PROBES_MAX = 1.0, 16
 # Concurrent calls of an AsyncClient in one event loop. Each needs a socket; further ones wait.
 _ASYNC_CALLS_MAX = 64
 
+# Seconds up to which an RTT is local. It allows for the scheduling delays of busy hosts.
+_LOCAL_RTT_MAX = 0.01
+# The slow samples that must agree to make a server far, and those in a row that it takes for a near server.
+_SAMPLES_MIN, _SAMPLES_MAX = 3, 8
+# Seconds between rounds of distance probes; and between those to one server, while it is uncertain and otherwise.
+_ROUND_INTERVAL, _RECHECK_INTERVAL, _DISTANCE_INTERVAL = 0.1, 1.0, 10.0
+# A gap between calls that distorts a sample, and the time to read the replies that arrived in it.
+_PAUSE = 0.003
+# The longest timeout that distances can ask for.
+_DISTANCE_WAIT_MAX = 0.6
+# Failover leaves the nearest site after so many servers, because all of it may be down.
+_NEAR_ATTEMPTS = 2
+
 # A short-lived client does not fetch the placement.
 _ROUTE_AFTER_REQUESTS = 64
 # Seconds until the placement is fetched again, after a success and otherwise.
@@ -555,6 +568,7 @@ class _BaseClient:
         # Until when an address gets one-datagram batches. A timeout replaces this table, and never changes it in place.
         self._lossy: Dict[Any, float] = {}
         self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
+        self._distances = _Distances()
         self._router = _Router() if routing and self._is_adaptive else None
         self._probe_from = self._answered_at = -math.inf
         self._per_thread = threading.local()
@@ -594,21 +608,34 @@ class _BaseClient:
             channel.close()
 
     def _turns(self) -> List["_Server"]:
-        """The servers from a random one on, the silent ones last."""
+        """The servers by distance, from a random one on among equals, and the silent ones last."""
         servers = self._servers
         start = int(random.random() * len(servers))
         servers = servers[start:] + servers[:start]
-        if self._silent:
+        if self._silent or self._distances.far:
             now = time.monotonic()
             answering = [server for server in servers if self._silent.get(server.address, 0.0) <= now]
             # Otherwise the server after a silent one would get its share too.
             random.shuffle(answering)
+            if self._distances.far:
+                answering = self._distances.sort(answering + self._nearer_member(answering))
             return list(dict.fromkeys(answering + servers))
         return servers
 
-    def _current_waits(self) -> Tuple[float, ...]:
+    def _members(self) -> List["_Server"]:
+        return self._router.members() if self._router else []
+
+    def _nearer_member(self, listed: List["_Server"]) -> List["_Server"]:
+        """One of the nearest members, if all these servers are far."""
+        if not all(map(self._distances.of, listed)):
+            return []
+        nearest = self._distances.nearest([one for one in self._members() if one.address not in self._silent])
+        return [random.choice(nearest)] if nearest else []
+
+    def _current_waits(self, has_write: bool) -> Tuple[float, ...]:
         if self._is_adaptive:
-            return _schedule(round(self._round_trips.timeout * 100), self._deadline)
+            wait_min = self._distances.write_wait_min if has_write else self._distances.read_wait_min
+            return _schedule(round(max(self._round_trips.timeout, wait_min) * 100), self._deadline)
         return self._waits
 
     def _suspect(self, server: "_Server", now: float) -> None:
@@ -1096,6 +1123,8 @@ class _Channel:
         # Requests that no call waits for. Whichever call has this channel reads their replies.
         self.probes: Dict[bytes, _Server] = {}
         self.download: Optional[_Download] = None
+        # When the last call ended, and when one last began after a gap in which nothing read the socket.
+        self.paused_at = self.resumed_at = -math.inf
         # It is not connected, because any member may reply.
         self.socket = socket.socket(family, socket.SOCK_DGRAM)
         if family == socket.AF_INET6:
@@ -1358,7 +1387,7 @@ class _Call:
 
     def __init__(self, client: _BaseClient, channel: _Channel, requests: List[_Request]) -> None:
         self.client, self.channel, self.requests = client, channel, requests
-        self.waits = client._current_waits()
+        self.has_write = False
         self.streams: Optional[_Streams] = None
         self.pieces: Dict[Tuple[int, int], Dict[int, bytes]] = {}
         self.unfinished = len(requests)
@@ -1392,12 +1421,15 @@ class _Call:
         self.timer = math.inf
         self.answered_at = time.monotonic()
         self.deadline = self.answered_at + client._deadline
+        if channel.paused_at + _PAUSE < self.answered_at:
+            channel.resumed_at = self.answered_at
         # The time for one batch and one retry schedule. A lone request ends by itself.
         self.patience = self.full_patience() if 1 < len(requests) else math.inf
         if len(requests) == 1 and not requests[0].is_write:
             self.queue.append(requests[0])
         elif requests:
             self.enqueue(requests)
+        self.waits = client._current_waits(self.has_write)
         if client._router is not None:
             client._router.route(self)
 
@@ -1407,6 +1439,7 @@ class _Call:
     def enqueue(self, requests: List[_Request]) -> None:
         """Queues the first request of each key that is written, and all others. Selects the transport of writes."""
         writes = [request for request in requests if request.is_write]
+        self.has_write = bool(writes)
         written = {request.key for request in writes}
         last: Dict[bytes, _Request] = {}
         for request in requests:
@@ -1460,6 +1493,9 @@ class _Call:
             client._refresh(now)
         if client._silent and client._is_adaptive and client._probe_from <= now:
             self.probe(now)
+        if client._distances.round_at <= now:
+            for server in client._distances.start_round(now, self.servers + client._members()):
+                self.send_probe(client._distances.new_probe(time.monotonic(), server), server, now)
         if self.streams is None or not self.streams.unchecked_bytes:
             self.transmit()
         if self.streams is not None and self.streams.advance(now):
@@ -1487,6 +1523,7 @@ class _Call:
         if self.streams is not None:
             self.streams.end()
             self.streams = None
+        self.channel.paused_at = self.answered_at
         self.client._idle.append(self.channel)
         if self.client._is_closed:
             self.client._close()
@@ -1517,15 +1554,17 @@ class _Call:
         """Asks silent servers whether they are alive, without waiting for them."""
         client = self.client
         client._probe_from = now + _PROBE_INTERVAL
-        members = client._router.members() if client._router else []
-        silent = [server for server in {*self.servers, *members} if server.address in client._silent]
+        silent = [server for server in {*self.servers, *client._members()} if server.address in client._silent]
         # Late replies to the previous round still count, so a server keeps its ID.
         ids = {server: id for id, server in self.channel.probes.items()}
         chosen = random.sample(silent, min(len(silent), _PROBES_MAX))
         self.channel.probes = {ids.get(server) or os.urandom(_ID_BYTES): server for server in chosen}
         for id, server in self.channel.probes.items():
-            with contextlib.suppress(OSError):
-                self.channel.send(_envelope(id, _payload(_IS_ALIVE)), server, now)
+            self.send_probe(id, server, now)
+
+    def send_probe(self, id: bytes, server: _Server, now: float) -> None:
+        with contextlib.suppress(OSError):
+            self.channel.send(_envelope(id, _payload(_IS_ALIVE)), server, now)
 
     def on_new_servers(self) -> None:
         """Moves pending requests to the new list. Those that wait for a removed or silent server are resent now."""
@@ -1746,6 +1785,7 @@ class _Call:
             return True
         if flight is not None and flight.is_batch:
             self.client._round_trips.add(time.monotonic() - flight.sent_at)
+            self.client._distances.on_answer(flight.server, flight.sent_at, flight.send_by < math.inf, True)
         if self.client._silent or self.unresponsive:
             self.on_sign_of_life(sender, flight, request)
         if reply.status in _REFUSALS:
@@ -1773,6 +1813,8 @@ class _Call:
         router, download = self.client._router, self.channel.download
         if router is not None and download is not None and download.id == reply.id:
             router.on_page(self, download, reply)
+            return True
+        if self.client._distances.on_reply(reply.id, self.channel.resumed_at):
             return True
         server = self.channel.probes.pop(reply.id, None)
         if server is not None and reply.status != Status.OVERLOAD:
@@ -1815,6 +1857,10 @@ class _Call:
             self.client._round_trips.add(time.monotonic() - request.flight.sent_at)
 
     def on_answer(self, request: _Request, reply: _Reply) -> None:
+        if request.sent and not (request.flight and request.flight.is_batch and request.sent == 1):
+            self.client._distances.on_answer(
+                request.server(), request.first_sent_at, request.is_write, request.sent == 1
+            )
         # A page of a scan takes several round trips between members.
         if request.command != _SCAN:
             self.measure(request)
@@ -1923,7 +1969,7 @@ class _Call:
             self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
             if self.patience < math.inf:
                 # A long call uses what it has measured.
-                self.waits = self.client._current_waits()
+                self.waits = self.client._current_waits(self.has_write)
         for flight in reversed(expired):
             if flight.pieced:
                 lossy = {address: until for address, until in self.client._lossy.items() if now < until}
@@ -2340,10 +2386,17 @@ class _Streams:
         self.failure = ""
         idle, call.channel.stream = call.channel.stream, None
         if idle is not None:
-            if idle.server in call.servers and idle.is_reusable(time.monotonic()):
+            if self.is_preferred(idle.server) and idle.is_reusable(time.monotonic()):
                 self.open.append(idle)
             else:
                 idle.socket.close()
+
+    def is_preferred(self, server: _Server) -> bool:
+        """Whether a server is still known, and none is much nearer."""
+        distances = self.client._distances
+        if distances.of(server) and server not in distances.nearest([server, self.client._turns()[0]]):
+            return False
+        return server in self.call.servers or server in self.client._members()
 
     def add(self, request: _Request) -> None:
         if time.monotonic() < self.client._streams_from and request.is_write and self.fits_datagram(request):
@@ -2511,6 +2564,8 @@ class _Streams:
                 raise EOFError("overloaded")
         else:
             self.client._silent.pop(stream.server.address, None)
+            # The duration of a transfer does not show whether its server is near.
+            self.client._distances.start_probing()
             self.failure, self.paused_until = "", -math.inf
             self.finish(request, reply)
 
@@ -2618,6 +2673,131 @@ class _Download:
             call.channel.send(datagram, self.server, time.monotonic())
 
 
+class _Path:
+    """The measurements of one server."""
+
+    def __init__(self) -> None:
+        self.samples: Tuple[float, ...] = ()
+        self.probe_at = self.probed_at = -math.inf
+        # The ID of the unanswered probe.
+        self.probe_id = b""
+        # None until the samples are conclusive.
+        self.distance: Optional[float] = None
+
+    def record(self, rtt: float, was_unread: bool) -> float:
+        """Returns the time until the next probe. A reply that waited in the socket can only shorten the distance."""
+        if was_unread and (self.distance or _LOCAL_RTT_MAX) < rtt:
+            return _RECHECK_INTERVAL if self.distance is None else _DISTANCE_INTERVAL
+        self.samples = samples = (rtt, *self.samples[: _SAMPLES_MAX - 1])
+        least, is_full = min(samples), len(samples) == _SAMPLES_MAX
+        if least <= _LOCAL_RTT_MAX or _SAMPLES_MIN <= sum(sample <= least * 9 / 8 for sample in samples):
+            self.distance = least
+        elif self.distance is None:
+            return _RECHECK_INTERVAL if is_full else 0.0
+        else:
+            self.distance = min(self.distance, rtt)
+        is_settled = rtt <= _LOCAL_RTT_MAX or (is_full and rtt <= _about(self.distance))
+        return _DISTANCE_INTERVAL if is_settled else _RECHECK_INTERVAL
+
+
+class _Distances:
+    """Learns which servers are far away. Racing threads may lose a sample.
+
+    A server's distance is the least RTT of its recent probes, if several agree on it: queueing delays vary.
+    The reply to an operation may include WAN time behind the server, so it counts only if it is too fast for that.
+    Probing starts with the first slow reply, and never on loopback. A server is near until it is measured to be far.
+    """
+
+    def __init__(self) -> None:
+        self.paths: Dict[Any, _Path] = collections.defaultdict(_Path)
+        self.probes: Dict[bytes, _Path] = {}
+        # The RTT of each address that is not about as near as the nearest. A round replaces this table.
+        self.far: Dict[Any, float] = {}
+        # The latency of recent writes, which reveals distant replicas that the client does not contact.
+        self.writes: Tuple[float, ...] = ()
+        # The shortest timeouts that let a near server consult the farthest: once for a read, and twice for a write.
+        self.read_wait_min = self.write_wait_min = 0.0
+        self.round_at = math.inf
+
+    def of(self, server: _Server) -> float:
+        """The RTT to a far server; 0 for a near one."""
+        return self.far.get(server.address, 0.0)
+
+    def nearest(self, servers: List[_Server]) -> List[_Server]:
+        rtts = list(map(self.of, servers))
+        limit = _about(min(rtts, default=0.0))
+        return [server for server, rtt in zip(servers, rtts) if rtt <= limit]
+
+    def sort(self, servers: List[_Server]) -> List[_Server]:
+        """The order for failover. Equally near servers keep theirs."""
+        near = self.nearest(servers)
+        excluded = set(near)
+        far = sorted((server for server in servers if server not in excluded), key=self.of)
+        return near[:_NEAR_ATTEMPTS] + far[:1] + near[_NEAR_ATTEMPTS:] + far[1:]
+
+    def on_answer(self, server: _Server, sent_at: float, is_write: bool, was_sent_once: bool) -> None:
+        if server.is_loopback:
+            return
+        took = time.monotonic() - sent_at
+        if is_write:
+            self.writes = (took, *self.writes[: _SAMPLES_MAX - 1])
+        if _LOCAL_RTT_MAX < took:
+            self.start_probing()
+            self.update_waits()
+        elif was_sent_once:
+            path = self.paths[server.address]
+            path.probe_at = sent_at + path.record(took, False)
+
+    def update_waits(self) -> None:
+        farthest, writes = max(self.far.values(), default=0.0), sorted(self.writes)
+        span = max(farthest, writes[(len(writes) - 1) // 2] if writes else 0.0)
+        self.write_wait_min = min(3 * span, _DISTANCE_WAIT_MAX)
+        self.read_wait_min = min(1.5 * (span if _SAMPLES_MIN <= len(writes) else farthest), _DISTANCE_WAIT_MAX)
+
+    def start_probing(self) -> None:
+        if self.round_at == math.inf:
+            self.round_at = -math.inf
+
+    def start_round(self, now: float, servers: List[_Server]) -> List[_Server]:
+        """Decides which servers are far, and returns those to probe now."""
+        self.round_at = now + _ROUND_INTERVAL
+        known = {server.address: server for server in servers}
+        paths = {address: self.paths[address] for address in known}
+        self.paths = collections.defaultdict(_Path, paths)
+        self.probes = {path.probe_id: path for path in paths.values() if path.probe_id}
+        measured = {address: path.distance for address, path in paths.items() if path.distance is not None}
+        limit = _about(min(measured.values(), default=0.0))
+        self.far = {address: rtt for address, rtt in measured.items() if limit < rtt}
+        self.update_waits()
+        if len(known) < 2 or all(server.is_loopback for server in servers):
+            return []
+        due = [server for address, server in known.items() if paths[address].probe_at <= now]
+        return sorted(due, key=lambda server: paths[server.address].probe_at)[:_PROBES_MAX]
+
+    def new_probe(self, now: float, server: _Server) -> bytes:
+        """Returns the ID of a probe that leaves now."""
+        path, id = self.paths[server.address], os.urandom(_ID_BYTES)
+        is_silent = self.probes.pop(path.probe_id, None) is not None
+        path.probe_at = now + (_DISTANCE_INTERVAL if is_silent else _RECHECK_INTERVAL)
+        path.probe_id, path.probed_at, self.probes[id] = id, now, path
+        return id
+
+    def on_reply(self, id: bytes, resumed_at: float) -> bool:
+        """Takes a sample if this is the ID of a probe, and returns whether it is. A refusal is as good as a success."""
+        path = self.probes.pop(id, None)
+        if path is None:
+            return False
+        now, path.probe_id = time.monotonic(), b""
+        was_unread = path.probed_at < resumed_at and now < resumed_at + _PAUSE
+        path.probe_at = now + path.record(now - path.probed_at, was_unread)
+        return True
+
+
+def _about(rtt: float) -> float:
+    """The longest RTT that is about as near as this one."""
+    return 1.5 * rtt + _LOCAL_RTT_MAX
+
+
 class _Router:
     """Saves requests a hop where that costs less than the hop. No call waits for the placement."""
 
@@ -2642,16 +2822,18 @@ class _Router:
         if placement is None:
             return
         if len(call.queue) == 1:
-            call.queue[0].route = self.replica(placement, call.queue[0], is_single=True)
+            call.queue[0].route = self.replica(call.client, placement, call.queue[0], is_single=True)
         elif _ROUTED_BATCH_REQUESTS_MIN * len(placement.members) <= len(call.queue):
             groups: Dict[Optional[_Server], List[_Request]] = collections.defaultdict(list)
             for request in call.queue:
-                request.route = self.replica(placement, request, is_single=False)
+                request.route = self.replica(call.client, placement, request, is_single=False)
                 groups[request.route].append(request)
             call.queue = collections.deque(request for group in groups.values() for request in group)
 
-    def replica(self, placement: _Placement, request: _Request, is_single: bool) -> Optional[_Server]:
-        """The coordinator for a write, and any replica for a read. None leaves the choice to the server list."""
+    def replica(
+        self, client: _BaseClient, placement: _Placement, request: _Request, is_single: bool
+    ) -> Optional[_Server]:
+        """A nearest replica, which for a write is preferably the coordinator. None leaves the choice to the list."""
         if not request.is_write:
             # Nodes forward batched reads for less than their hashes cost here.
             if not is_single or request.command == _SCAN or placement.is_fully_replicated:
@@ -2663,7 +2845,21 @@ class _Router:
                 self.count_use(key)
             return None
         replicas = placement.replicas_of(key_hash)
+        if client._distances.far:
+            return self.near_replica(client, [placement.members[index] for index in replicas], request.is_write)
         return placement.members[replicas[0 if request.is_write else int(random.random() * len(replicas))]]
+
+    def near_replica(self, client: _BaseClient, replicas: List[Optional[_Server]], is_write: bool) -> Optional[_Server]:
+        distances = client._distances
+        nearest = distances.nearest([one for one in replicas if one and one.address not in client._silent])
+        if not nearest:
+            return None
+        if not is_write:
+            return random.choice(nearest)
+        if distances.of(nearest[0]):
+            listed = [server for server in client._servers if server.address not in client._silent]
+            return next((server for server in distances.nearest(nearest + listed) if server in nearest), None)
+        return nearest[0]
 
     def count_use(self, key: bytes) -> None:
         uses = self.uses.pop(key, 0) + 1
