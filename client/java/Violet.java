@@ -2565,6 +2565,8 @@ public final class Violet implements AutoCloseable {
         /** The list has names, and nothing was answered since the last timeout. */
         boolean isStalled;
         long progressAtMs;
+        /** When a call last began after a gap in which nothing may have read the socket. */
+        long resumedAtMs;
         /** Nothing is due before this. */
         private long timerMs = NEVER;
         private String overloadedServer;
@@ -2590,6 +2592,7 @@ public final class Violet implements AutoCloseable {
                 overloadedServer = null;
                 sendError = null;
                 datagrams.resetWindow();
+                resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? nowMs() : resumedAtMs;
             }
             calls.add(call);
             wakeAt(call.startMs + Math.min(deadlineMs, timeouts.outageMs));
@@ -2714,7 +2717,7 @@ public final class Violet implements AutoCloseable {
             request.isAdmitted = true;
             admitted++;
             Command command = request.command;
-            request.servers = router.route(command.key.array(), turns);
+            request.servers = router.route(command, turns);
             if (command.isWrite && request != request.call.sizeCheck) {
                 identify(request, session.nextId(lag()));
                 request.writeNumber = writes++;
@@ -2776,6 +2779,10 @@ public final class Violet implements AutoCloseable {
             overloadedServer = null;
             isStalled = false;
             router.onAnswer();
+            if (request.transfer != null) {
+                // The duration of a transfer does not show whether its server is near.
+                router.distances.startProbing();
+            }
             Command command = request.command;
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
                     && request.transfer == null && request.streamFailure == null) {
@@ -2791,7 +2798,7 @@ public final class Violet implements AutoCloseable {
         private void escalate(Request request) {
             withdraw(request);
             byte[] key = request.command.key.array();
-            request.servers = router.route(key, router.turns());
+            request.servers = router.route(request.command, router.turns());
             request.turn = 0;
             request.sent = 0;
             request.timeouts = 0;
@@ -3026,6 +3033,15 @@ public final class Violet implements AutoCloseable {
             return 1 < requests.size();
         }
 
+        boolean hasWrite() {
+            for (Request request : requests) {
+                if (request.command.isWrite) {
+                    return true;
+                }
+            }
+            return false;
+        }
+
         Workload workload() {
             Command command = requests.get(0).command;
             if (command.code == SCAN) {
@@ -3051,6 +3067,7 @@ public final class Violet implements AutoCloseable {
         final int code;
         final byte[] key;
         int challenges;
+        long sentAtMs;
 
         Inquiry(Server server, int code, byte[] key) {
             this.server = server;
@@ -3257,7 +3274,7 @@ public final class Violet implements AutoCloseable {
             }
             long now = nowMs();
             flight.sentAtMs = now;
-            flight.dueMs = timeouts.dueMs(flight, now);
+            flight.dueMs = timeouts.dueMs(flight, now, router.distances.waitMsMin(flight.hasWrite()));
             engine.wakeAt(flight.dueMs);
             for (Request request : flight.requests) {
                 if (request.sendByMs < now) {
@@ -3290,6 +3307,7 @@ public final class Violet implements AutoCloseable {
 
         private void send(Inquiry inquiry) {
             byte[] id = inquiry.code == GET_PLACEMENT ? engine.limitedId(SPLIT_MAGIC, engine.newId()) : engine.newId();
+            inquiry.sentAtMs = nowMs();
             putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
             try {
                 channel.send(Wire.envelope(id, Wire.payload(inquiry.code, inquiry.key, null)), inquiry.server, nowMs());
@@ -3344,6 +3362,9 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onInquiryReply(Inquiry inquiry, Reply reply) {
+            if (inquiry.code == IS_ALIVE && inquiry.challenges == 0) {
+                router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, nowMs());
+            }
             if (!REFUSALS.containsKey(reply.status)) {
                 router.onReply(inquiry, reply);
             } else if (inquiry.challenges++ < CHALLENGES_MAX && channel.accept(reply, inquiry.server, nowMs())) {
@@ -3473,6 +3494,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void measure(Flight flight, Request last) {
+            router.distances.onAnswer(flight.server, last.scheduleStartMs, nowMs(), flight.hasWrite(), last.sent == 1);
             RoundTrip roundTrip = timeouts.roundTrips.get(flight.workload());
             if (last.sent == 1) {
                 roundTrip.onSample(nowMs() - flight.sentAtMs);
@@ -4428,15 +4450,191 @@ public final class Violet implements AutoCloseable {
             return isReady ? Math.min(Math.max(STREAM_WAIT_MS, waitMs), shareMs) : Math.min(2 * waitMs, shareMs / 2);
         }
 
-        private long dueMs(Flight flight, long now) {
+        private long dueMs(Flight flight, long now, long waitMsMin) {
             Request first = flight.requests.get(0);
             long waitMs = waitMs(flight.workload(), first.timeouts);
+            waitMs = isAdaptive() ? Math.max(waitMs, Math.min(waitMsMin, shareMs)) : waitMs;
             long elapsedMs = Math.max(0, now - first.scheduleStartMs);
             return now + (isAdaptive() ? Math.min(waitMs, PATIENCE_MS - elapsedMs) : waitMs);
         }
 
         private boolean isExhausted(Request request, long now) {
             return isAdaptive() ? request.scheduleStartMs <= now - PATIENCE_MS : waitsMs.length <= request.timeouts;
+        }
+    }
+
+    /**
+     * Learns which servers are far away. A server's distance is the least RTT of its recent probes, if several agree
+     * on it: queueing delays vary. The reply to an operation may include WAN time behind the server, so it counts only
+     * if it is too fast for that. Probing starts with the first slow reply, and never on loopback. A server is near
+     * until it is measured to be far.
+     */
+    static final class Distances {
+        /** A gap between calls that distorts a sample, and the time to read the replies that arrived in it. */
+        static final long PAUSE_MS = 3;
+        /** RTTs up to this are local. It allows for the scheduling delays of busy hosts. */
+        private static final long LOCAL_MS_MAX = 10;
+        /** The slow samples that must agree to make a server far. */
+        private static final int SAMPLES_MIN = 3;
+        /** The slow samples in a row that make a near server far. */
+        private static final int SAMPLES_MAX = 8;
+        /** Between probes while a distance is uncertain. */
+        private static final long RECHECK_MS = 1_000;
+        private static final long INTERVAL_MS = 10_000;
+        private static final long WAIT_MS_MAX = 600;
+        /** Failover leaves the nearest site after this many servers, because all of it may be down. */
+        private static final int NEAR_ATTEMPTS = 2;
+
+        /** The RTT of each server that is not about as near as the nearest. A round replaces this table. */
+        private volatile Map<SocketAddress, Long> far = Map.of();
+        private volatile long readWaitMsMin;
+        private volatile long writeWaitMsMin;
+        private volatile boolean isProbing;
+        // This object's monitor guards the rest.
+        private final Map<SocketAddress, Link> links = new HashMap<>();
+        /** The latency of recent writes, which reveals distant replicas that the client does not contact. */
+        private final Deque<Long> writesMs = new ArrayDeque<>();
+
+        boolean differ() {
+            return !far.isEmpty();
+        }
+
+        /** The shortest timeout that lets a near server consult the farthest: once for a read, twice for a write. */
+        long waitMsMin(boolean isWrite) {
+            return Math.min(isWrite ? writeWaitMsMin : readWaitMsMin, WAIT_MS_MAX);
+        }
+
+        /** For a read, one of the nearest replicas. For a write, the first replica that is as near as any node. */
+        Server choose(List<Server> replicas, Server listed, boolean isWrite) {
+            if (!differ()) {
+                return replicas.get(0);
+            }
+            List<Server> candidates = new ArrayList<>(replicas);
+            if (isWrite) {
+                candidates.add(listed);
+            } else {
+                Collections.shuffle(candidates, ThreadLocalRandom.current());
+            }
+            sort(candidates);
+            return candidates.get(0);
+        }
+
+        /** Puts servers in the order for failover. Equally near ones keep theirs. */
+        void sort(List<Server> servers) {
+            Map<SocketAddress, Long> known = far;
+            Function<Server, Long> rttMs = server -> known.getOrDefault(server.address, 0L);
+            long limitMs = about(servers.stream().mapToLong(rttMs::apply).min().orElse(0));
+            servers.sort(Comparator.comparingLong(server -> Math.max(rttMs.apply(server), limitMs)));
+            int near = (int) servers.stream().filter(server -> rttMs.apply(server) <= limitMs).count();
+            if (NEAR_ATTEMPTS < near && near < servers.size()) {
+                Collections.rotate(servers.subList(NEAR_ATTEMPTS, near + 1), 1);
+            }
+        }
+
+        void startProbing() {
+            isProbing = true;
+        }
+
+        void onAnswer(Server server, long sentAtMs, long now, boolean isWrite, boolean wasSentOnce) {
+            if (isLoopback(server)) {
+                return;
+            }
+            synchronized (this) {
+                if (isWrite) {
+                    push(writesMs, now - sentAtMs);
+                }
+                if (LOCAL_MS_MAX < now - sentAtMs) {
+                    startProbing();
+                    updateWaits();
+                } else if (wasSentOnce) {
+                    link(server).record(now - sentAtMs, false, now);
+                }
+            }
+        }
+
+        /** A refusal is as good as a success. */
+        synchronized void onProbeReply(Server server, long sentAtMs, long resumedAtMs, long now) {
+            link(server).record(now - sentAtMs, sentAtMs < resumedAtMs && now < resumedAtMs + PAUSE_MS, now);
+        }
+
+        /** Decides which servers are far, and returns those to probe now. */
+        synchronized List<Server> startRound(List<Server> servers, int probesMax, long now) {
+            if (!isProbing || servers.stream().allMatch(Distances::isLoopback)) {
+                return List.of();
+            }
+            Map<SocketAddress, Server> known = new HashMap<>();
+            servers.forEach(server -> known.put(server.address, server));
+            links.keySet().retainAll(known.keySet());
+            Map<SocketAddress, Long> measured = new HashMap<>();
+            links.forEach((address, link) -> link.distanceMs.ifPresent(rttMs -> measured.put(address, rttMs)));
+            long limitMs = about(measured.values().stream().min(Long::compare).orElse(0L));
+            measured.values().removeIf(rttMs -> rttMs <= limitMs);
+            far = measured;
+            updateWaits();
+            List<Server> due = known.values().stream().filter(one -> 1 < known.size() && link(one).probeAtMs <= now)
+                .sorted(Comparator.comparingLong(one -> link(one).probeAtMs)).limit(probesMax)
+                .collect(Collectors.toList());
+            due.forEach(server -> link(server).onProbe(now));
+            return due;
+        }
+
+        private void updateWaits() {
+            long farthestMs = differ() ? Collections.max(far.values()) : 0;
+            long medianMs = writesMs.stream().sorted().skip((writesMs.size() - 1) / 2).findFirst().orElse(0L);
+            long spanMs = Math.max(farthestMs, medianMs);
+            writeWaitMsMin = 3 * spanMs;
+            readWaitMsMin = 3 * (SAMPLES_MIN <= writesMs.size() ? spanMs : farthestMs) / 2;
+        }
+
+        private Link link(Server server) {
+            return links.computeIfAbsent(server.address, address -> new Link());
+        }
+
+        private static boolean isLoopback(Server server) {
+            return server.address.getAddress().isLoopbackAddress();
+        }
+
+        /** The longest RTT that is about as near as this one. */
+        private static long about(long rttMs) {
+            return 3 * rttMs / 2 + LOCAL_MS_MAX;
+        }
+
+        private static void push(Deque<Long> samples, long sample) {
+            if (samples.size() == SAMPLES_MAX) {
+                samples.remove();
+            }
+            samples.add(sample);
+        }
+
+        /** The measurements of one server. */
+        private static final class Link {
+            private final Deque<Long> samplesMs = new ArrayDeque<>();
+            private boolean isSilent;
+            long probeAtMs;
+            /** Empty until the samples are conclusive. */
+            Optional<Long> distanceMs = Optional.empty();
+
+            void onProbe(long now) {
+                probeAtMs = now + (isSilent ? INTERVAL_MS : RECHECK_MS);
+                isSilent = true;
+            }
+
+            /** Also schedules the next probe. A reply that waited in the socket can only shorten the distance. */
+            void record(long rttMs, boolean wasUnread, long now) {
+                isSilent = false;
+                if (wasUnread && distanceMs.orElse(LOCAL_MS_MAX) < rttMs) {
+                    probeAtMs = now + (distanceMs.isPresent() ? INTERVAL_MS : RECHECK_MS);
+                    return;
+                }
+                push(samplesMs, rttMs);
+                long leastMs = Collections.min(samplesMs);
+                boolean isConclusive = leastMs <= LOCAL_MS_MAX
+                    || SAMPLES_MIN <= samplesMs.stream().filter(sampleMs -> sampleMs <= leastMs * 9 / 8).count();
+                distanceMs = isConclusive ? Optional.of(leastMs) : distanceMs.map(oldMs -> Math.min(oldMs, rttMs));
+                boolean isFull = samplesMs.size() == SAMPLES_MAX;
+                boolean isSettled = rttMs <= LOCAL_MS_MAX || isFull && rttMs <= about(distanceMs.orElse(0L));
+                probeAtMs = now + (isSettled ? INTERVAL_MS : isFull || distanceMs.isPresent() ? RECHECK_MS : 0);
+            }
         }
     }
 
@@ -4466,6 +4664,7 @@ public final class Violet implements AutoCloseable {
         /** Between refreshes of the placement, and between probes of a member that never answers. */
         private static final long INTERVAL_MS_MAX = 30_000;
 
+        final Distances distances = new Distances();
         private final boolean isRouting;
         private final Map<SocketAddress, Suspect> suspects = new ConcurrentHashMap<>();
         private final AtomicLong answers = new AtomicLong();
@@ -4482,7 +4681,7 @@ public final class Violet implements AutoCloseable {
             this.isRouting = isRouting;
         }
 
-        /** The listed servers in random order, then the suspects among them, the longest silent last. */
+        /** The listed servers by distance and at random among equals, then the suspects, the longest silent last. */
         List<Server> turns() {
             List<Server> turns = new ArrayList<>(servers);
             Collections.shuffle(turns, ThreadLocalRandom.current());
@@ -4495,30 +4694,36 @@ public final class Violet implements AutoCloseable {
                 }
                 turns.sort(Comparator.comparing(ranks::get));
             }
+            if (distances.differ()) {
+                distances.sort(turns.subList(0, (int) turns.stream().takeWhile(one -> !isSuspect(one)).count()));
+            }
             return turns;
         }
 
-        /** Puts the key's first reachable replica in front. Retries therefore always go to listed servers. */
-        List<Server> route(byte[] key, List<Server> turns) {
+        /** Puts the key's best reachable replica in front. Retries therefore always go to listed servers. */
+        List<Server> route(Command command, List<Server> turns) {
             Placement table = placement;
+            byte[] key = command.key.array();
             if (table == null || key.length == 0) {
                 return turns;
             }
-            for (Server replica : table.liveReplicas(key)) {
-                if (usable.contains(replica.address) && !isSuspect(replica)) {
-                    List<Server> route = new ArrayList<>(turns.size() + 1);
-                    route.add(replica);
-                    for (Server server : turns) {
-                        if (server.address.equals(replica.address)) {
-                            route.set(0, server);
-                        } else {
-                            route.add(server);
-                        }
-                    }
-                    return route;
+            List<Server> replicas = table.liveReplicas(key);
+            replicas.removeIf(replica -> !usable.contains(replica.address) || isSuspect(replica));
+            if (replicas.isEmpty()) {
+                return turns;
+            }
+            Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
+            Server first = distances.choose(replicas, listed, command.isWrite);
+            List<Server> route = new ArrayList<>(turns.size() + 1);
+            route.add(first);
+            for (Server server : turns) {
+                if (server.address.equals(first.address)) {
+                    route.set(0, server);
+                } else {
+                    route.add(server);
                 }
             }
-            return turns;
+            return route;
         }
 
         boolean isSuspect(Server server) {
@@ -4560,6 +4765,15 @@ public final class Violet implements AutoCloseable {
                     suspect.probeAtMs = now + backoffMs(isListed ? 0 : suspect.missedProbes);
                     suspect.missedProbes++;
                     due.add(new Inquiry(suspect.server, IS_ALIVE, null));
+                }
+            }
+            List<Server> known = new ArrayList<>(servers);
+            if (placement != null) {
+                placement.liveMembers().stream().filter(member -> usable.contains(member.address)).forEach(known::add);
+            }
+            for (Server server : distances.startRound(known, PROBES_PER_TICK_MAX, now)) {
+                if (!isSuspect(server)) {
+                    due.add(new Inquiry(server, IS_ALIVE, null));
                 }
             }
             if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {

@@ -94,6 +94,7 @@ final class VioletTest {
         tests.put("a call follows a name to a new address", VioletTest::moves);
         tests.put("key hashes match the reference implementations", VioletTest::hashes);
         tests.put("timeouts follow the RTT and the deadline", VioletTest::schedules);
+        tests.put("the nearest servers are measured, preferred and relearned", VioletTest::distances);
         tests.put("a request passes silent and overloaded servers", VioletTest::failover);
         tests.put("a silent server is probed until it returns", VioletTest::probes);
         tests.put("only reachable members get requests", VioletTest::routing);
@@ -899,6 +900,42 @@ final class VioletTest {
         Arrays.stream(samplesMs).forEach(timeouts.roundTrips.get(Violet.Workload.READ)::onSample);
         return IntStream.range(0, 4).mapToObj(turn -> timeouts.waitMs(Violet.Workload.READ, turn))
             .collect(Collectors.toList());
+    }
+
+    /** Probes for 25 virtual seconds. Returns the first choices of reads and writes if the last node is no replica. */
+    private static String choices(Violet.Distances distances, List<Violet.Server> nodes, long startMs, long... rttsMs) {
+        for (long now = startMs; now < startMs + 25_000; now += 100) {
+            for (Violet.Server node : distances.startRound(nodes, 16, now)) {
+                distances.onProbeReply(node, now, 0, now + rttsMs[nodes.indexOf(node)]);
+            }
+        }
+        Function<Boolean, String> chosen = isWrite -> IntStream.range(0, 200)
+            .mapToObj(turn -> distances.choose(nodes.subList(0, 3), nodes.get(3), isWrite).name)
+            .distinct().sorted().collect(Collectors.joining());
+        return chosen.apply(false) + " " + chosen.apply(true);
+    }
+
+    private static void distances() {
+        List<Violet.Server> nodes = IntStream.rangeClosed(1, 4)
+            .mapToObj(port -> new Violet.Server("" + port, new java.net.InetSocketAddress("192.0.2.1", port)))
+            .collect(Collectors.toList());
+        Violet.Distances distances = new Violet.Distances();
+        distances.onAnswer(nodes.get(0), 0, 1, false, true);
+        equal(distances.startRound(nodes, 16, 1), List.of());
+        distances.onAnswer(nodes.get(1), 0, 160, true, true);
+        equal(distances.waitMsMin(true), 480L);
+        for (int count = 0; count < 8; count++) {
+            // These replies waited in the socket until the next call.
+            distances.onProbeReply(nodes.get(2), 0, 900, 900);
+            // These show a varying queue.
+            distances.onProbeReply(nodes.get(3), 0, 0, 100 + 50 * count);
+        }
+        distances.startRound(nodes, 0, 900);
+        equal(distances.differ(), false);
+        equal(choices(distances, nodes, 25_000, 8, 1, 3, 1), "1 1");
+        equal(choices(distances, nodes, 50_000, 160, 1, 3, 1), "23 2");
+        equal(choices(distances, nodes, 75_000, 160, 160, 70, 1), "3 4");
+        equal(choices(distances, nodes, 100_000, 2, 160, 70, 1), "1 1");
     }
 
     private static void schedules() {
