@@ -252,7 +252,7 @@ mod tests {
     }
 
     /// Runs rounds in which each probe takes `rtt_ms(server)`. Returns the number of probes.
-    fn run(distances: &mut Distances, servers: u8, rounds: u32, rtt_ms: impl Fn(u8) -> u64) -> usize {
+    fn run(distances: &mut Distances, servers: u8, rounds: u32, mut rtt_ms: impl FnMut(u8) -> u64) -> usize {
         let mut probes = 0;
         for _ in 0..rounds {
             let now = distances.round_at.unwrap_or_default();
@@ -288,8 +288,9 @@ mod tests {
     #[test]
     fn lasting_but_varying_delays_make_no_server_far() {
         let mut distances = Distances::default();
-        for rtt_ms in [477, 49, 135, 348, 248, 813, 60].repeat(50) {
-            run(&mut distances, 3, 1, |number| if number == 0 { rtt_ms } else { 1 });
+        let mut rtts_ms = [477, 49, 135, 348, 248, 813, 60].into_iter().cycle();
+        for _ in 0..350 {
+            run(&mut distances, 3, 1, |number| if number == 0 { rtts_ms.next().unwrap() } else { 1 });
             assert!(!distances.differ());
         }
     }
