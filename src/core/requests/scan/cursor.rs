@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 1(1) partition(2) width(2) position(8), then for each source: member(8) stamp(4)
-//! 2(1) survey(8), then the same from the partition on
+//! 2(1) scan(8), then the same from the partition on
 //! ```
 //!
 //! Only a partition that exceeds a page is split, and the cursor then has an index position. A cursor in key order
@@ -22,7 +22,7 @@ pub const WIDTH_MAX: u16 = 512;
 pub const SOURCES_MAX: usize = 14;
 
 const LAYOUT: u8 = 1;
-const LAYOUT_WITH_SURVEY: u8 = 2;
+const LAYOUT_WITH_ID: u8 = 2;
 
 /// Where a scan continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +35,8 @@ pub struct Cursor {
     pub(super) sources: Vec<Source>,
     /// The engine's cursor in the first of them.
     pub(super) position: u64,
-    /// The token of a survey that the node of the last page has kept.
-    pub(super) survey: Option<Token>,
+    /// The ID under which nodes keep their surveys for this scan.
+    pub(super) scan: Option<Token>,
 }
 
 /// A copy that a survey has chosen.
@@ -49,7 +49,7 @@ pub(super) struct Source {
 impl Cursor {
     /// The start of a partition.
     pub(super) fn at(partition: u16, width: u16) -> Self {
-        Self { partition, width: width.clamp(1, WIDTH_MAX), sources: Vec::new(), position: 0, survey: None }
+        Self { partition, width: width.clamp(1, WIDTH_MAX), sources: Vec::new(), position: 0, scan: None }
     }
 
     /// The partitions to survey next.
@@ -63,9 +63,9 @@ impl Cursor {
         if bytes.is_empty() {
             return Some(Self::at(0, WIDTH_MAX));
         }
-        let (survey, rest) = match bytes {
+        let (scan, rest) = match bytes {
             [LAYOUT, rest @ ..] => (None, rest),
-            [LAYOUT_WITH_SURVEY, rest @ ..] => {
+            [LAYOUT_WITH_ID, rest @ ..] => {
                 rest.split_first_chunk().map(|(token, rest)| (Some(Token::from_le_bytes(*token)), rest))?
             }
             _ => return None,
@@ -101,8 +101,8 @@ impl Cursor {
         if self.partition == partitions {
             return Vec::new();
         }
-        let mut bytes = vec![if self.survey.is_some() { LAYOUT_WITH_SURVEY } else { LAYOUT }];
-        bytes.extend(self.survey.into_iter().flat_map(Token::to_le_bytes));
+        let mut bytes = vec![if self.scan.is_some() { LAYOUT_WITH_ID } else { LAYOUT }];
+        bytes.extend(self.scan.into_iter().flat_map(Token::to_le_bytes));
         bytes.extend(self.partition.to_le_bytes());
         bytes.extend(self.width.to_le_bytes());
         bytes.extend(self.position.to_le_bytes());

@@ -106,7 +106,7 @@ impl Scanner<'_> {
             request,
             started: turn.now,
             prefix,
-            surveyed: cursor.survey.and_then(|token| self.take_survey(token)),
+            surveyed: cursor.scan.and_then(|token| self.take_survey(token)),
             cursor,
             step,
             waiting,
@@ -205,7 +205,7 @@ impl Scanner<'_> {
 
     fn begin_survey(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>) {
         turn.outbox.count(Metric::ScanSurveys);
-        op.cursor = Cursor::at(op.cursor.partition, op.cursor.width);
+        op.cursor = Cursor { scan: op.cursor.scan, ..Cursor::at(op.cursor.partition, op.cursor.width) };
         let width = if self.keeps_surveys(turn) { WIDTH_MAX } else { op.cursor.width };
         let window = Cursor::at(op.cursor.partition, width).window(turn.view.partitions());
         let members = self.members_to_survey(turn, window.clone());
@@ -287,8 +287,7 @@ impl Scanner<'_> {
     }
 
     fn answer(&self, turn: &mut Turn<'_>, op: &mut PageOp, Merged { names, mut next }: Merged<'_>) {
-        next.survey =
-            op.surveyed.take().and_then(|surveyed| self.keep_survey(turn, surveyed, next.partition));
+        next.scan = self.keep_survey(turn, op.cursor.scan, op.surveyed.take(), next.partition);
         turn.outbox.require(op.required);
         turn.outbox.count(Metric::ScanPages);
         let cursor = &next.encode(turn.view.partitions());

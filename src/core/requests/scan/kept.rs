@@ -1,7 +1,7 @@
 //! Keeps the survey of distant members for a scan's next pages, which then need no wide-area round trip for it.
 //!
 //! A scan promises only the keys that have existed since its start, and stamps reveal a copy that has lost one. So any survey since
-//! that start is as good as a new one. Invariant: only the cursor of the same scan names a kept survey.
+//! that start is as good as a new one. Invariant: a survey is kept under an ID that only the cursors of its scan have.
 
 use super::Scanner;
 use super::plan::Surveys;
@@ -38,13 +38,20 @@ impl Scanner<'_> {
             && others().all(|(_, member)| self.shared.link.speaks(&member.peer, KEPT_SURVEYS_SINCE))
     }
 
-    /// Keeps a survey if the page at this partition can use it, and returns the token for its cursor.
-    pub(super) fn keep_survey(&self, turn: &Turn<'_>, surveyed: Surveyed, partition: u16) -> Option<Token> {
-        (surveyed.window.contains(&partition) && self.keeps_surveys(turn)).then(|| {
-            let token = self.new_token();
-            self.scans.kept.insert(token, surveyed.at + KEPT_FOR, surveyed);
-            token
-        })
+    /// Keeps a survey if the page at this partition can use it. Returns the ID of the scan, if its cursor should have one.
+    pub(super) fn keep_survey(
+        &self,
+        turn: &Turn<'_>,
+        scan: Option<Token>,
+        surveyed: Option<Surveyed>,
+        partition: u16,
+    ) -> Option<Token> {
+        let scan = self.keeps_surveys(turn).then(|| scan.unwrap_or_else(|| self.new_token()))?;
+        if let Some(surveyed) = surveyed.filter(|it| it.window.contains(&partition)) {
+            self.take_survey(scan);
+            self.scans.kept.insert(scan, surveyed.at + KEPT_FOR, surveyed);
+        }
+        Some(scan)
     }
 
     pub(super) fn take_survey(&self, token: Token) -> Option<Surveyed> {
