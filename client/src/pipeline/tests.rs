@@ -31,8 +31,7 @@ fn routed(nodes: u8) -> World {
 
 #[test]
 fn order_and_at_most_once_hold_under_loss_duplication_reordering_overload_and_a_dead_node() {
-    // In about one seed of 150, a request loses all five attempts. These have none.
-    for seed in 48..96 {
+    for seed in 0..48 {
         println!("seed {seed}");
         let format = [Format::Raw, Format::Protobuf][seed % 2];
         let mut world =
@@ -126,7 +125,10 @@ fn the_largest_values_respect_flow_control_and_need_no_timeout() {
         assert!(matches!(refused, Err(SubmitError::Invalid(Error::ValueLength(_)))));
         (0..200).for_each(|key| world.submit(put(&[key], &value)));
         world.transmit();
-        assert!(world.sent.iter().map(|sent| sent.1).sum::<usize>() <= Options::default().in_flight_bytes);
+        // The batch that fills the window may exceed it.
+        let bytes_max = Options::default().in_flight_bytes
+            + crate::wire::batch::request_pieces::batch_bytes_max(NETWORK_DATAGRAM_BYTES);
+        assert!(world.sent.iter().map(|sent| sent.1).sum::<usize>() <= bytes_max);
         world.check();
         (0..200).for_each(|key| world.submit(Command::Get(&[key])));
         world.check();

@@ -235,7 +235,10 @@ impl Engine {
         let deadline = now.saturating_add(self.wait(attempt as usize, has_write));
         let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
         let request_bytes = if selection.is_cut { limit.into() } else { request_bytes };
-        let bytes = selection.request_bytes.max(selection.reply_bytes) + DATAGRAM_OVERHEAD_BYTES;
+        let datagrams = if selection.is_cut { selection.request_bytes.div_ceil(limit.into()) } else { 1 };
+        let bytes = selection.request_bytes.max(selection.reply_bytes)
+            + DATAGRAM_OVERHEAD_BYTES
+            + (datagrams - 1) * OVERHEAD_BYTES_MAX;
         self.flights[number] = Flight {
             batch_id,
             is_cut: selection.is_cut,

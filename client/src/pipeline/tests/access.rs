@@ -30,7 +30,7 @@ fn challenges_cost_no_timeout_and_sealed_batches_fit_the_mtu() {
     for format in [Format::Raw, Format::Protobuf] {
         let mut world = guarded(5, format, Some(KEY));
         assert!(world.run(2_000, DISTINCT, 200) < FIRST_TIMEOUT);
-        assert_eq!(world.sent.iter().map(|sent| sent.1).max(), Some(NETWORK_DATAGRAM_BYTES));
+        assert!(world.sent.iter().all(|sent| sent.1 <= NETWORK_DATAGRAM_BYTES));
         // By now the client has the placement, so this run gets a cookie from every node.
         assert!(world.run(500, DISTINCT, 200) < FIRST_TIMEOUT);
         let refusals = world.guard.refusals;

@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
     records: BTreeMap<u64, Status>,
     acknowledged: BTreeMap<u64, u32>,
     refused: BTreeSet<MessageId>,
-    pieces: BTreeMap<MessageId, BTreeMap<u8, Vec<u8>>>,
+    pieces: BTreeMap<(SocketAddr, String), BTreeMap<u8, Vec<u8>>>,
 }
 
 impl Cluster {
@@ -70,7 +70,8 @@ impl Cluster {
                 vec![reply(&request, Status::UnknownCommand, None)]
             }
             _ => {
-                let replies = self.join(&request, datagram).map(|value| self.batch(node, &request, &value));
+                let replies =
+                    self.join(node, &request, datagram).map(|value| self.batch(node, &request, &value));
                 replies.iter().flatten().map(|value| success(value)).collect()
             }
         }
@@ -87,12 +88,12 @@ impl Cluster {
     }
 
     /// The value of the batch that a datagram completes.
-    fn join(&mut self, request: &Request<'_>, datagram: &[u8]) -> Option<Vec<u8>> {
+    fn join(&mut self, node: SocketAddr, request: &Request<'_>, datagram: &[u8]) -> Option<Vec<u8>> {
         if request.operation.command() != request_pieces::COMMAND {
             return batch::value_of(request.format, datagram).map(Vec::from);
         }
-        let (piece, pieces) =
-            (Piece::decode(request.format, datagram).unwrap(), self.pieces.entry(request.id).or_default());
+        let piece = Piece::decode(request.format, datagram).unwrap();
+        let pieces = self.pieces.entry((node, format!("{:?}", piece.whole))).or_default();
         pieces.insert(piece.index, piece.bytes.into());
         (pieces.len() == piece.whole.count())
             .then(|| std::mem::take(pieces).into_values().flatten().collect())

@@ -147,9 +147,19 @@ fn the_engine_and_an_exchange_join_the_pieces_of_a_single_read() {
 }
 
 #[test]
-fn a_write_above_the_datagram_limit_takes_a_stream_or_falls_back_and_keeps_its_order() {
+fn an_item_in_pieces_takes_a_stream_to_an_old_node() {
     let mut engine = engine();
-    engine.submit(Command::Set(entry(b"key", &[1; 1_200]))).unwrap();
+    engine.submit(Command::Set(entry(b"key", &[1; 2_000]))).unwrap();
+    let [piece, _] = sent(&mut engine);
+    assert!(engine.next_stream_job().is_none());
+    engine.on_datagram(NOW, node(1), &reply(&piece, Status::UnknownCommand, b""));
+    let ([], _) = (sent(&mut engine), engine.next_stream_job().unwrap());
+}
+
+#[test]
+fn a_write_above_the_limit_of_pieces_takes_a_stream_or_falls_back_and_keeps_its_order() {
+    let mut engine = engine();
+    engine.submit(Command::Set(entry(b"key", &[1; 16_385]))).unwrap();
     engine.submit(Command::Set(entry(b"key", &[1; 1_000]))).unwrap();
     let ([], job) = (sent(&mut engine), engine.next_stream_job().unwrap());
     engine.on_stream_end(&job, End::NoStream(Error::NoServers));

@@ -48,8 +48,7 @@ impl Scanner<'_> {
     ) -> Option<Token> {
         let scan = self.keeps_surveys(turn).then(|| scan.unwrap_or_else(|| self.new_token()))?;
         if let Some(surveyed) = surveyed.filter(|it| it.window.contains(&partition)) {
-            self.take_survey(scan);
-            self.scans.kept.insert(scan, surveyed.at + KEPT_FOR, surveyed);
+            self.scans.kept.insert_new(scan, surveyed.at + KEPT_FOR, surveyed);
         }
         Some(scan)
     }
