@@ -31,6 +31,8 @@ pub struct Links {
     timeline: Timeline,
     length: Option<Duration>,
     about: Vec<String>,
+    /// The bytes offered to each link, including those that it dropped.
+    bytes: BTreeMap<(Endpoint, Endpoint), usize>,
 }
 
 impl Links {
@@ -66,6 +68,7 @@ impl Links {
             timeline: scenario.timeline.clone(),
             length: scenario.says_time.then_some(scenario.time),
             about: about(scenario),
+            bytes: BTreeMap::new(),
         })
     }
 
@@ -99,11 +102,13 @@ impl Links {
 
     /// What becomes of a packet.
     pub fn send(&mut self, now: Duration, from: usize, to: usize, parcel: Parcel) -> Outcome {
+        *self.bytes.entry((self.ends[from], self.ends[to])).or_default() += parcel.bytes;
         self.network.send(now, self.ends[from], self.ends[to], parcel)
     }
 
     /// What becomes of a whole datagram, which is lost with any of the packets that it is cut into.
     pub fn send_datagram(&mut self, now: Duration, from: usize, to: usize, bytes: usize) -> Outcome {
+        *self.bytes.entry((self.ends[from], self.ends[to])).or_default() += bytes;
         self.network.send_datagram(now, self.ends[from], self.ends[to], bytes)
     }
 
@@ -137,7 +142,8 @@ impl Links {
         let link = |((from, to), counts): ((Endpoint, Endpoint), Counts)| {
             let lost = Cause::ALL.map(|cause| (cause.name(), counts.lost(cause)));
             let lost: BTreeMap<_, _> = lost.into_iter().filter(|(_, count)| 0 < *count).collect();
-            json!({"from": from.to_string(), "to": to.to_string(), "sent": counts.sent, "lost": lost})
+            let bytes = self.bytes.get(&(from, to)).unwrap_or(&0);
+            json!({"from": from.to_string(), "to": to.to_string(), "sent": counts.sent, "bytes": bytes, "lost": lost})
         };
         let links: Vec<Value> = self.network.counts_by_link().map(link).collect();
         json!({"in force": self.network.in_force(), "links": links})
@@ -203,6 +209,7 @@ mod tests {
         let isolate = Control::parse("isolate n2", &links.roster()).expect("a command");
         links.apply(&isolate).expect("few changes");
         assert_eq!(links.send(Duration::from_secs(2), 0, 1, parcel).deliveries().count(), 0);
+        assert_eq!(links.show()["links"][0]["bytes"], 256);
     }
 
     #[test]
