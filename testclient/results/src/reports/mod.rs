@@ -19,6 +19,8 @@ mod servers;
 mod text;
 pub mod thresholds;
 
+pub use html::{STYLE as CHART_STYLE, timeline_chart};
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -24,6 +24,15 @@ use crate::page::Page;
 use crate::result::{Check, RunResult};
 use crate::table::Table;
 
+/// The style sheet of reports and their charts.
+pub const STYLE: &str = include_str!("style.css");
+
+/// A run's chart of rate and latency with its events, for a page that has this style sheet. It needs no script.
+pub fn timeline_chart(result: &RunResult) -> String {
+    let loads = digest::loads(result);
+    timeline::chart(result, &caveats(result, &loads.iter().collect::<Vec<_>>()))
+}
+
 /// A report about results; each comes with its name.
 pub fn page(results: &[(String, RunResult)]) -> String {
     let title = results.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
@@ -47,8 +56,7 @@ pub fn page(results: &[(String, RunResult)]) -> String {
 }
 
 fn framed(title: &str, body: &str) -> String {
-    let (style, script) = (include_str!("style.css"), include_str!("script.js"));
-    Page { title, style, script, has_pictures: false }.with(body)
+    Page { title, style: STYLE, script: include_str!("script.js"), has_pictures: false }.with(body)
 }
 
 fn article(name: &str, result: &RunResult) -> String {

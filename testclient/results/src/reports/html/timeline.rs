@@ -43,6 +43,12 @@ struct Layout {
 
 /// The section; empty for a result without seconds.
 pub fn section(result: &RunResult, caveats: &[String]) -> String {
+    let chart = chart(result, caveats);
+    if chart.is_empty() { chart } else { format!("<section><h2>Over time</h2>{chart}</section>") }
+}
+
+/// The figure and the list of events; empty for a result without seconds.
+pub fn chart(result: &RunResult, caveats: &[String]) -> String {
     let seconds: usize = result.phases.iter().map(|phase| phase.seconds.len()).sum();
     if seconds == 0 {
         return String::new();
@@ -69,7 +75,7 @@ pub fn section(result: &RunResult, caveats: &[String]) -> String {
         ("l4", "longest"),
     ];
     let figure = figure("Request rate and corrected latency over time", &legend, &both, &notes);
-    format!("<section><h2>Over time</h2>{figure}{}</section>", events(result))
+    figure + &events(result)
 }
 
 fn events(result: &RunResult) -> String {
