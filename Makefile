@@ -180,7 +180,7 @@ lookups: ## Measure preference list lookups per second on one core
 ##@ Testbeds and faults
 .PHONY: testbed testbed-build endure endure-all endure-list recovery sim
 
-testbed: testbed-build ## Run the wide-area trial on NODES emulated hosts: deploy, load, partition, heal; needs root and openssh-server
+testbed: testbed-build ## Run the wide-area trial on NODES emulated hosts: latency, WAN bytes, faults; needs root and openssh-server
 	$(TESTBED) trial --binaries $(BIN) --dir $(DIR)/testbed --nodes $(NODES) $(TESTBED_OPTIONS)
 
 testbed-build: build ## Build violet-testbed in target/release

@@ -10,7 +10,10 @@ mod print;
 mod campaign;
 mod deploy;
 mod emulate;
+mod files;
 mod inventory;
+mod journal;
+mod latency;
 mod logs;
 mod nodes;
 mod probe;
@@ -55,6 +58,8 @@ fn commands() -> Vec<(clap::Command, Run)> {
         (campaign::command(), campaign::run),
         (campaign::schedule_command(), campaign::run_schedule),
         (campaign::fetch_command(), campaign::run_fetch),
+        (latency::command::command(), latency::command::run),
+        (latency::agent::command(), latency::agent::run),
         (report::command(), report::run),
         (proxy::command(), proxy::run),
         (print_command(), print),

@@ -229,6 +229,9 @@ fn deploying(world: &World, programs: &str) {
     let (status, said) = world.run(&["status"]);
     assert_eq!(status, 1);
     has(&said, &["nothing is deployed", "dead host: ", "wrong key: ", "unknown host key: "]);
+    let (status, said) = world.run(&["latency", "--only", "good1"]);
+    assert_eq!(status, 1);
+    has(&said, &["from good1: ", "this version is not deployed"]);
     let (status, said) = world.run(&["deploy", "--binaries", programs]);
     assert_eq!(status, 1);
     has(

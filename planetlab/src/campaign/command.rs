@@ -12,12 +12,12 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use violet_cli_support::text;
 
 use super::on_host::{self, Brought, Order};
-use super::record::{self, Ending, From, LAYOUT, Run, Server};
+use super::record::{Ending, From, LAYOUT, Run, Server};
 use super::zone;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError};
 use crate::report::{overview, results};
-use crate::when;
+use crate::{files, when};
 
 /// Bytes of a plan's file at most.
 const PLAN_BYTES_MAX: usize = 1 << 20;
@@ -189,6 +189,7 @@ impl Campaign {
             started_unix_seconds,
             servers: self.servers.clone(),
             from: from.collect::<Result<Vec<From>>>()?,
+            fault: None,
         })
     }
 
@@ -269,9 +270,9 @@ pub fn is_good(run: &Run) -> bool {
 /// The file that could not be written.
 pub fn keep(directory: &Path, id: &str, host: &str, brought: &Brought) -> Result<Ending> {
     let folder = directory.join("runs").join(id).join(host);
-    record::write(&folder.join("out"), &brought.out)?;
+    files::write(&folder.join("out"), &brought.out)?;
     if !brought.result.is_empty() {
-        record::write(&folder.join("result.json"), &brought.result)?;
+        files::write(&folder.join("result.json"), &brought.result)?;
     }
     Ok(brought.ending.clone())
 }

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
+use violet_results::result::Event;
+
+use crate::files;
 
 /// Of the layout of the file; a reader refuses others.
 pub const LAYOUT: u32 = 1;
@@ -30,6 +33,9 @@ pub struct Run {
     pub servers: Vec<Server>,
     /// The hosts that asked.
     pub from: Vec<From>,
+    /// The fault that a trial injected into it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<Event>,
 }
 
 /// A node.
@@ -86,7 +92,7 @@ impl Run {
     pub fn save(&self, directory: &Path) -> Result<()> {
         let file = self.folder(directory).join("run.json");
         let text = serde_json::to_string_pretty(self).expect("a record has only text, numbers and lists");
-        write(&file, text.as_bytes())
+        files::write(&file, text.as_bytes())
     }
 
     /// Reads the record of one run.
@@ -127,19 +133,6 @@ fn folder(directory: &Path, id: &str) -> PathBuf {
     directory.join("runs").join(id)
 }
 
-/// Writes a file and the folders above it; under another name first, so that no reader finds half a file.
-///
-/// # Errors
-/// The file that could not be written.
-pub fn write(file: &Path, bytes: &[u8]) -> Result<()> {
-    let half = file.with_extension("half");
-    let folder = file.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(folder)
-        .and_then(|()| fs::write(&half, bytes))
-        .and_then(|()| fs::rename(&half, file))
-        .with_context(|| format!("cannot write {}", file.display()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,6 +148,7 @@ mod tests {
             started_unix_seconds: 1,
             servers: Vec::new(),
             from: Vec::new(),
+            fault: None,
         };
         for id in ["2-smoke", "1-smoke"] {
             run(id).save(directory.path()).unwrap();

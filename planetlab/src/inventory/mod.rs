@@ -254,6 +254,12 @@ pub fn at_once(matches: &clap::ArgMatches) -> usize {
     usize::from(*matches.get_one::<u16>("at-once").expect("the flag has a default"))
 }
 
+/// A host's name with its site, if that adds anything.
+#[must_use]
+pub fn label(host: &str, site: &str) -> String {
+    if site.is_empty() || site == host { host.to_owned() } else { format!("{host} ({site})") }
+}
+
 /// The value of `--dir`.
 #[must_use]
 pub fn local_dir(matches: &clap::ArgMatches) -> PathBuf {

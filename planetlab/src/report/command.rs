@@ -6,8 +6,11 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::{Report, html, markdown, results};
-use crate::campaign::record::{self, Run};
+use super::{Report, Sources, html, markdown, results};
+use crate::campaign::record::Run;
+use crate::files;
+use crate::journal::Journal;
+use crate::latency::record::Measurement;
 use crate::probe::store;
 
 /// Describes `report`.
@@ -41,14 +44,25 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory = matches.get_one::<PathBuf>("dir").expect("it has a default");
     let probes = store::load_all(directory)?;
     let runs = chosen(directory, matches)?;
-    if probes.is_empty() && runs.is_empty() {
+    let (latencies, journal) = match matches.contains_id("run") {
+        true => (Vec::new(), None),
+        false => (Measurement::load_latest(directory)?, Journal::load(directory)?),
+    };
+    if probes.is_empty() && runs.is_empty() && latencies.is_empty() {
         bail!(
             "{} has no probes or runs; run 'violet-testbed probe' or 'violet-testbed run PLAN' first",
             directory.display()
         );
     }
     let (measured, faults) = results::load(directory, &runs);
-    let report = Report::new(&probes, &runs, &measured, faults);
+    let sources = Sources {
+        probes: &probes,
+        runs: &runs,
+        results: &measured,
+        latencies: &latencies,
+        journal: journal.as_ref(),
+    };
+    let report = Report::new(sources, faults);
     let page = matches.get_one::<PathBuf>("html").cloned().unwrap_or_else(|| directory.join("report.html"));
     write(&page, &html::page(&report))?;
     if let Some(file) = matches.get_one::<PathBuf>("markdown") {
@@ -71,7 +85,7 @@ fn chosen(directory: &Path, matches: &ArgMatches) -> Result<Vec<Run>> {
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
-    record::write(file, text.as_bytes())?;
+    files::write(file, text.as_bytes())?;
     println!("Written to {}", file.display());
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use violet_results::escape::html as escaped;
 use violet_results::page::Page;
+use violet_results::reports::CHART_STYLE;
 
 use super::Report;
 use super::tables::{Cell, Table};
@@ -23,13 +24,18 @@ pub fn page(report: &Report) -> String {
         escaped(&report.about)
     );
     list(&mut html, &report.findings);
+    report.costs.iter().for_each(|table| section(&mut html, table));
+    for timeline in &report.timelines {
+        section(&mut html, &timeline.table);
+        html += &timeline.chart;
+    }
     report.tables.iter().for_each(|table| section(&mut html, table));
     if !report.faults.is_empty() {
         html += "<h2>Errors and failed checks</h2>\n";
         list(&mut html, &report.faults);
     }
     let shades = (1..=SHADES).map(|shade| format!(".v{shade} {{ --v: {}%; }}\n", 100 * shade / SHADES));
-    let style = include_str!("style.css").to_owned() + &shades.collect::<String>();
+    let style = CHART_STYLE.to_owned() + include_str!("style.css") + &shades.collect::<String>();
     Page { title: &report.title, style: &style, ..Page::default() }.with(&html)
 }
 
@@ -114,6 +120,7 @@ mod tests {
             findings: vec!["one".to_owned()],
             tables: vec![table],
             faults: vec!["two & three".to_owned()],
+            ..Report::default()
         };
         let html = page(&report);
         for outside in ["http:", "https:", "src=", "href=", "url(", "@import", "<script"] {

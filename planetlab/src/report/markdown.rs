@@ -12,7 +12,8 @@ pub fn text(report: &Report) -> String {
     let mut text =
         format!("# {}\n\n**{}**\n\n{}\n", plain(&report.title), plain(&report.verdict), plain(&report.about));
     list(&mut text, &report.findings);
-    report.tables.iter().for_each(|table| section(&mut text, table));
+    let timelines = report.timelines.iter().map(|timeline| &timeline.table);
+    report.costs.iter().chain(timelines).chain(&report.tables).for_each(|table| section(&mut text, table));
     if !report.faults.is_empty() {
         text += "\n## Errors and failed checks\n";
         list(&mut text, &report.faults);
@@ -72,7 +73,7 @@ mod tests {
             about: "A".to_owned(),
             findings: vec!["one\ntwo".to_owned()],
             tables: vec![table],
-            faults: Vec::new(),
+            ..Report::default()
         };
         let expected = "# T\n\n**Good.**\n\nA\n\n- one two\n\n## t\n\na\n\n**slow\\_one**\n\n| n | p99 |\n| :-- | --: |\n| a\\|b | **1 ms** |\n";
         assert_eq!(text(&report), expected);

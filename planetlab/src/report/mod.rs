@@ -1,24 +1,33 @@
 //! `report`: all probes and runs of a directory on one page.
 //!
-//! [`results`] reads what the test client wrote, [`tables`] makes tables of results and probes, [`html`] and
-//! [`markdown`] write them down. The page is one file without script and without a reference to anything outside it.
+//! [`results`] reads what the test client wrote, [`tables`], [`latency`], [`traffic`] and [`faults`] make the sections,
+//! and [`html`] and [`markdown`] write them down. The page is one file without script and
+//! without a reference to anything outside it.
 
 mod command;
+mod faults;
 mod html;
+mod latency;
 mod markdown;
 pub mod overview;
 pub mod results;
 mod tables;
+mod traffic;
 
 pub use command::{command, run};
 
 use violet_results::words;
 
+use self::faults::Timeline;
 use self::results::Measured;
 use self::tables::Table;
 use crate::campaign::record::{Ending, Run};
+use crate::journal::Journal;
+use crate::latency::record::Measurement;
 use crate::probe::record::Probe;
 use crate::when;
+
+const EMULATOR_LIMITED: &str = "The machine was too busy for the emulator, so latencies are upper bounds.";
 
 /// A report, ready to be written down.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,15 +42,35 @@ pub struct Report {
     pub about: String,
     /// What stands out, in sentences.
     pub findings: Vec<String>,
-    /// The tables.
+    /// What operations cost in latency and traffic.
+    pub costs: Vec<Table>,
+    /// The injected faults.
+    pub timelines: Vec<Timeline>,
+    /// The tables of hosts and runs.
     pub tables: Vec<Table>,
     /// What could not be read, runs that failed, checks that did not hold.
     pub faults: Vec<String>,
 }
 
+/// What a report is made of.
+#[derive(Clone, Copy, Default)]
+pub struct Sources<'a> {
+    /// The probes, the oldest first.
+    pub probes: &'a [Probe],
+    /// The runs, the oldest first.
+    pub runs: &'a [Run],
+    /// Their results, as far as they could be read.
+    pub results: &'a [Measured],
+    /// The results of `latency`.
+    pub latencies: &'a [Measurement],
+    /// The observations of a trial.
+    pub journal: Option<&'a Journal>,
+}
+
 impl Report {
-    /// Of these probes and runs, the oldest first, and the results that could be read of them.
-    pub fn new(probes: &[Probe], runs: &[Run], results: &[Measured], faults: Vec<String>) -> Self {
+    /// `faults` names what could not be read.
+    pub fn new(sources: Sources, faults: Vec<String>) -> Self {
+        let Sources { probes, runs, results, latencies, journal } = sources;
         let latest = probes.last();
         let nodes = tables::nodes(latest, results);
         let mut all: Vec<Table> = latest.map(tables::round_trips).into_iter().collect();
@@ -56,21 +85,35 @@ impl Report {
         let faults: Vec<String> = faults.into_iter().chain(broken(runs)).chain(unheld).collect();
         // What did not hold tells more than the exit status that came of it.
         let reason = reason.or_else(|| faults.first().cloned()).unwrap_or_default();
-        let (has_failed, verdict) = verdict(latest, runs, results, &reason);
+        let steps =
+            journal.iter().flat_map(|journal| &journal.failed).map(|step| format!("trial step: {step}"));
+        let others: Vec<String> = steps.chain(latencies.iter().flat_map(Measurement::failures)).collect();
+        let (has_failed, verdict) = verdict(sources, &reason, others.first());
+        let limited =
+            journal.filter(|journal| journal.is_emulator_limited).map(|_| EMULATOR_LIMITED.to_owned());
+        let traffic = journal.into_iter().flat_map(traffic::tables);
         Self {
             title: "Violet multi-site report".to_owned(),
             verdict,
             has_failed,
             about: about(probes, runs, results),
-            findings: findings.map(|table| table.finding.clone()).collect(),
-            faults,
+            findings: limited.into_iter().chain(findings.map(|table| table.finding.clone())).collect(),
+            faults: [faults, others].concat(),
+            costs: latencies.iter().flat_map(latency::tables).chain(traffic).collect(),
+            timelines: faults::timelines(results),
             tables: all,
         }
     }
 }
 
-/// Whether something failed, and the verdict; `reason` is one of the faults if there are any.
-fn verdict(latest: Option<&Probe>, runs: &[Run], results: &[Measured], reason: &str) -> (bool, String) {
+fn titled(title: &str, is_strict: bool) -> String {
+    if is_strict { format!("{title}, strict mode") } else { title.to_owned() }
+}
+
+/// Whether something failed, and the verdict. `reason` is a fault of the runs if they have any, and `other` is a failure
+/// outside them.
+fn verdict(sources: Sources, reason: &str, other: Option<&String>) -> (bool, String) {
+    let Sources { probes, runs, results, .. } = sources;
     let is_well = |run: &Run| {
         let is_whole = |result: &Measured| result.failed_checks.is_empty() && result.incomplete.is_none();
         run.from.iter().all(|from| {
@@ -80,10 +123,11 @@ fn verdict(latest: Option<&Probe>, runs: &[Run], results: &[Measured], reason: &
         })
     };
     let failed = runs.iter().filter(|run| !is_well(run)).count();
-    let hosts = latest.map_or(&[][..], |probe| &probe.hosts);
+    let hosts = probes.last().map_or(&[][..], |probe| &probe.hosts);
     let silent = hosts.iter().filter(|host| host.report.is_none()).count();
     let of_runs = match (runs.len(), failed) {
         (0, _) => String::new(),
+        (_, 0) if other.is_some() => String::new(),
         (_, 0) => " All runs completed and all checks passed.".to_owned(),
         (all, _) => format!(" {failed} of {all} runs failed, for example: {}.", reason.trim_end_matches('.')),
     };
@@ -92,9 +136,10 @@ fn verdict(latest: Option<&Probe>, runs: &[Run], results: &[Measured], reason: &
         (_, 0) => " Every host reported in the latest probe.".to_owned(),
         (all, _) => format!(" {silent} of {all} hosts did not report in the latest probe."),
     };
-    let has_failed = 0 < failed + silent;
+    let of_other = other.map(|failure| format!(" First failure: {failure}.")).unwrap_or_default();
+    let has_failed = 0 < failed + silent || other.is_some();
     let word = if has_failed { "Failed." } else { "Good." };
-    (has_failed, format!("{word}{of_runs}{of_hosts}"))
+    (has_failed, format!("{word}{of_other}{of_runs}{of_hosts}"))
 }
 
 fn about(probes: &[Probe], runs: &[Run], results: &[Measured]) -> String {
@@ -154,6 +199,7 @@ mod tests {
             plan: "grid".to_owned(),
             started_unix_seconds: 1_000_300,
             servers: result.servers.clone(),
+            fault: None,
             from: vec![crate::campaign::record::From { ending, ..result.from.clone() }],
         }
     }
@@ -164,7 +210,8 @@ mod tests {
         result.failed_checks = vec!["p99 < 1 ms: 20 ms".to_owned()];
         let run = run(&result, Ending::Failed("dead host".to_owned()));
         let probe = probe(&[&[0.0, 10.0, 90.0], &[10.0, 0.0, 90.0], &[90.0, 90.0, 0.0]]);
-        let report = Report::new(&[probe], &[run], &[result], vec!["x is no result".to_owned()]);
+        let sources = Sources { probes: &[probe], runs: &[run], results: &[result], ..Sources::default() };
+        let report = Report::new(sources, vec!["x is no result".to_owned()]);
         assert_eq!(
             report.about,
             "1 probe, 1 run with 1 result, 1970-01-12 13:46 UTC to 1970-01-12 13:51 UTC."
@@ -195,7 +242,15 @@ mod tests {
             "run-1 from fra: check failed: p99 < 1 ms: 20 ms",
         ];
         assert_eq!(report.faults, faults);
-        assert_eq!(Report::new(&[], &[], &[], Vec::new()).about, "0 probes, 0 runs with 0 results.");
+        assert_eq!(Report::new(Sources::default(), Vec::new()).about, "0 probes, 0 runs with 0 results.");
+    }
+
+    #[test]
+    fn a_failed_step_of_the_trial_fails_the_report() {
+        let journal = Journal { failed: vec!["idle after sets".to_owned()], ..Journal::default() };
+        let report = Report::new(Sources { journal: Some(&journal), ..Sources::default() }, Vec::new());
+        assert!(report.has_failed);
+        assert_eq!(report.verdict, "Failed. First failure: trial step: idle after sets.");
     }
 
     #[test]
@@ -204,7 +259,9 @@ mod tests {
         let [well, badly] = [0, 1].map(|status| run(&result, Ending::Ended(status)));
         let mut probe = probe(&[&[0.0, 10.0], &[10.0, 0.0]]);
         let verdict = |probe: &Probe, run: &Run, results: &[Measured]| {
-            let report = Report::new(from_ref(probe), from_ref(run), results, vec!["x.".to_owned()]);
+            let sources =
+                Sources { probes: from_ref(probe), runs: from_ref(run), results, ..Sources::default() };
+            let report = Report::new(sources, vec!["x.".to_owned()]);
             assert_eq!(report.has_failed, report.verdict.starts_with("Failed. "), "{}", report.verdict);
             report.verdict
         };

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use violet_results::packed::Packed;
-use violet_results::result::{self, Counts, Latency, RunResult, ServerShare};
+use violet_results::result::{self, Counts, Event, Latency, RunResult, ServerShare};
 use violet_results::result_file;
 
 use crate::campaign::record::{Ending, From, Run, Server};
@@ -28,6 +28,8 @@ pub struct Measured {
     pub failed_checks: Vec<String>,
     /// Why the run ended before its end, if it did.
     pub incomplete: Option<String>,
+    /// The fault that a trial injected, with the whole result for its chart.
+    pub faulted: Option<(Event, RunResult)>,
 }
 
 /// One load.
@@ -80,6 +82,7 @@ fn measured(run: &Run, from: &From, result: RunResult) -> Measured {
         from: from.clone(),
         servers: run.servers.clone(),
         failed_checks: failed.map(|check| format!("{}: {}", check.name, check.seen)).collect(),
+        faulted: run.fault.clone().map(|fault| (fault, result.clone())),
         phases: result.phases.into_iter().map(phase).collect(),
         incomplete: result.incomplete,
     }
@@ -117,6 +120,7 @@ impl Measured {
 pub mod tests {
     use super::*;
     use crate::campaign::record;
+    use crate::files;
     use violet_results::fake;
     use violet_results::result::Check;
 
@@ -172,6 +176,7 @@ pub mod tests {
             phases: vec![phase],
             failed_checks: Vec::new(),
             incomplete: None,
+            faulted: None,
         }
     }
 
@@ -191,13 +196,14 @@ pub mod tests {
             plan: "x".to_owned(),
             started_unix_seconds: 0,
             servers: Vec::new(),
+            fault: None,
             from: vec![From { name: "a".to_owned(), ..from.clone() }, From { name: "b".to_owned(), ..from }],
         };
         let mut result = fake::result(Vec::new());
         result.checks = vec![Check { name: "c".to_owned(), passed: Some(false), seen: "d".to_owned() }];
         let good = serde_json::to_string(&result).unwrap();
-        record::write(&run.folder(directory.path()).join("a/result.json"), b"{").unwrap();
-        record::write(&run.folder(directory.path()).join("b/result.json"), good.as_bytes()).unwrap();
+        files::write(&run.folder(directory.path()).join("a/result.json"), b"{").unwrap();
+        files::write(&run.folder(directory.path()).join("b/result.json"), good.as_bytes()).unwrap();
         let (all, faults) = load(directory.path(), &[run]);
         assert_eq!((all.len(), faults.len()), (1, 1));
         assert_eq!(all[0].failed_checks, ["c: d"]);

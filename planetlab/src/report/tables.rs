@@ -11,6 +11,7 @@ use violet_results::words;
 
 use super::overview::Sum;
 use super::results::Measured;
+use crate::inventory::label;
 use crate::probe::mesh;
 use crate::probe::record::Probe;
 use crate::probe::table::median;
@@ -59,7 +60,8 @@ impl Cell {
         Self { text: text.into(), ..Self::default() }
     }
 
-    fn bad_if(self, is_bad: bool) -> Self {
+    /// The same, marked if it is bad.
+    pub fn bad_if(self, is_bad: bool) -> Self {
         Self { is_bad, ..self }
     }
 }
@@ -106,7 +108,8 @@ pub fn round_trips(probe: &Probe) -> Table {
         }
     };
     let rows = order.iter().map(|one| {
-        let name = Cell { more: place(probe, *one), ..Cell::text(&probe.hosts[*one].name) };
+        let host = &probe.hosts[*one];
+        let name = Cell { more: place(probe, *one), ..Cell::text(label(&host.name, &host.site)) };
         std::iter::once(name).chain(order.iter().map(|other| cell(*one, *other))).collect()
     });
     Table {
@@ -162,7 +165,7 @@ type ByHour<'a> = BTreeMap<(&'a str, u32), Sum>;
 /// For each setting a table of rate and p99 by region and hour of the day.
 pub fn by_hour(all: &[Measured]) -> Vec<Table> {
     let mut settings: BTreeMap<(&str, &str), ByHour> = BTreeMap::new();
-    for measured in all {
+    for measured in all.iter().filter(|measured| measured.faulted.is_none()) {
         for phase in &measured.phases {
             let cells = settings.entry((&measured.plan, &phase.group)).or_default();
             cells.entry((measured.region(), measured.hour())).or_default().add(phase);
@@ -231,6 +234,8 @@ fn hours(plan: &str, group: &str, cells: &ByHour, zone: &str) -> Table {
 pub struct Node {
     /// Its host's name.
     pub name: String,
+    /// Its site, if that is known.
+    pub site: String,
     /// How requests ended that asked it first.
     pub counts: Counts,
     /// Their latency.
@@ -242,17 +247,19 @@ pub struct Node {
 /// All nodes that were asked or probed, by name.
 pub fn nodes(probe: Option<&Probe>, all: &[Measured]) -> Vec<Node> {
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
-    for measured in all {
+    for measured in all.iter().filter(|measured| measured.faulted.is_none()) {
         for share in measured.phases.iter().flat_map(|phase| &phase.by_server) {
             let known = measured.servers.iter().find(|server| server.address.to_string() == share.server);
             let name = known.map_or(&share.server, |server| &server.name);
             let node = nodes.entry(name.clone()).or_default();
+            node.site = known.map(|server| server.site.clone()).unwrap_or_default();
             node.counts.add(&share.counts);
             node.latency.add(&share.latency.open());
         }
     }
     for (at, host) in probe.iter().flat_map(|probe| probe.hosts.iter().enumerate()) {
-        nodes.entry(host.name.clone()).or_default().probed = Some(at);
+        let node = nodes.entry(host.name.clone()).or_default();
+        (node.probed, node.site) = (Some(at), host.site.clone());
     }
     nodes.into_iter().map(|(name, node)| Node { name, ..node }).collect()
 }
@@ -302,7 +309,7 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     let outliers = outliers(nodes);
     let row = |(at, node): (usize, &Node)| {
         let is_bad = outliers.iter().any(|(outlier, _)| *outlier == at);
-        let mut row = vec![Cell::text(&node.name).bad_if(is_bad)];
+        let mut row = vec![Cell::text(label(&node.name, &node.site)).bad_if(is_bad)];
         row.extend(asked_cells(node, is_bad));
         row.extend(probed_cells(probe, node));
         row
@@ -324,10 +331,11 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     let told: Vec<String> = told.collect();
     Table {
         title: "Nodes".to_owned(),
-        about: "Requests are grouped by entry node, across all settings and client hosts. RTT and loss are \
+        about:
+            "Requests are grouped by entry node, across all runs without an injected fault. RTT and loss are \
          medians over the other hosts in the latest probe. Clock offset is relative to the median \
          clock, and load is per core."
-            .to_owned(),
+                .to_owned(),
         head: head.map(str::to_owned).to_vec(),
         rows: nodes.iter().enumerate().map(row).collect(),
         finding: if told.is_empty() { String::new() } else { format!("Outlier: {}.", told.join("; ")) },
@@ -377,10 +385,9 @@ pub fn without(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     let mut rows = vec![what_if_row("all nodes".to_owned(), &all, &all)];
     let parts: Vec<WhatIf> = (0..nodes.len()).map(|at| rest(probe, nodes, Some(at))).collect();
     rows.extend(
-        nodes
-            .iter()
-            .zip(&parts)
-            .map(|(node, part)| what_if_row(format!("without {}", node.name), part, &all)),
+        nodes.iter().zip(&parts).map(|(node, part)| {
+            what_if_row(format!("without {}", label(&node.name, &node.site)), part, &all)
+        }),
     );
     let best = (0..nodes.len()).min_by(|a, b| parts[*a].key().total_cmp(&parts[*b].key()));
     let gain = best.map(|at| (at, all.key() - parts[at].key())).filter(|(_, gain)| SLOW_MS <= *gain);
@@ -468,6 +475,13 @@ mod tests {
     use crate::probe::samples::probe;
     use violet_results::result::ServerShare;
 
+    impl Table {
+        /// The text of each cell.
+        pub fn texts(&self) -> Vec<Vec<&str>> {
+            self.rows.iter().map(|row| row.iter().map(|cell| cell.text.as_str()).collect()).collect()
+        }
+    }
+
     /// Three nodes of which the last is slow and loses.
     fn measured() -> Measured {
         let mut measured = sample("eu", 1, 12.0, 0);
@@ -512,7 +526,7 @@ mod tests {
         let table = round_trips(&probe);
         assert_eq!(table.head, ["ms", "h0", "h2", "h1"]);
         let texts: Vec<&str> = table.rows[1].iter().map(|cell| cell.text.as_str()).collect();
-        assert_eq!(texts, ["h2", "80", "·", "5.2"]);
+        assert_eq!(texts, ["h2 (s2)", "80", "·", "5.2"]);
         assert_eq!(table.rows[0][2].heat, Some(1.0));
         assert_eq!(
             table.rows[0][2].more,

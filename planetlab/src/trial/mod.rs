@@ -1,15 +1,19 @@
 //! `violet-testbed trial`: the whole testbed as one run on one machine, from an empty directory to nothing left behind.
 //!
 //! It emulates 15 nodes in 15 places, starts an sshd in each of their namespaces, and then does what a user with real
-//! hosts would do, with the same commands: probe, deploy, start, check, load, cut a region off and heal it, suffer one
-//! bad node, collect logs, write a report, stop. Or it runs a command among these hosts instead, a shell for instance.
+//! hosts would do, with the same commands: probe, deploy, start, check, load, measure latency and traffic, inject
+//! faults, collect logs, write a report, stop. Or it runs a command among these hosts instead, a shell for instance.
 //! The first half ([`run`]) starts the emulator with this very program as its command; the second ([`steps`]) runs
 //! inside the emulated world. When the emulator has ended, the first half looks whether anything is left.
 //!
 //! Deliberately not here: any way into the hosts or to the network that the other commands do not have.
 
+mod commands;
+mod faults;
 mod sshd;
 mod steps;
+mod traffic;
+mod writes;
 
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -20,6 +24,8 @@ use std::process::ExitCode;
 
 /// Places of the shipped trial, far apart from one another and on all continents that the tables have.
 const NODES_DEFAULT: &str = "15";
+/// The port of every node.
+const NODE_PORT: u16 = 4410;
 
 /// Describes the sub-command.
 #[must_use]
@@ -39,6 +45,7 @@ pub fn command() -> Command {
         .arg(path("scenario", "Scenario file that defines the network.").conflicts_with("preset"))
         .arg(number("nodes", NODES_DEFAULT, "Number of emulated hosts."))
         .arg(number("seconds", "3", "Duration of each grid cell, in seconds."))
+        .arg(Arg::new("strict").long("strict").help("Run the nodes with consistency=strict.").action(ArgAction::SetTrue))
         .arg(Arg::new("inside").long("inside").hide(true).action(ArgAction::SetTrue))
         .arg(Arg::new("command").value_name("COMMAND").last(true).num_args(1..).help(
             "Command to run in the emulated network instead of the trial's steps; VIOLET_INVENTORY \
@@ -56,6 +63,7 @@ struct Trial {
     scenario: Option<PathBuf>,
     nodes: u32,
     seconds: u32,
+    is_strict: bool,
     /// What to do instead of the steps; nothing for those.
     words: Vec<String>,
 }
@@ -85,8 +93,19 @@ impl Trial {
             scenario: matches.get_one("scenario").cloned(),
             nodes: number("nodes"),
             seconds: number("seconds"),
+            is_strict: matches.get_flag("strict"),
             words: matches.get_many("command").unwrap_or_default().cloned().collect(),
         })
+    }
+
+    /// The inventory of the emulated hosts.
+    fn inventory(&self) -> PathBuf {
+        self.dir.join("inventory.toml")
+    }
+
+    /// All hosts share one file system, so each has a directory.
+    fn host_dir(&self, node: &Node) -> PathBuf {
+        self.dir.join("hosts").join(&node.name)
     }
 
     /// The emulator's directory.
@@ -112,7 +131,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         None => emulate.args(["--preset", &trial.preset]),
     };
     emulate.arg("--").arg(&trial.testbed).args(["trial", "--inside", "--binaries"]).arg(&trial.binaries);
-    emulate.arg("--dir").arg(&trial.dir);
+    emulate.arg("--dir").arg(&trial.dir).args(trial.is_strict.then_some("--strict"));
     emulate.args(["--nodes", &trial.nodes.to_string(), "--seconds", &trial.seconds.to_string(), "--"]);
     let status = emulate.args(&trial.words).status()?;
     let left = left_behind(&trial);
@@ -155,13 +174,20 @@ struct World {
 }
 
 /// A place in it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct Node {
     name: String,
     namespace: String,
     address: String,
     site: String,
     area: String,
+}
+
+impl Node {
+    /// In a network without sites, each host counts as one.
+    fn site_or_name(&self) -> &str {
+        if self.site.is_empty() { &self.name } else { &self.site }
+    }
 }
 
 impl World {

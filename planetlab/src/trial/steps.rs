@@ -1,99 +1,40 @@
-//! What the trial does inside the emulated world, step by step; each is a command that a user could have typed.
+//! What the trial does inside the emulated world, step by step.
 //!
-//! A step's output goes to a file of its own. A step that fails is told with its last lines and does not keep later
-//! ones from their turn, except that nothing follows when the nodes could not be started.
+//! A step that fails does not keep later ones from their turn, except that nothing follows when the nodes could not be
+//! started. After every load, the traffic between sites must return to idle.
 
-use super::sshd::Servers;
-use super::{Node, Trial, World};
-use anyhow::{Context, Result, anyhow, bail};
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::time::Instant;
 
-/// When the region is cut off, and when it is joined again, in seconds of the run. Storing all keys before the load
-/// takes some 20 s of it.
-const CUT_AT: Duration = Duration::from_secs(35);
-const HEAL_AT: Duration = Duration::from_secs(60);
-/// What the bad node's links do.
-const BAD_NODE: &str = "loss=20% jitter=100ms";
+use anyhow::{Context, Result, ensure};
+use violet_results::words;
+use violet_world::control;
+
+use super::commands::{Commands, path};
+use super::faults::{Fault, RATE_LIMIT};
+use super::sshd::Servers;
+use super::traffic::{self, DRAIN_SECONDS_MAX, Reading};
+use super::{NODE_PORT, Node, Trial, World, writes};
+use crate::journal::Journal;
+use crate::latency::dataset::{Dataset, ensure_none};
 
 /// What the graders look at first. All stages, in both formats, would take half an hour at these distances.
 const STAGES: &str =
     "alive,reply-form,basics-first,basics-random,overwrite,remove,invalid-command,at-most-once";
 
-/// The graders' cells. At these distances the patience of the course's clients would end before most answers can be
-/// there, and half of what they send would be repeats; so they wait like TCP before a first repeat.
-const GRID_PLAN: &str = r#"
-name = "grid"
-description = "The grid cells used for course grading."
-
-[[step]]
-do = "grid"
-name = "cells"
-cells = ["S1", "S16", "S32", "R1", "R16", "R32", "R64"]
-waits-ms = [1000, 2000, 4000]
-seconds = SECONDS
-"#;
-
-/// A load of which every answer is judged, and afterwards a look at every key: what was acknowledged must be there.
-const CUT_PLAN: &str = r#"
-name = "region-cut"
-description = "Fixed-rate reads and writes during a network partition, then a sequential read of all keys."
-thresholds = ["wrong = 0"]
-
-[defaults]
-keys = 500
-value-bytes = "10-1000"
-warm-up = 0
-
-[[step]]
-do = "bulk"
-clients = 32
-
-[[step]]
-do = "load"
-name = "through the cut"
-rates = [100]
-seconds = 70
-mix = "get:50,put:50"
-
-[[step]]
-do = "load"
-name = "every key afterwards"
-rates = [100]
-seconds = 10
-mix = "get:1"
-key-order = "sequential"
-"#;
-
-const BAD_PLAN: &str = r#"
-name = "bad-node"
-description = "Reads and writes at a fixed rate while one node's links are degraded."
-thresholds = ["wrong = 0"]
-
-[defaults]
-keys = 500
-value-bytes = "10-1000"
-warm-up = 2
-
-[[step]]
-do = "load"
-name = "one bad node"
-rates = [100]
-seconds = 20
-mix = "get:50,put:50"
-"#;
+/// The inventory's settings for `--strict`. All hosts share one disk, so fsyncs would hide the network's latency.
+const STRICT_SETTINGS: &str =
+    "\n[node.settings]\nconsistency = \"strict\"\ndurability = \"buffered\"\ndata = \"strict-data\"\n";
+/// Where that puts the log, below a host's directory.
+const STRICT_DATA: &str = "node/strict-data";
 
 /// The commands of a trial and what came of them.
 struct Steps<'a> {
-    trial: &'a Trial,
-    world: World,
-    inventory: PathBuf,
-    logs: PathBuf,
-    failed: Vec<String>,
+    commands: &'a Commands<'a>,
+    journal: Journal,
 }
 
 /// Runs all steps.
@@ -104,42 +45,49 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
     let began = Instant::now();
     let servers = Servers::start(&trial.dir, &world.nodes)?;
     println!("✓ {} hosts accept ssh ({:.1} s)", world.nodes.len(), began.elapsed().as_secs_f64());
-    let inventory = trial.dir.join("inventory.toml");
+    for node in &world.nodes {
+        // The cluster of an earlier trial may have had other members.
+        let _not_there = fs::remove_dir_all(trial.host_dir(node).join(STRICT_DATA));
+    }
+    let inventory = trial.inventory();
     fs::write(&inventory, inventory_of(trial, &world, &servers))?;
-    let addresses: String = world.nodes.iter().map(|node| format!("{}:4410\n", node.address)).collect();
+    let addresses: String =
+        world.nodes.iter().map(|node| format!("{}:{NODE_PORT}\n", node.address)).collect();
     fs::write(trial.dir.join("servers.txt"), addresses)?;
     if let Some((program, arguments)) = trial.words.split_first() {
         let status = Command::new(program).args(arguments).env("VIOLET_INVENTORY", &inventory).status();
         let status = status.with_context(|| program.to_string())?;
         return Ok(ExitCode::from(u8::from(!status.success())));
     }
-    let logs = trial.dir.join("steps");
-    fs::create_dir_all(&logs)?;
-    let mut steps = Steps { trial, world, inventory, logs, failed: Vec::new() };
-    steps.all();
+    let journal = Journal { is_strict: trial.is_strict, ..Journal::default() };
+    // If this trial ends early, no report may show the journal of an earlier one.
+    journal.save(&trial.dir)?;
+    let failed = Steps { commands: &Commands::new(trial, world)?, journal }.all();
     drop(servers);
-    if steps.failed.is_empty() {
+    if failed.is_empty() {
         println!("✓ all steps passed");
         Ok(ExitCode::SUCCESS)
     } else {
-        println!("✗ failed: {}", steps.failed.join(", "));
+        println!("✗ failed: {}", failed.join(", "));
         Ok(ExitCode::FAILURE)
     }
 }
 
-/// The inventory that a user would have written for these hosts. All of them share one file system, hence a directory
-/// each. What never leaves this machine needs no key exchange that withstands quantum computers, which takes several
-/// times as long.
+/// The inventory that a user would have written for these hosts. What never leaves this machine needs no key exchange
+/// that withstands quantum computers, which takes several times as long.
 fn inventory_of(trial: &Trial, world: &World, servers: &Servers) -> String {
     let mut text = format!(
         "[defaults]\nidentity = \"{}\"\nssh_options = [\"UserKnownHostsFile={}\", \"StrictHostKeyChecking=yes\", \
          \"KexAlgorithms=curve25519-sha256\"]\n\
-         node_port = 4410\n\n[node]\ngossip = \"wan\"\n",
+         node_port = {NODE_PORT}\n\n[node]\ngossip = \"wan\"\n",
         servers.identity.display(),
         servers.known_hosts.display()
     );
+    if trial.is_strict {
+        text += STRICT_SETTINGS;
+    }
     for node in &world.nodes {
-        text += &host_of(&trial.dir.join("hosts").join(&node.name), node);
+        text += &host_of(&trial.host_dir(node), node);
     }
     text
 }
@@ -159,172 +107,124 @@ fn host_of(dir: &Path, node: &Node) -> String {
 }
 
 impl Steps<'_> {
-    fn all(&mut self) {
-        let binaries = path(&self.trial.binaries);
+    /// Returns the names of the steps that failed.
+    fn all(mut self) -> Vec<String> {
+        let trial = self.commands.trial;
+        let binaries = path(&trial.binaries);
         self.testbed("deploy", &["deploy", "--binaries", &binaries]);
         self.testbed("deploy again, unchanged", &["deploy", "--binaries", &binaries]);
         self.testbed("probe", &["probe", "--seconds", "3"]);
         // All hosts are one machine, which is busy with all of them.
-        let most = (self.trial.nodes / 2).max(1).to_string();
+        let most = (trial.nodes / 2).max(1).to_string();
         self.testbed(
             "select",
             &["select", &most, "--load-max", "1000", "--memory-min", "1", "--disk-min", "1"],
         );
         if !self.testbed("start", &["start"]) {
-            return;
+            return self.journal.failed;
         }
         self.testbed("status", &["status"]);
         self.measure();
-        self.cut_a_region();
-        self.suffer_a_bad_node();
+        for (name, dataset) in writes::datasets() {
+            self.step(&format!("WAN bytes of {name}"), |steps| steps.measure_writes(name, &dataset));
+        }
+        self.inject_faults();
         self.testbed("restart --rolling", &["restart", "--rolling"]);
         self.testbed("logs", &["logs"]);
-        let said = self.execute("report", &self.trial.testbed, &["report", "--dir", &path(&self.trial.dir)]);
-        self.tell("report", said);
+        self.step("report", Self::report);
         self.testbed("stop", &["stop"]);
+        self.journal.failed
     }
 
-    /// Conformance and the graders' grid.
+    /// Idle traffic, conformance, the graders' grid and the latency of each operation.
     fn measure(&mut self) {
-        let servers = path(&self.trial.dir.join("servers.txt"));
-        let client = self.trial.binaries.join("violet-testclient");
-        let said =
-            self.execute("conformance", &client, &["check", "--servers", &servers, "--stages", STAGES]);
-        self.tell("conformance", said);
-        let plan = GRID_PLAN.replace("SECONDS", &self.trial.seconds.to_string());
-        let ran = self.run_plan("grid", &plan, |_| true);
-        self.tell("S/R grid", ran);
-    }
-
-    /// Writes go on while a region is away and comes back: nothing that was acknowledged may be lost or wrong.
-    fn cut_a_region(&mut self) {
-        let Some(area) = area_to_cut(&self.world.nodes) else {
-            println!(
-                "– region cut: skipped, because no area can be isolated while leaving a majority of nodes \
-             connected"
-            );
-            return;
-        };
-        let name = format!("region {area} cut and healed");
-        let (ran, control) = thread::scope(|scope| {
-            let (this, cut) = (&*self, &area);
-            let control = scope.spawn(move || {
-                thread::sleep(CUT_AT);
-                let cut = this.control(&format!("isolate @{cut}"));
-                thread::sleep(HEAL_AT - CUT_AT);
-                cut.and(this.control("heal"))
-            });
-            let ran = this.run_plan("region-cut", CUT_PLAN, |node| node.area != area);
-            (ran, control.join())
+        let commands @ Commands { trial, world, .. } = self.commands;
+        self.step("idle traffic", |steps| {
+            traffic::idle_rate(world).map(|rate| steps.journal.idle_rate = rate)
         });
-        let control = control.unwrap_or_else(|_| Err(anyhow!("the fault injection thread panicked")));
-        self.tell(&name, ran.and_then(|said| control.map(|()| said)));
+        let (servers, client) =
+            (path(&trial.dir.join("servers.txt")), trial.binaries.join("violet-testclient"));
+        self.step("conformance", |_| {
+            commands.execute("conformance", &client, &["check", "--servers", &servers, "--stages", STAGES])
+        });
+        self.load("S/R grid", || {
+            commands.run_plan("grid", include_str!("plans/grid.toml"), trial.seconds, &world.nodes[0])
+        });
+        self.load("latency by operation", || commands.testbed("latency", &["latency"]));
     }
 
-    fn suffer_a_bad_node(&mut self) {
-        let Some(bad) = self.world.nodes.last().map(|node| node.name.clone()) else { return };
-        let name = format!("one bad node ({bad}: {BAD_NODE})");
-        let made = self.control(&format!("bad {bad} {BAD_NODE}"));
-        let ran = made.and_then(|()| self.run_plan("bad-node", BAD_PLAN, |node| node.name != bad));
-        let healed = self.control("reset");
-        self.tell(&name, ran.and_then(|said| healed.map(|()| said)));
+    fn measure_writes(&mut self, name: &str, dataset: &Dataset) -> Result<()> {
+        let world = &self.commands.world;
+        let before = Reading::take(world)?;
+        let errors = self.commands.store(&world.nodes[0], dataset)?;
+        self.drain(name)?;
+        ensure_none(&errors)?;
+        let wan_bytes = Reading::take(world)?.excess_since(before, self.journal.idle_rate);
+        self.journal.writes.push(writes::cost(&world.nodes, name, dataset, wan_bytes)?);
+        Ok(())
     }
 
-    /// Runs a plan from the first host that may make the load, as a user would, so that the report has its result.
-    fn run_plan(&self, name: &str, text: &str, may_load: impl Fn(&Node) -> bool) -> Result<String> {
-        let plan = self.trial.dir.join(format!("{name}.toml"));
-        fs::write(&plan, text)?;
-        let from = self.world.nodes.iter().find(|node| may_load(node)).unwrap_or(&self.world.nodes[0]);
-        self.execute_testbed(name, &["run", &path(&plan), "--from", &from.name])
+    fn inject_faults(&mut self) {
+        let (commands, nodes) = (self.commands, &self.commands.world.nodes);
+        let Some(last) = nodes.last() else { return };
+        // The limit stays until the cluster is idle, because lifting it would clear a backlog of retransmissions.
+        let burst = Fault::burst(last);
+        self.load(&burst.name, || {
+            commands.control(&format!("limit * {RATE_LIMIT}"))?;
+            burst.run(commands)
+        });
+        self.step("rate limit lifted", |_| commands.control("reset"));
+        match Fault::region_cut(nodes) {
+            Some(cut) => self.load(&cut.name, || cut.run(commands)),
+            None => println!(
+                "– region cut: skipped, because no area can be isolated while leaving a majority of nodes \
+                 connected"
+            ),
+        }
+        let bad = Fault::bad_node(last);
+        self.load(&bad.name, || bad.run(commands));
     }
 
-    fn control(&self, command: &str) -> Result<()> {
-        let control = path(&self.world.control);
-        let mut arguments = vec!["control", "--control", &control];
-        arguments.extend(command.split_whitespace());
-        self.execute("control", &self.trial.testbed, &arguments).map(drop)
+    fn report(&mut self) -> Result<()> {
+        let Commands { trial, world, .. } = self.commands;
+        self.journal.is_emulator_limited = control::ask(&world.control, "stats")?["emulator_limited"] == true;
+        self.journal.save(&trial.dir)?;
+        self.commands.execute("report", &trial.testbed, &["report", "--dir", &path(&trial.dir)])
+    }
+
+    /// A step that loads the cluster, and one that waits until it is idle.
+    fn load(&mut self, name: &str, load: impl FnOnce() -> Result<()>) {
+        self.step(name, |_| load());
+        self.step(&format!("idle after {name}"), |steps| steps.drain(name));
+    }
+
+    fn drain(&mut self, after: &str) -> Result<()> {
+        let drain = traffic::drain(&self.commands.world, after, self.journal.idle_rate)?;
+        self.journal.drains.push(drain.clone());
+        ensure!(
+            drain.idle_after_seconds.is_some(),
+            "the sites still exchange {}/s after {DRAIN_SECONDS_MAX} s; idle is at most {}/s",
+            words::bytes(drain.rate),
+            words::bytes(drain.rate_max)
+        );
+        Ok(())
     }
 
     fn testbed(&mut self, name: &str, arguments: &[&str]) -> bool {
-        let said = self.execute_testbed(name, arguments);
-        self.tell(name, said)
+        self.step(name, |steps| steps.commands.testbed(name, arguments))
     }
 
-    /// Runs a sub-command that takes the inventory.
-    fn execute_testbed(&self, name: &str, arguments: &[&str]) -> Result<String> {
-        let (inventory, dir) = (path(&self.inventory), path(&self.trial.dir));
-        let common = ["--inventory", &inventory, "--dir", &dir];
-        let arguments: Vec<&str> = arguments.iter().copied().chain(common).collect();
-        self.execute(name, &self.trial.testbed, &arguments)
-    }
-
-    fn tell(&mut self, name: &str, said: Result<String>) -> bool {
-        match &said {
-            Ok(how) => println!("✓ {name} ({how})"),
+    /// Performs a step, prints its outcome, and returns whether it passed.
+    fn step(&mut self, name: &str, perform: impl FnOnce(&mut Self) -> Result<()>) -> bool {
+        let began = Instant::now();
+        let result = perform(self);
+        match &result {
+            Ok(()) => println!("✓ {name} ({:.1} s)", began.elapsed().as_secs_f64()),
             Err(why) => {
                 println!("✗ {name}: {why:#}");
-                self.failed.push(name.to_owned());
+                self.journal.failed.push(name.to_owned());
             }
         }
-        said.is_ok()
-    }
-
-    /// Runs a program with its output in a file. How long it took, or its last lines.
-    fn execute(&self, name: &str, program: &Path, arguments: &[&str]) -> Result<String> {
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-        let file = self.logs.join(name.chars().map(plain).collect::<String>() + ".txt");
-        let output = fs::File::create(&file).with_context(|| file.display().to_string())?;
-        let errors = output.try_clone()?;
-        let began = Instant::now();
-        let status = Command::new(program)
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(output)
-            .stderr(errors)
-            .status()
-            .with_context(|| program.display().to_string())?;
-        if status.success() {
-            return Ok(format!("{:.1} s", began.elapsed().as_secs_f64()));
-        }
-        let text = fs::read_to_string(&file).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-        let last = lines[lines.len().saturating_sub(6)..].join("\n    ");
-        bail!("{status} after {:.1} s; {}:\n    {last}", began.elapsed().as_secs_f64(), file.display())
-    }
-}
-
-/// The area with the fewest nodes, of those with several if there are any. Most nodes must stay together.
-fn area_to_cut(nodes: &[Node]) -> Option<String> {
-    let count = |area: &str| nodes.iter().filter(|node| node.area == area).count();
-    let areas = nodes.iter().map(|node| node.area.clone()).filter(|area| !area.is_empty());
-    areas
-        .filter(|area| 2 * count(area) < nodes.len())
-        .min_by_key(|area| (count(area) == 1, count(area), area.clone()))
-}
-
-fn path(path: &Path) -> String {
-    path.display().to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn some_area_is_cut_off_wherever_most_nodes_stay_together() {
-        let check = |areas: &str| {
-            let node = |area: &str| Node {
-                name: String::new(),
-                namespace: String::new(),
-                address: String::new(),
-                site: String::new(),
-                area: area.to_owned(),
-            };
-            area_to_cut(&areas.split(' ').map(node).collect::<Vec<_>>())
-        };
-        assert_eq!(check("na na na eu eu as").as_deref(), Some("eu"));
-        assert_eq!(check("na sa eu me af").as_deref(), Some("af"));
-        assert_eq!(check("na na eu").as_deref(), Some("eu"));
-        assert_eq!([check("na eu"), check("na na na"), check("")], [None, None, None]);
+        result.is_ok()
     }
 }

@@ -1,0 +1,26 @@
+//! Writing and reading the files of the local directory.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
+
+/// Writes a file and the folders above it; under another name first, so that no reader finds half a file.
+///
+/// # Errors
+/// The file that could not be written.
+pub fn write(file: &Path, bytes: &[u8]) -> Result<()> {
+    let half = file.with_extension("half");
+    let folder = file.parent().unwrap_or(Path::new("."));
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(&half, bytes))
+        .and_then(|()| fs::rename(&half, file))
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Reads a JSON file. An error names it.
+pub fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T> {
+    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    serde_json::from_str(&text).with_context(|| format!("{} is not a valid record", file.display()))
+}

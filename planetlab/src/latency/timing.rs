@@ -1,0 +1,149 @@
+//! Times calls of the client library, one at a time, and verifies their results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use violet_client::{Client, Placement};
+
+use super::dataset;
+use super::distances::Distances;
+use super::record::{BATCH_KEYS, LARGE_BYTES, Operation, SCAN_KEYS, SMALL_BYTES, Series};
+
+/// An operation is abandoned after this many failures, because each may take a whole timeout.
+const FAILURES_MAX: usize = 3;
+
+/// Operations to time, one after the other.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Round {
+    /// What the keys begin with. A scan expects its keys to exist.
+    pub prefix: String,
+    /// The operations.
+    pub operations: Vec<Operation>,
+    /// Untimed calls of each, in which the library fetches the placement.
+    pub warm_up: usize,
+    /// Timed calls of each.
+    pub samples: usize,
+}
+
+/// The result of a [`Round`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Timings {
+    /// Whether the cluster has `consistency=strict`.
+    pub is_strict: bool,
+    /// The calls.
+    pub operations: BTreeMap<Operation, Series>,
+}
+
+impl Round {
+    /// Performs it. Course requests go to the `local` node.
+    pub fn time(&self, mut library: Client, local: SocketAddr) -> Result<Timings> {
+        let placement = library.fetch_placement(local)?;
+        let stats: Value = serde_json::from_str(&library.stats(local)?)?;
+        let is_strict = stats["mode"]["consistency"] == "strict";
+        let distances = Distances::measure(&placement)?;
+        let mut caller = Caller {
+            round: self,
+            library,
+            course: Client::new(vec![local])?,
+            placement,
+            distances,
+            is_strict,
+        };
+        let operations = self.operations.iter().map(|operation| (*operation, caller.series(*operation)));
+        Ok(Timings { is_strict, operations: operations.collect() })
+    }
+
+    /// All keys that it stores.
+    pub fn written(&self) -> Vec<Vec<u8>> {
+        let writes = self.operations.iter().filter(|operation| operation.is_write());
+        writes
+            .flat_map(|write| (0..self.warm_up + self.samples).flat_map(|call| self.keys(*write, call)))
+            .collect()
+    }
+
+    fn keys(&self, operation: Operation, call: usize) -> Vec<Vec<u8>> {
+        let (kind, first, count) = match operation {
+            Operation::CoursePut | Operation::CourseGet => ("c", call, 1),
+            Operation::Set | Operation::Hit => ("i", call, 1),
+            Operation::Miss => ("m", call, 1),
+            Operation::SetLarge | Operation::GetLarge => ("l", call, 1),
+            Operation::SetMany => ("b", call * BATCH_KEYS, BATCH_KEYS),
+            Operation::Scan => ("", 0, SCAN_KEYS),
+        };
+        let prefix = format!("{}{kind}", self.prefix);
+        (first..first + count).map(|number| dataset::key(&prefix, number)).collect()
+    }
+}
+
+struct Caller<'a> {
+    round: &'a Round,
+    library: Client,
+    course: Client,
+    placement: Placement,
+    distances: Distances,
+    is_strict: bool,
+}
+
+impl Caller<'_> {
+    fn series(&mut self, operation: Operation) -> Series {
+        let needs_all = self.is_strict || operation.is_write();
+        let mut series = Series::default();
+        for call in 0..self.round.warm_up + self.round.samples {
+            let keys = self.round.keys(operation, call);
+            match self.call(operation, &keys) {
+                Ok(_) if call < self.round.warm_up => {}
+                Ok(latency) => {
+                    let replica_sets: Vec<_> = keys.iter().map(|key| self.placement.replicas(key)).collect();
+                    series.samples.push(self.distances.sample(latency, &replica_sets, needs_all));
+                }
+                Err(error) => series.failures.push(format!("{error:#}")),
+            }
+            if FAILURES_MAX <= series.failures.len() {
+                break;
+            }
+        }
+        series
+    }
+
+    fn call(&mut self, operation: Operation, keys: &[Vec<u8>]) -> Result<Duration> {
+        let is_large = matches!(operation, Operation::SetLarge | Operation::GetLarge);
+        let entries = dataset::entries(keys, if is_large { LARGE_BYTES } else { SMALL_BYTES });
+        let (key, value) = &entries[0];
+        let began = Instant::now();
+        match operation {
+            Operation::CoursePut => self.course.put(key, value, 0)?,
+            Operation::Set | Operation::SetLarge => self.library.set(key, value, 0, None).map(drop)?,
+            Operation::SetMany => dataset::ensure_none(&dataset::set_many(&mut self.library, &entries)?)?,
+            Operation::CourseGet => {
+                ensure!(
+                    self.course.get(key)?.is_some_and(|found| found.bytes == *value),
+                    "wrong or missing value"
+                );
+            }
+            Operation::Hit | Operation::GetLarge => {
+                ensure!(
+                    self.library.get_item(key)?.is_some_and(|found| found.value == *value),
+                    "wrong or missing value"
+                );
+            }
+            Operation::Miss => {
+                ensure!(self.library.get_item(key)?.is_none(), "found a key that was never stored")
+            }
+            Operation::Scan => return self.scan(keys),
+        }
+        Ok(began.elapsed())
+    }
+
+    fn scan(&mut self, keys: &[Vec<u8>]) -> Result<Duration> {
+        let began = Instant::now();
+        let listed: Vec<_> = self.library.scan(self.round.prefix.as_bytes()).collect::<Result<_, _>>()?;
+        let latency = began.elapsed();
+        let wrong = BTreeSet::from_iter(&listed).symmetric_difference(&BTreeSet::from_iter(keys)).count();
+        ensure!(wrong == 0, "{wrong} keys are missing or unexpected");
+        Ok(latency)
+    }
+}

@@ -1,0 +1,136 @@
+//! Goodput and latency through each injected fault: a table of the periods around it, and the test client's chart.
+
+use std::collections::BTreeMap;
+
+use violet_results::reports::timeline_chart;
+use violet_results::result::{Event, Phase, RunResult, Second};
+use violet_results::words;
+
+use super::results::Measured;
+use super::tables::{Cell, Table};
+use crate::inventory::label;
+use crate::probe::table::median;
+
+/// The report's section on one fault.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Timeline {
+    /// The periods before, during and after it.
+    pub table: Table,
+    /// The chart, as HTML.
+    pub chart: String,
+}
+
+/// One for the latest run of each plan that had a fault.
+pub fn timelines(results: &[Measured]) -> Vec<Timeline> {
+    let latest: BTreeMap<_, _> = results.iter().map(|measured| (&measured.plan, measured)).collect();
+    latest.into_values().filter_map(timeline).collect()
+}
+
+fn timeline(measured: &Measured) -> Option<Timeline> {
+    let (fault, result) = measured.faulted.as_ref()?;
+    let load = result.phases.iter().rfind(|phase| phase.at_seconds <= fault.at_seconds)?;
+    let fault = Event { at_seconds: fault.at_seconds - load.at_seconds, ..fault.clone() };
+    let end = fault.at_seconds + fault.for_seconds;
+    // The first second lacks the replies that are still in flight at its end.
+    let periods =
+        [("before", 1.0, fault.at_seconds), ("during", fault.at_seconds, end), ("after", end, f64::MAX)];
+    let table = Table {
+        title: format!("Fault in {}: {}", measured.plan, fault.kind),
+        about: format!(
+            "Course GETs and PUTs from {} to random nodes, including those that the fault hits. Replies and timeouts \
+             count in the second in which they occur; p50 is that of the median second, and p99 that of the worst.",
+            label(&measured.from.name, &measured.from.site)
+        ),
+        head: ["period", "offered", "goodput", "timed out", "wrong", "p50", "p99"]
+            .map(str::to_owned)
+            .to_vec(),
+        rows: periods.into_iter().filter_map(|(name, from, to)| period(load, name, from, to)).collect(),
+        finding: String::new(),
+    };
+    let phases = vec![Phase { at_seconds: 0.0, ..load.clone() }];
+    Some(Timeline {
+        table,
+        chart: timeline_chart(&RunResult { phases, events: vec![fault], ..result.clone() }),
+    })
+}
+
+/// The row of the seconds that end in a period, so that none before the fault overlaps it.
+fn period(load: &Phase, name: &str, from: f64, to: f64) -> Option<Vec<Cell>> {
+    let is_inside = |end: f64| from < end && end <= to.min(load.window_seconds.round());
+    let seconds: Vec<&Second> =
+        load.seconds.iter().filter(|second| is_inside(second.at as f64 + 1.0)).collect();
+    let p99 = seconds.iter().map(|second| second.p99_ms).reduce(f64::max)?;
+    // A second in which no request ended has no latency.
+    let p50 = median(seconds.iter().map(|second| second.p50_ms).filter(|ms| 0.0 < *ms));
+    let sum = |count: fn(&Second) -> u64| seconds.iter().copied().map(count).sum::<u64>();
+    let rate = |count: u64| Cell::text(words::rate(count as f64 / seconds.len() as f64));
+    let wrong = sum(|second| second.wrong);
+    Some(vec![
+        Cell::text(name),
+        rate(sum(|second| second.offered)),
+        rate(sum(|second| second.good)),
+        Cell::text(words::count(sum(|second| second.timed_out))),
+        Cell::text(words::count(wrong)).bad_if(0 < wrong),
+        Cell::text(p50.map_or("–".to_owned(), words::latency)),
+        Cell::text(words::latency(p99)),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use violet_results::fake;
+
+    use super::super::results::tests::sample;
+    use super::super::tables;
+    use super::*;
+
+    /// A load from second 20 to 26 of its run, with a fault in its middle third.
+    fn faulted() -> Measured {
+        let second = |at| {
+            let (good, ms) = if (2..4).contains(&at) { (30, 900.0) } else { (50, 100.0) };
+            Second {
+                at,
+                offered: 50,
+                good,
+                timed_out: 50 - good,
+                p50_ms: ms,
+                p99_ms: ms,
+                ..Second::default()
+            }
+        };
+        let seconds = (0..6).map(second).collect();
+        let load = Phase { at_seconds: 20.0, window_seconds: 6.0, seconds, ..fake::phase(50.0, 260, 40) };
+        let fault = Event {
+            at_seconds: 22.0,
+            for_seconds: 2.0,
+            kind: "<cut>".to_owned(),
+            servers: Vec::new(),
+            outcome: String::new(),
+        };
+        Measured {
+            faulted: Some((fault, fake::result(vec![fake::phase(1.0, 1, 0), load]))),
+            ..sample("eu", 1, 900.0, 40)
+        }
+    }
+
+    #[test]
+    fn a_fault_divides_its_load_into_three_periods() {
+        let Timeline { table, chart } = timeline(&faulted()).unwrap();
+        let expected = [
+            ["before", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["during", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
+            ["after", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+        ];
+        assert_eq!(table.texts(), expected);
+        assert!(
+            chart.contains("<svg") && chart.contains("&lt;cut&gt;</strong> at 2.0 s for 2.0 s"),
+            "{chart}"
+        );
+    }
+
+    #[test]
+    fn an_injected_fault_is_not_held_against_a_node() {
+        let nodes = tables::nodes(None, &[sample("eu", 1, 12.0, 0), faulted()]);
+        assert_eq!(tables::per_node(None, &nodes).texts()[1][..3], ["nyc (site-nyc)", "100", "0 %"]);
+    }
+}
