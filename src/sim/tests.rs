@@ -286,6 +286,18 @@ pub(super) fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
 }
 
 #[test]
+fn hints_that_are_confirmed_before_their_fsync_are_lost_in_some_power_cut() {
+    let loses_keys = |bugs| {
+        (2..16).any(|tenths| {
+            let scenario =
+                include_str!("scenarios/power_after_hints.txt").replace("800ms", &format!("{tenths}00ms"));
+            play_with(&scenario, bugs).expect("every scenario can be played").contains("no such key")
+        })
+    };
+    assert!(loses_keys(Bugs { claims_do_not_wait: true, ..Bugs::default() }) && !loses_keys(Bugs::default()));
+}
+
+#[test]
 fn broken_rules_of_the_state_machine_are_found() {
     let none = Bugs::default();
     let scenarios = [
@@ -377,8 +389,7 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(bug, include_str!("scenarios/down_member_with_frozen_clock.txt"));
     let bug = Bugs { moved_seeds_are_not_awaited: true, ..none };
     check_changes(bug, include_str!("scenarios/seed_moves_before_contact.txt"));
-    let bug = Bugs { claims_do_not_wait: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_after_hints.txt"));
+
     let readmit = include_str!("scenarios/some_of_many_come_back.txt");
     let outlive = Bugs { layouts_survive_pause: true, ..none };
     check_changes(outlive, readmit);
