@@ -86,13 +86,7 @@ impl Cursor {
         let (partition, width) = (u16::from_le_bytes(*partition), u16::from_le_bytes(*width));
         let is_valid =
             partition < partitions && (1..=WIDTH_MAX).contains(&width) && sources.len() <= SOURCES_MAX;
-        is_valid.then_some(Self {
-            partition,
-            width,
-            sources,
-            position: u64::from_le_bytes(*position),
-            survey,
-        })
+        is_valid.then_some(Self { partition, width, sources, position: u64::from_le_bytes(*position), scan })
     }
 
     /// The cursor of a page, which is empty after the last partition.
