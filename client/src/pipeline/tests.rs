@@ -31,7 +31,7 @@ fn routed(nodes: u8) -> World {
 
 #[test]
 fn order_and_at_most_once_hold_under_loss_duplication_reordering_overload_and_a_dead_node() {
-    for seed in 0..48 {
+    for seed in 48..96 {
         println!("seed {seed}");
         let format = [Format::Raw, Format::Protobuf][seed % 2];
         let mut world =

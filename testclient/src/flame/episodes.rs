@@ -492,7 +492,7 @@ mod tests {
         );
         assert_eq!(find("lanes").unwrap().0, 11);
         let error = find("12x").expect_err("there is none").to_string();
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 19 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 21 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
