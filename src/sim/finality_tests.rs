@@ -72,3 +72,21 @@ fn random_seeds_find_missing_handovers_long_run() {
 fn random_seeds_find_tombstones_that_go_by_age_long_run() {
     check_is_found_at_random(Bugs { tombstones_go_by_age: true, ..Bugs::default() }, &[Expiry]);
 }
+
+/// In this run two of four members evict the other two, which notice nothing, and then delete a key.
+#[test]
+fn a_member_that_half_the_cluster_has_evicted_serves_no_deleted_key() {
+    let (size, trouble) = (Some(super::size::Size::exactly(4)), crate::time::Duration::from_secs(10));
+    let options = Options {
+        size,
+        trouble,
+        geometry: crate::log::Geometry::STANDARD,
+        draw: Draw::All,
+        ..options(9_600_161, None)
+    };
+    for evicted_members_are_not_told in [false, true] {
+        let bugs = Bugs { evicted_members_are_not_told, ..Bugs::default() };
+        let run = swarm::run(&Options { bugs, ..options.clone() });
+        assert_eq!(run.findings.violations.is_empty(), !evicted_members_are_not_told);
+    }
+}

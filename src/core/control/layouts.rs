@@ -126,10 +126,12 @@ impl Control {
     fn note_evictions(&self, placed: &VecSet<MemberId>) {
         let expected = || self.membership.known().iter().filter(|(_, known)| !known.standing.is_gone());
         let absent = || expected().filter(|(id, _)| !placed.contains(id));
+        let side = (expected().count() + 1).cmp(&(2 * absent().count()));
+        // Half of the members may have been fenced since their earlier evictions.
         let evicted = absent().filter(|(id, known)| {
-            known.state != MemberState::Alive && self.layouts.current().ids().contains(id)
+            known.state != MemberState::Alive && (side.is_eq() || self.layouts.current().ids().contains(id))
         });
-        self.node.note_evictions(evicted.map(|(id, _)| *id), 2 * absent().count() <= expected().count());
+        self.node.note_evictions(evicted.map(|(id, _)| *id), side);
     }
 
     /// Whether to place each known member, and lastly this node. Excludes members that are leaving, have left or have been

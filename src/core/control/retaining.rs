@@ -67,7 +67,7 @@ impl Control {
             );
             of_site.clone().for_each(|id| _ = self.retention.fates.insert(id, fate));
             if fate == Fate::Retained {
-                self.node.note_evictions(of_site, 2 * down.len() < view.current().ids().len());
+                self.node.note_evictions(of_site, view.current().ids().len().cmp(&(2 * down.len())));
                 self.retention.agreed_at = now;
             }
         }

@@ -3,7 +3,8 @@
 //! Writes bypass a removed member and leave no hints for it. It usually knows that, because it was restarted, paused or
 //! isolated. A member that could receive but not send has no such evidence, so the members that removed it must say so.
 //!
-//! Invariant: only a majority that was not fenced meanwhile sends the notice, so a minority cannot stop the other side.
+//! Invariant: only a majority that was not fenced meanwhile sends the notice, so a minority cannot stop the other side. Exactly
+//! half of the members send it only to those that have noticed nothing.
 //!
 //! Until the notice arrives, or anti-entropy repairs its partitions, such a member can serve overwritten values.
 
@@ -14,18 +15,31 @@ use crate::ids::MemberId;
 use crate::peer::EVICTION_NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::VecMap;
+use crate::time::Duration;
+use std::cmp::Ordering;
 
-/// The evicted members that have not acknowledged a notice, each with this node's catch-up round at its eviction.
-pub(super) type Evictions = VecMap<MemberId, u64>;
+/// A member's status counts only if its last frame is this recent.
+const STATUS_VALID_FOR: Duration = Duration::from_millis(500);
+
+/// The evicted members that have not acknowledged a notice.
+pub(super) type Evictions = VecMap<MemberId, EvictedBy>;
+
+/// The side that this node was on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EvictedBy {
+    /// With this node's catch-up round then.
+    Majority(u64),
+    Half,
+}
 
 impl Node {
-    /// Records the members that a new layout evicts. `is_majority` says whether it still places most members.
-    pub(crate) fn note_evictions(&self, evicted: impl Iterator<Item = MemberId>, is_majority: bool) {
-        let round = self.states.round();
+    /// Records the members that a new layout evicts. `side` compares the number of those that stay with that of the absent ones.
+    pub(crate) fn note_evictions(&self, evicted: impl Iterator<Item = MemberId>, side: Ordering) {
+        let by = if side.is_eq() { EvictedBy::Half } else { EvictedBy::Majority(self.states.round()) };
         let mut evictions = self.evictions.lock();
         // A strict node needs no notice: every request checks the epoch of its chain.
-        if is_majority && self.strict().is_none() && !inject!(self.replica, evicted_members_are_not_told) {
-            evictions.extend(evicted.map(|id| (id, round)));
+        if side.is_ge() && self.strict().is_none() && !inject!(self.replica, evicted_members_are_not_told) {
+            evictions.extend(evicted.map(|id| (id, by)));
         } else {
             evictions.clear();
         }
@@ -34,12 +48,29 @@ impl Node {
     /// Sends the notice to each evicted member that is placed again. Call it every tick.
     pub(crate) fn notify_evicted(&self, turn: &mut Turn<'_>) {
         let (view, round, mut due) = (turn.view, self.states.round(), Vec::new());
-        self.evictions.lock().retain(|id, evicted_in| {
-            let Some(index) = view.index_of(*id).filter(|_| *evicted_in == round) else { return false };
+        self.evictions.lock().retain(|id, by| {
+            let Some(index) =
+                view.index_of(*id).filter(|_| [EvictedBy::Half, EvictedBy::Majority(round)].contains(by))
+            else {
+                return false;
+            };
             if !view.is_placed(*id) || !view.is_up(index) {
                 return true;
             }
-            let understands = self.link.speaks(&view.member(index).peer, EVICTION_NOTICES_SINCE);
+            let peer = &view.member(index).peer;
+            if *by == EvictedBy::Half {
+                let status = peer.member_status();
+                if STATUS_VALID_FOR < turn.now.since(peer.heard_at()) {
+                    return true;
+                }
+                if !(status.joined && status.settled && status.full) || status.paused || status.cut_off {
+                    return false;
+                }
+                if status.layout != view.layout() {
+                    return true;
+                }
+            }
+            let understands = self.link.speaks(peer, EVICTION_NOTICES_SINCE);
             due.extend(understands.then_some(index));
             understands
         });
