@@ -180,7 +180,18 @@ pub fn missing_copies(world: &World, age: Duration) -> Vec<String> {
                 .values()
                 .max()
                 .filter(|(version, removed)| !removed && version.time <= before.as_nanos());
-            if newest.is_some() && owners.iter().any(|owner| marks.get(owner) != newest) {
+            // A restarted node can still have an expired item whose tombstone the others have reclaimed.
+            let is_expired = |node: &usize| {
+                let replica = hosts[*node].process.as_ref().map(|process| process.node.replica());
+                replica.is_some_and(|it| {
+                    it.meta(partition, &key)
+                        .is_none_or(|meta| meta.removed || it.expiry.has_passed(meta.expires_at))
+                })
+            };
+            if newest.is_some()
+                && owners.iter().any(|owner| marks.get(owner) != newest)
+                && !marks.keys().all(is_expired)
+            {
                 lines.push(format!("{key:?}: replicas {owners:?} have {marks:?}"));
             }
         }
@@ -228,16 +239,18 @@ fn difference(hosts: &[Host], owners: &[usize], partition: u16) -> Option<String
 }
 
 /// Checks that every owner holds each write that is acknowledged and not lost, or something newer, and that no node
-/// holds anything older. A removal's mark may be gone once it is older than `grace`.
+/// holds anything older. A removal's mark may be gone once it is older than `grace`, or reclaimed for its memory.
 #[must_use]
 pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -> Vec<Violation> {
     let nodes = living(hosts);
     let mut violations = Vec::new();
     // What a used node was told before it joined does not count.
     let has_wiped = history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }));
+    let reclaimed =
+        hosts.iter().filter_map(|host| Some(host.process.as_ref()?.node.replica().reclaimed_until()));
+    let collected_until = reclaimed.fold((cluster_time(hosts, now) - grace).as_nanos(), u64::max);
     for (key, version, id) in history.newest_kept() {
-        let may_be_gone =
-            version.time < (cluster_time(hosts, now) - grace).as_nanos() && is_removed(history, key);
+        let may_be_gone = version.time < collected_until && is_removed(history, key);
         let name = &history.keys[key];
         let Some(process) = nodes.first().and_then(|node| hosts[*node].process.as_ref()) else { continue };
         let owners = owners(hosts, &nodes, process.node.view().partition_of(name.as_bytes()));

@@ -32,8 +32,11 @@ fn sent(world: &World) -> Vec<(&'static str, u64)> {
 /// # Errors
 /// What they sent in the last period, if that has not happened within [`IDLE_WITHIN`].
 pub fn await_idle(world: &mut World) -> Result<(), String> {
-    let (deadline, nodes, config) =
-        (world.now + IDLE_WITHIN, world.living().len() as u64, world.hosts[0].config());
+    let (nodes, config) = (world.living().len() as u64, world.hosts[0].config());
+    // With backups, the log cleaner sends the survivors of the last writes only after their reply window.
+    let cleaning_after =
+        if config.backups == 0 { Duration::ZERO } else { Duration::from_millis(config.reply_window_ms) };
+    let deadline = world.now + cleaning_after + IDLE_WITHIN;
     let comparisons = (config.replicas * (config.replicas - 1)) << config.partitions_log2;
     let bytes_max = nodes * (NODE_BYTES + PEER_BYTES * nodes) + COMPARISON_BYTES * comparisons as u64;
     loop {

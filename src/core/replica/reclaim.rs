@@ -125,7 +125,8 @@ impl Replica {
     }
 
     /// Some member has reclaimed tombstones before this version time. All drop their acknowledged ones, or their digests would differ.
-    pub(crate) fn reclaimed_until(&self) -> u64 {
+    #[must_use]
+    pub fn reclaimed_until(&self) -> u64 {
         self.gc.reclaimed_until.load(Relaxed)
     }
 
