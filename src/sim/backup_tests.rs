@@ -105,7 +105,7 @@ fn until<'a>(scenario: &'a str, command: &str) -> &'a str {
 #[test]
 fn backups_keep_no_reserve() {
     let scenario = until(include_str!("scenarios/backups_full_disk.txt"), "start n0-n4");
-    super::tests::check_changes(Bugs { backups_keep_no_reserve: true, ..Bugs::default() }, scenario);
+    check_shows(Bugs { backups_keep_no_reserve: true, ..Bugs::default() }, scenario, "once\n  no answer");
 }
 
 #[test]

@@ -37,10 +37,11 @@ fn a_scan_that_overtakes_hints_is_caught() {
 
 #[test]
 fn a_scan_of_one_of_several_different_copies_is_caught() {
-    crate::tests::check_changes(
+    let (bugs, scenario) = (
         Bugs { scans_list_one_copy: true, ..Bugs::default() },
         include_str!("scenarios/scan_different_copies.txt"),
     );
+    crate::strict_tests::check_shows(bugs, scenario, "via k.1\n  0 of 0\n");
 }
 
 #[test]
