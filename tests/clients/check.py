@@ -9,7 +9,6 @@ import contextlib
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections import Counter
@@ -20,6 +19,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "testclient"))
 
 from harness.launcher import Command, Failed, Process, lock_directory
+from programs import Skipped, is_listening, require, run, succeeds
 
 HERE = Path(__file__).resolve().parent
 NODES = 5
@@ -28,50 +28,7 @@ MEMJS = "memjs@1.3.2"
 MEMCACHED_TOOL = "/usr/share/memcached/scripts/memcached-tool"
 #: The memcached ports start this far above the UDP ports.
 MEMCACHED_OFFSET = 100
-COMMAND_SECONDS_MAX = 600
 START_SECONDS_MAX = 90
-
-
-class Skipped(Exception):
-    """A check needs a tool that is not installed."""
-
-
-def run(*command: str | Path) -> str:
-    """Returns the output of a command, which must succeed."""
-    done = subprocess.run(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        errors="replace",
-        timeout=COMMAND_SECONDS_MAX,
-    )
-    if done.returncode != 0:
-        raise Failed(f"{Path(command[0]).name} exited with status {done.returncode}\n{done.stdout}")
-    return done.stdout
-
-
-def succeeds(*command: str | Path) -> bool:
-    return shutil.which(command[0]) is not None and subprocess.run(command, capture_output=True).returncode == 0
-
-
-def require(packages: str, is_installed: Callable[[], object]) -> None:
-    """Installs missing Debian packages as root, and otherwise skips the check."""
-    if is_installed():
-        return
-    if os.geteuid() != 0 or not shutil.which("apt-get"):
-        raise Skipped(f"needs the Debian packages {packages}")
-    run("apt-get", "update")
-    run(
-        "env",
-        "DEBIAN_FRONTEND=noninteractive",
-        "apt-get",
-        "install",
-        "-y",
-        "--no-install-recommends",
-        *packages.split(),
-    )
 
 
 @cache
@@ -124,11 +81,6 @@ def memcached_tool(address: str) -> str:
         if expected not in (output := run(tool, address, mode)):
             raise Failed(f"{mode} does not show {expected}\n{output}")
     return ", ".join(modes)
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Cluster:
