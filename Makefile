@@ -371,7 +371,7 @@ dist-upgrade-check: ## Run dist-check with an upgrade from the package of the pr
 soak: build ## Run each mode for 20 minutes through kills, joins, leaves, address changes and snapshots; SOAK_OPTIONS=--help lists the options
 	PYTHONPATH=testclient:client/python exec python3 -B -m soak --violet $(VIOLET) --client $(BIN)/violet-client --dir $(DIR)/soak $(SOAK_OPTIONS)
 
-clients-check: build ## Test the memcached port against memcached, and with memccapable and Python, PHP, Node.js and Ruby clients; installs them in DIR, or with apt-get as root
+clients-check: build ## Test the memcached port against memcached, and with memccapable and Python, PHP, Node.js and Ruby clients, and the manual's Django, PHP and HAProxy recipes through restarts (only those: CLIENTS_OPTIONS=--recipes); installs them in DIR, or with apt-get as root
 	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
 
 # The override skips ring's build script, which needs a C compiler for the target.

@@ -1,4 +1,4 @@
-"""`make clients-check`: unmodified memcached clients against real nodes.
+"""`make clients-check`: unmodified memcached clients and the manual's framework recipes against real nodes.
 
 Each check runs a program that exits non-zero on failure, and prints one line. A check whose client needs a missing
 tool is SKIPPED. One whose client fails to install has FAILED.
@@ -19,7 +19,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "testclient"))
 
 from harness.launcher import Command, Failed, Process, lock_directory
-from programs import Skipped, is_listening, require, run, succeeds
+from programs import Skipped, haproxy, is_listening, require, run, succeeds
+from recipes import Deployment
 
 HERE = Path(__file__).resolve().parent
 NODES = 5
@@ -41,9 +42,14 @@ def python(directory: Path, script: str) -> Command:
     return [venv / "bin/python", "-B", HERE / script]
 
 
-def php() -> Command:
+def php(*arguments: str | Path) -> Command:
     require("php-cli php-memcached", lambda: succeeds("php", "--ri", "memcached"))
-    return ["php", HERE / "sessions.php"]
+    return ["php", *arguments]
+
+
+def php_with_login() -> Command:
+    require("libsasl2-modules", lambda: any(Path("/usr").glob("lib*/**/sasl2/libplain.so*")))
+    return php()
 
 
 def memjs(directory: Path) -> Command:
@@ -133,6 +139,31 @@ class Checks:
         with self.cluster("strict", NODES, "consistency=strict") as cluster:
             self.across_nodes("strict mode", cluster.addresses)
         self.tls()
+        self.recipes()
+
+    def recipes(self) -> None:
+        for variant in ("open", "locked"):
+            self.check(f"Django backend and lock recipe, {variant}", partial(self.backend, variant))
+            self.check(f"Django recipe through restarts and kill -9, {variant}", partial(self.django_recipe, variant))
+            self.check(f"PHP recipe through restarts and kill -9, {variant}", partial(self.php_recipe, variant))
+
+    def backend(self, variant: str) -> str:
+        command = python(self.directory, "django_backend.py")
+        with self.deployment("backend", variant) as deployment:
+            return deployment.check_backend(command)
+
+    def django_recipe(self, variant: str) -> str:
+        command = python(self.directory, "django_site.py")
+        with self.deployment("django", variant) as deployment:
+            return deployment.check_django(command)
+
+    def php_recipe(self, variant: str) -> str:
+        commands = php_with_login() if variant == "locked" else php(), haproxy(self.directory / "haproxy")
+        with self.deployment("php", variant) as deployment:
+            return deployment.check_php(*commands)
+
+    def deployment(self, name: str, variant: str) -> Deployment:
+        return Deployment(self.violet, self.directory / f"{name}-{variant}", self.port, is_locked=variant == "locked")
 
     def tls(self) -> None:
         certificate, key, users = (self.directory / name for name in ("tls.pem", "tls.key", "users"))
@@ -145,7 +176,10 @@ class Checks:
         run(*request, "-addext", "subjectAltName=DNS:localhost", "-keyout", key, "-out", certificate)
         users.write_text("app:s3cret\n")
         files = (f"tls-cert-file={certificate}", f"tls-key-file={key}", f"memcached-auth-file={users}")
-        with self.cluster("tls", NODES, "memcached-tls=require", *files) as cluster:
+        client_key = self.directory / "client.key"
+        if not client_key.exists():
+            run(self.violet, "keygen", client_key)
+        with self.cluster("tls", NODES, "memcached-tls=require", f"client-key-file={client_key}", *files) as cluster:
             arguments = (cluster.addresses[0].replace("127.0.0.1", "localhost"), certificate, "app", "s3cret")
             self.check("pymemcache, TLS", lambda: run(*python(self.directory, "pymemcache_tls.py"), *arguments))
             self.check("Dalli, TLS", partial(dalli_with_password, *arguments))
@@ -185,7 +219,7 @@ class Checks:
             for backend in ("PyMemcacheCache", "PyLibMCCache"):
                 arguments = (backend, address, str(earlier), cluster.directory / f"{backend}.cookies")
                 self.check(f"Django sessions, {backend}{when}", partial(self.django, *arguments))
-            self.check(f"PHP sessions{when}", lambda: run(*php(), address, str(earlier)))
+            self.check(f"PHP sessions{when}", lambda: run(*php(HERE / "sessions.php"), address, str(earlier)))
 
         visit("", cluster.addresses[0], 0)
         cluster.kill(1)
@@ -248,6 +282,7 @@ def main() -> int:
         "--port", type=int, default=29410, help=f"first UDP port; memcached is {MEMCACHED_OFFSET} above"
     )
     parser.add_argument("--seed", type=int, default=1, help="seed of the differential test")
+    parser.add_argument("--recipes", action="store_true", help="check only the recipes of docs/applications.md")
     options = parser.parse_args()
     try:
         lock_directory(parser, options.dir, "check")
@@ -257,7 +292,10 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     checks = Checks(options.violet.resolve(), options.dir.resolve(), options.port, options.seed)
     try:
-        checks.run_all()
+        if options.recipes:
+            checks.recipes()
+        else:
+            checks.run_all()
     except (Failed, OSError) as error:
         checks.report("FAILED", "the remaining checks", str(error))
     outcomes = checks.outcomes

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from harness.launcher import Failed
+from harness.launcher import Command, Failed
 
 COMMAND_SECONDS_MAX = 600
 
@@ -38,8 +38,11 @@ def succeeds(*command: str | Path) -> bool:
 
 def require(packages: str, is_installed: Callable[[], object]) -> None:
     """Installs missing Debian packages as root, and otherwise skips the check."""
-    if is_installed():
-        return
+    if not is_installed():
+        apt_install(packages)
+
+
+def apt_install(packages: str, *options: str) -> None:
     if os.geteuid() != 0 or not shutil.which("apt-get"):
         raise Skipped(f"needs the Debian packages {packages}")
     run("apt-get", "update")
@@ -50,8 +53,26 @@ def require(packages: str, is_installed: Callable[[], object]) -> None:
         "install",
         "-y",
         "--no-install-recommends",
+        *options,
         *packages.split(),
     )
+
+
+def haproxy(directory: Path) -> Command:
+    """Unpacks Debian's package and the libraries that the host lacks, because installing it would start a service."""
+    if installed := shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy"):
+        return [installed]
+
+    def command() -> Command:
+        libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
+        return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/sbin/haproxy"]
+
+    if not succeeds(*command(), "-v"):
+        (directory / "partial").mkdir(parents=True, exist_ok=True)
+        apt_install("haproxy", "--download-only", f"--option=Dir::Cache::archives={directory}")
+        for package in directory.glob("*.deb"):
+            run("dpkg-deb", "--extract", package, directory)
+    return command()
 
 
 def is_listening(port: int) -> bool:
