@@ -34,7 +34,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use crate::command::{Command, Output};
-use crate::cookies::{Cookies, Keys};
+use crate::cookies::{Cookies, Keys, Refusals};
 use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
 use crate::ids::{MessageIds, Session, random_number};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
@@ -53,10 +53,17 @@ const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
 /// The longest value that fits in a datagram. The servers' limit is lower: [`Format::value_bytes_max`].
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
 
+/// The most unlisted members that one request falls back to.
+const LEARNED_TURNS_MAX: usize = 3;
+
 /// A blocking client of a cluster.
 #[derive(Debug)]
 pub struct Client {
     servers: Vec<SocketAddr>,
+    /// Other members that routing has found. They are asked after the listed servers.
+    pub(crate) learned: Vec<SocketAddr>,
+    /// A value was too long for a plain GET, so reads start with the item command.
+    has_long_values: bool,
     /// How often `servers` has changed.
     pub(crate) list_changes: u64,
     pub(crate) options: Options,
@@ -104,6 +111,7 @@ pub(crate) struct Told {
     pub(crate) id: MessageId,
     /// See [`Exchange::first_sent_at`].
     first_sent_at: Option<Duration>,
+    refusals: Refusals,
     /// The reply.
     pub(crate) result: Result<Reply, Error>,
 }
@@ -124,6 +132,8 @@ impl Client {
     fn of_addresses(servers: Vec<SocketAddr>) -> Self {
         Self {
             servers,
+            learned: Vec::new(),
+            has_long_values: false,
             list_changes: 0,
             options: Options::default(),
             process: std::process::id(),
@@ -461,6 +471,7 @@ impl Client {
         let exchange = self.exchange(id, query, adapted.as_ref().unwrap_or(&self.options.policy));
         let mut call = Call::of(servers, exchange.continuing(first_sent_at));
         call.follows_list = self.options.failover;
+        call.refusals = earlier.as_ref().map(|earlier| earlier.refusals.continued()).unwrap_or_default();
         self.sockets.probe(self.options.format, &mut self.ids);
         self.probe_distances();
         self.run(std::slice::from_mut(&mut call));
@@ -473,6 +484,7 @@ impl Client {
             answered_by: call.answered_by,
             id: call.exchange.id(),
             first_sent_at: call.exchange.first_sent_at(),
+            refusals: call.refusals,
             result: call.into_result(),
         }
     }
@@ -575,14 +587,20 @@ impl Client {
         self.servers[place]
     }
 
-    /// The listed servers in the order in which they are asked: by distance, at random among equals, and suspects last. Only one
-    /// without failover.
+    /// The servers in the order in which they are asked: the listed ones by distance and at random among equals, some learned
+    /// members, and suspects last. Only one without failover.
     pub(crate) fn turns(&mut self) -> Vec<SocketAddr> {
         let mut servers = self.servers.clone();
         self.shuffle(&mut servers);
         self.sort_by_distance(&mut servers, &[]);
         if !self.options.failover {
             servers.truncate(1);
+        } else if !self.learned.is_empty() {
+            let first = self.random_below(self.learned.len());
+            let (tail, head) = self.learned.split_at(first);
+            let healthy = head.iter().chain(tail).filter(|&&member| !self.is_suspect(member));
+            servers.extend(healthy.take(LEARNED_TURNS_MAX));
+            servers.sort_by_key(|&server| self.is_suspect(server));
         }
         servers
     }

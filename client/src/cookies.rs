@@ -4,15 +4,19 @@
 //! client that [encrypts](encrypting) seals nothing.
 
 mod encrypting;
+mod hellos;
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::wire::Format;
 use crate::wire::access::{self, AccessKey, Cookie, Proof, Refusal, RefusalReply, Seal};
-use crate::wire::encryption::{self, KeyKind};
+use crate::wire::encryption::{self, Hello, KeyKind};
+use crate::wire::{Format, MessageId, Status, protobuf};
 use encrypting::Sessions;
+use hellos::Hellos;
+pub(crate) use refusals::{Evidence, Reaction, Refusals, Refused};
 
 /// Half the time for which a node accepts a cookie. It also ends sealing for a node that has stopped supporting it.
 const COOKIE_USED_FOR: Duration = Duration::from_secs(60);
@@ -53,6 +57,10 @@ impl Keys {
         }
     }
 
+    fn hello(&self, kind: KeyKind) -> Hello {
+        Hello { kind, key: self.of(kind).map(AccessKey::id).unwrap_or_default() }
+    }
+
     /// The most that a seal or encryption adds to a request.
     pub(crate) fn overhead_bytes(&self) -> usize {
         if self.encrypts { encryption::REQUEST_OVERHEAD_BYTES } else { access::HEADER_BYTES }
@@ -73,6 +81,7 @@ pub(crate) struct Cookies {
     keys: Keys,
     grants: BTreeMap<SocketAddr, Grant>,
     sessions: Sessions,
+    hellos: Hellos,
 }
 
 impl Cookies {
@@ -85,23 +94,42 @@ impl Cookies {
         &self.keys
     }
 
-    /// The reply in a received datagram; `None` if there is none that this client may believe.
+    /// The reply in a received datagram; `None` if there is none that this client may use.
     #[inline]
     pub(crate) fn open<'a>(
         &mut self,
-        from: SocketAddr,
+        (now, from): (Duration, SocketAddr),
         format: Format,
         datagram: &'a [u8],
         buffer: &'a mut Vec<u8>,
-    ) -> Option<&'a [u8]> {
+    ) -> Option<(&'a [u8], Evidence)> {
         if self.keys.encrypts {
             return self.sessions.decrypt(format, datagram, buffer);
         }
         if access::is_seal_unsupported(datagram) {
-            self.forget(from);
+            self.grants.remove(&from);
             return None;
         }
-        Some(datagram)
+        if self.hellos.are_awaited()
+            && let Some(reply) = self.hellos.translate(now, format, datagram, buffer)
+        {
+            return Some((reply, Evidence::Unsigned));
+        }
+        Some((
+            datagram,
+            if self.keys.preferred().is_some() { Evidence::Unsigned } else { Evidence::Unprotected },
+        ))
+    }
+
+    /// [Accepts](Self::accept) a refusal, and describes it for the requests that it concerns.
+    pub(crate) fn on_refusal(
+        &mut self,
+        now: Duration,
+        server: SocketAddr,
+        reply: &RefusalReply,
+        evidence: Evidence,
+    ) -> Refused {
+        Refused { refusal: reply.refusal, is_challenge: self.accept(now, server, reply), evidence }
     }
 
     /// Keeps the cookie of a refusal if this client can give the proof that it asks for. Returns whether to resend.
@@ -109,6 +137,11 @@ impl Cookies {
         if self.keys.encrypts {
             return self.sessions.accept(now, &self.keys, server, reply);
         }
+        // The answer of an open node to a hello.
+        if reply.refusal == Refusal::SourceUnverified && reply.cookie.is_none() {
+            return true;
+        }
+        self.hellos.open_nodes.remove(&server);
         let proof = match reply.refusal {
             Refusal::SourceUnverified => Proof::Address,
             Refusal::ClientKeyRequired if self.keys.client.is_some() => Proof::ClientKey,
@@ -117,35 +150,53 @@ impl Cookies {
             {
                 Proof::ClusterKey
             }
+            Refusal::WrongClientKey | Refusal::ReadOnly => return false,
             // The next request starts again, in case the node is reconfigured or needs a weaker proof for it.
             _ => {
-                self.forget(server);
+                self.grants.remove(&server);
                 return false;
             }
         };
         let Some(cookie) = reply.cookie else { return false };
         self.grants.retain(|_, grant| grant.is_usable(now));
-        // A duplicated refusal must not reset the counter.
-        if self.grants.get(&server).is_none_or(|grant| grant.cookie != cookie) {
-            self.grants.insert(server, Grant { cookie, proof, received_at: now, counter: 0 });
+        // Duplicated refusals can bring an earlier cookie back, so the counter continues.
+        let old = self.grants.get(&server);
+        if old.is_none_or(|grant| grant.cookie != cookie) {
+            let counter = old.map_or(0, |grant| grant.counter);
+            self.grants.insert(server, Grant { cookie, proof, received_at: now, counter });
         }
         true
     }
 
-    fn forget(&mut self, server: SocketAddr) {
-        self.grants.remove(&server);
-    }
-
-    /// Whether [`Self::seal`] would change a request.
+    /// Whether [`Self::seal`] may change a request.
     #[inline]
     pub(crate) fn seals(&self, now: Duration, server: SocketAddr) -> bool {
-        self.keys.encrypts || self.grants.get(&server).is_some_and(|grant| grant.is_usable(now))
+        self.keys.encrypts || self.has_cookie(now, server) || self.needs_hello(now, server)
     }
 
-    /// Appends a request: encrypted, or else sealed if the server has issued a cookie.
+    #[inline]
+    fn has_cookie(&self, now: Duration, server: SocketAddr) -> bool {
+        self.grants.get(&server).is_some_and(|grant| grant.is_usable(now))
+    }
+
+    /// Whether [`Self::seal`] would send a hello in place of a write.
+    #[inline]
+    pub(crate) fn needs_hello(&self, now: Duration, server: SocketAddr) -> bool {
+        if self.keys.encrypts {
+            return !self.sessions.has_one(now, server);
+        }
+        self.keys.preferred().is_some()
+            && !self.has_cookie(now, server)
+            && !self.hellos.open_nodes.contains(&server)
+    }
+
+    /// Appends a request, encrypted or sealed as necessary, or a hello in its place.
     pub(crate) fn seal(&mut self, now: Duration, server: SocketAddr, request: &[u8], out: &mut Vec<u8>) {
         if self.keys.encrypts {
             return self.sessions.encrypt(now, &self.keys, server, request, out);
+        }
+        if self.needs_hello(now, server) && self.hellos.replace(now, &self.keys, server, request, out) {
+            return;
         }
         let Some(grant) = self.grants.get_mut(&server).filter(|grant| grant.is_usable(now)) else {
             return out.extend_from_slice(request);
@@ -164,14 +215,25 @@ impl Cookies {
 
 impl Grant {
     fn is_usable(&self, now: Duration) -> bool {
-        now.saturating_sub(self.received_at) < COOKIE_USED_FOR
+        now.saturating_sub(self.received_at) < COOKIE_USED_FOR && self.counter < u32::MAX
+    }
+}
+
+fn status_of(format: Format, reply: &[u8]) -> Option<(MessageId, Status)> {
+    match format {
+        Format::Raw => {
+            let (id, rest) = reply.split_first_chunk()?;
+            Some((MessageId(*id), Status::from_code((*rest.first()?).into(), format)))
+        }
+        Format::Protobuf => {
+            protobuf::decode_response(reply).ok().map(|response| (response.id, response.status))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::MessageId;
     use crate::wire::access::Sealed;
 
     const SERVER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);

@@ -196,7 +196,9 @@ pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
     Failure::NotReached(match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
             if credential.is_backup() {
-                format!("{error}: check that --backup-key-file matches the nodes' backup-key-file")
+                format!(
+                    "{error}: check that --backup-key-file matches the nodes' backup-key-file, and that their allow-clients includes this host"
+                )
             } else if credential.with_encryption()
                 == Credential::cluster(&key::development()).with_encryption()
             {

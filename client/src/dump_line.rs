@@ -150,6 +150,12 @@ fn record_of(fields: &Map<String, Json>, values: Values) -> Result<Record, Strin
                     field.as_u64().ok_or("expires: expected a Unix time in milliseconds, as an integer")?,
                 );
             }
+            "ttl_ms" => {
+                return Err(
+                    "ttl_ms is a field of batch; use expires, a Unix time in milliseconds, or set-many --ttl"
+                        .into(),
+                );
+            }
             "token" => {
                 let token = field.as_str().and_then(token_of);
                 parsed.token = Some(

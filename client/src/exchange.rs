@@ -282,6 +282,11 @@ impl Exchange {
         !self.mutates || self.first_sent_at.is_none_or(|first| now.saturating_sub(first) <= RESEND_AGE_MAX)
     }
 
+    /// Whether it may change a key.
+    pub(crate) fn is_write(&self) -> bool {
+        self.mutates && self.command != Operation::Wipeout.command()
+    }
+
     /// Whether it waits for a reply after an earlier attempt got none.
     pub(crate) fn is_overdue(&self) -> bool {
         self.has_timed_out && matches!(self.state, State::Waiting { .. })

@@ -50,10 +50,11 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
     }
     // A single node is a valid cluster, so this is no problem.
     let missing = health.missing_replicas();
-    text.extend(missing.map(|(placed, wanted)| {
-        format!("\nnote: too few members for all replicas, so each key has {placed} of {wanted}")
-    }));
-    text.extend(note_on_sites(health).map(|note| format!("\nnote: {note}")));
+    let too_few = missing.map(|(placed, wanted)| {
+        format!("too few members for all replicas, so each key has {placed} of {wanted}")
+    });
+    let notes = Vec::from_iter(too_few.into_iter().chain(note_on_sites(health)).chain(health.access_notes()));
+    text.extend(notes.iter().map(|note| format!("\nnote: {note}")));
     let object = json!({
         "outcome": if problems.is_empty() { "success" } else { "unhealthy" },
         "healthy": problems.is_empty(),
@@ -64,6 +65,7 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
         "site_loss_fits": health.site_loss_fits(),
         "retained_members": health.retained_members(),
         "settled": cluster.is_settled(),
+        "notes": notes,
         "problems": problems.iter().map(Warning::to_json).collect::<Vec<_>>(),
     });
     report.verdict(problems.is_empty(), &text, object)

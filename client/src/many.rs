@@ -143,6 +143,9 @@ impl Client {
     fn keep_pipeline(&mut self, mut pipeline: Box<Pipeline>) {
         pipeline.engine.outage = None;
         pipeline.engine.distances().hand_over(self.distances());
+        if self.zero_hop.is_none() {
+            self.learned = pipeline.engine.learned_members().collect();
+        }
         self.adopt_list(pipeline.list.as_ref());
         self.pipeline = Some(AssertUnwindSafe(pipeline));
     }

@@ -52,7 +52,7 @@ pub use types::*;
 /// Receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
 const RECEIVES_MAX: usize = WINDOW_MAX;
 
-/// A pipelined client for one thread. Do not use it in both processes after a `fork`.
+/// A pipelined client for one thread. Do not use it in both processes after a `fork`: each would take the other's replies.
 ///
 /// Dropping it closes its sockets at once. Pending operations may or may not be executed.
 #[derive(Debug)]

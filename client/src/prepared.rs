@@ -112,6 +112,12 @@ impl<'a> Prepared<'a> {
         Self { kind, arguments: named(Verb::Get, key) }
     }
 
+    /// Replaces a plain GET if the cluster has long values, for which it would cost a round trip.
+    #[inline(always)]
+    pub(crate) fn for_long_values(self, has_long_values: bool) -> Self {
+        if has_long_values && self.kind == Kind::Get { Self::long_get(self.arguments.name) } else { self }
+    }
+
     /// The plain request with the same key, which decides the route. A scan has no key.
     #[inline(always)]
     pub(crate) fn operation(&self, format: Format) -> Operation<'a> {

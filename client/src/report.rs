@@ -91,7 +91,9 @@ impl Failure {
             | ItemError::NotANumber
             | ItemError::TooLong
             | ItemError::HasSiblings => Self::Conflict(error.to_string()),
-            ItemError::NoStream { cause, .. } if cause != io::ErrorKind::Unsupported => {
+            ItemError::NoStream { cause, .. }
+                if !matches!(cause, io::ErrorKind::Unsupported | io::ErrorKind::ConnectionReset) =>
+            {
                 Self::NotReached(error.to_string())
             }
             _ => Self::Refused(error.to_string()),

@@ -150,9 +150,14 @@ impl Client {
                 tellers.splice(turn + 1.., self.turns());
             }
         }
-        let now = self.now();
+        let (now, listed) = (self.now(), self.servers().to_vec());
         match (&mut self.zero_hop, told) {
-            (Some(known), Some(placement)) => known.on_learned(now, placement),
+            (Some(known), Some(placement)) => {
+                let live =
+                    placement.members().iter().filter(|member| member.is_alive).map(|member| member.address);
+                self.learned = live.filter(|member| !listed.contains(member)).collect();
+                known.on_learned(now, placement);
+            }
             (Some(known), None) => known.on_untold(now),
             (None, _) => {}
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::Error;
 use super::suspects::Suspects;
-use crate::cookies::{CHALLENGES_MAX, Cookies};
+use crate::cookies::{Cookies, Evidence, Reaction, Refusals};
 use crate::distances::Distances;
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 use crate::ids::{MessageIds, random_number};
@@ -34,8 +34,7 @@ pub(super) struct Call {
     /// Any server may answer, so it moves to new addresses of the list.
     pub(super) follows_list: bool,
     pub(super) exchange: Exchange,
-    /// Refusals that were answered by resending with a cookie.
-    challenges: u32,
+    pub(super) refusals: Refusals,
     pub(super) answered_by: Option<SocketAddr>,
     /// When the first datagram went out.
     begun: Option<Instant>,
@@ -65,7 +64,7 @@ impl Call {
             asked_earlier: Vec::new(),
             follows_list: false,
             exchange,
-            challenges: 0,
+            refusals: Refusals::default(),
             answered_by: None,
             begun: None,
             took: None,
@@ -118,13 +117,14 @@ impl Call {
 
     /// Before an attempt moves on from a server that got the request only once, sends it there again. That server then relays
     /// the reply itself, which gets through NAT.
-    fn repeat_previous(&self, now: Duration, sender: &mut Sender<'_>) {
+    fn repeat_previous(&mut self, now: Duration, sender: &mut Sender<'_>) {
         let server_of = |attempt: usize| self.servers[attempt % self.servers.len()];
         let Some(last) = self.sent.checked_sub(1) else { return };
         let was_repeated = last.checked_sub(1).is_some_and(|before| server_of(before) == server_of(last));
         if !was_repeated && server_of(last) != server_of(self.sent) {
             // Only the attempt itself reports errors.
-            let _ = sender.send(now, server_of(last), self.exchange.datagram());
+            let server = server_of(last);
+            let _ = self.send_to(now, server, sender);
         }
     }
 
@@ -133,7 +133,7 @@ impl Call {
         self.begun.get_or_insert_with(Instant::now);
         for _ in 0..self.servers.len() {
             self.sent += 1;
-            match sender.send(now, self.server(), self.exchange.datagram()) {
+            match self.send_to(now, self.server(), sender) {
                 Ok(_) => return self.unsent = None,
                 // A datagram that the system could not take now is as good as lost; the retries see to it.
                 Err(error) if is_passing(&error) => return self.unsent = None,
@@ -146,31 +146,35 @@ impl Call {
         }
     }
 
-    /// Resends at once if a datagram asks for a proof that this client can give. Returns whether it did.
-    fn on_challenge(
+    fn send_to(&mut self, now: Duration, server: SocketAddr, sender: &mut Sender<'_>) -> io::Result<usize> {
+        self.refusals.on_sent(sender.cookies.needs_hello(now, server));
+        sender.send(now, server, self.exchange.datagram())
+    }
+
+    /// Handles a refusal of this call that is not its result. Returns whether the datagram is one.
+    fn on_refusal(
         &mut self,
         now: Duration,
         from: SocketAddr,
-        bytes: &[u8],
+        (bytes, evidence): (&[u8], Evidence),
         sender: &mut Sender<'_>,
     ) -> bool {
         let reply = RefusalReply::decode(self.exchange.format(), bytes);
-        let Some(reply) = reply.filter(|reply| reply.id == self.exchange.id()) else { return false };
+        let Some(reply) =
+            reply.filter(|reply| reply.id == self.exchange.id() && self.exchange.outcome().is_none())
+        else {
+            return false;
+        };
         // A host with several addresses may reply from another one.
         let was_asked = self.servers.contains(&from) || self.asked_earlier.contains(&from);
         let server = if was_asked { from } else { self.server() };
-        if self.exchange.outcome().is_some()
-            || CHALLENGES_MAX * self.exchange.attempts() <= self.challenges
-            || !sender.cookies.accept(now, server, &reply)
-        {
-            return false;
-        }
-        self.challenges += 1;
-        if self.exchange.may_send(now) {
+        let refused = sender.cookies.on_refusal(now, server, &reply, evidence);
+        let reaction = self.refusals.react(refused, self.exchange.is_write(), self.exchange.attempts());
+        if reaction == Reaction::Resend && self.exchange.may_send(now) {
             // The next attempt reports a lasting error.
-            let _ = sender.send(now, server, self.exchange.datagram());
+            let _ = self.send_to(now, server, sender);
         }
-        true
+        reaction != Reaction::Fail
     }
 
     /// Takes a datagram; whether it is the answer.
@@ -336,12 +340,12 @@ impl Sockets {
                 Err(error) => return Err(error),
             };
             let now = self.started.elapsed();
-            let reply = sender.cookies.open(from, format, bytes, &mut self.plaintext);
-            self.suspects.on_datagram(from, reply.unwrap_or_default());
-            let Some(bytes) = reply else { continue };
+            let reply = sender.cookies.open((now, from), format, bytes, &mut self.plaintext);
+            self.suspects.on_datagram(from, reply.map_or(&[], |(bytes, _)| bytes));
+            let Some(reply @ (bytes, _)) = reply else { continue };
             // The id tells which call a reply belongs to. A reply that fits no call is late, foreign or for a probe.
             let is_for_call = calls.iter_mut().any(|call| {
-                call.on_challenge(now, from, bytes, &mut sender) || call.on_datagram(now, from, bytes)
+                call.on_refusal(now, from, reply, &mut sender) || call.on_datagram(now, from, bytes)
             });
             if !is_for_call
                 && let Ok(reply) = wire::decode_response(format, Operation::IsAlive.command(), bytes)

@@ -16,7 +16,7 @@ impl Client {
     }
 
     pub(super) fn run_command(&mut self, command: Command<'_>) -> Result<Output, Error> {
-        let prepared = Prepared::new(command, self.options.format)?;
+        let prepared = Prepared::new(command, self.options.format)?.for_long_values(self.has_long_values);
         self.within_deadline(|client| client.run_prepared(prepared))
     }
 
@@ -31,6 +31,7 @@ impl Client {
             let value = Value { bytes: reply.value.as_deref().unwrap_or_default(), version: reply.version };
             prepared.kind.output(server, reply.status, value)
         } else if prepared.kind == Kind::Get {
+            self.has_long_values = true;
             self.run_prepared(Prepared::long_get(prepared.arguments.name))
         } else {
             self.run_on_pipeline(|engine| engine.submit_to_stream(prepared))

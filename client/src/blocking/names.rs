@@ -44,6 +44,7 @@ impl Client {
             self.zero_hop = self.zero_hop.take().map(|_| ZeroHop::default());
         }
         self.servers = list.addresses().to_vec();
+        self.learned.clear();
         self.list_changes += 1;
         self.pipeline = None;
     }

@@ -60,7 +60,7 @@ impl Client {
 
     /// Records a silent server, if this client may prefer another.
     pub(crate) fn suspect(&mut self, server: SocketAddr) {
-        let has_choice = 1 < self.servers.len() || self.placement().is_some();
+        let has_choice = 1 < self.servers.len() || !self.learned.is_empty() || self.placement().is_some();
         // Under any policy, a dead server must not attract all calls by being the nearest.
         if (self.options.adaptive && self.options.failover && has_choice) || self.sockets.distances.differ() {
             let suspect = Suspect { probe_at: self.now() + PROBE_INTERVAL, last_probe: None };
@@ -88,7 +88,8 @@ impl Client {
         // An address that has left the list and the placement needs no more probes.
         let members =
             self.zero_hop.iter().filter_map(|known| known.placement()).flat_map(|table| table.members());
-        let known = self.servers.iter().copied().chain(members.map(|member| member.address));
+        let known =
+            self.servers.iter().chain(&self.learned).copied().chain(members.map(|member| member.address));
         self.sockets.suspects.0.retain(|&server, _| known.clone().any(|address| address == server));
     }
 }

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{COOKIE_USED_FOR, Keys};
+use super::{COOKIE_USED_FOR, Evidence, Keys, status_of};
 use crate::wire::access::{Refusal, RefusalReply};
 use crate::wire::cipher::{self, Cipher};
-use crate::wire::encryption::{Hello, KeyKind, Prefix, Received, SessionId};
-use crate::wire::{self, Accept, Format, MessageId, Rejected, Status, protobuf};
+use crate::wire::encryption::{KeyKind, Prefix, Received, SessionId};
+use crate::wire::{self, Accept, Format, Rejected, Status};
 
 /// The session in which requests to a node are encrypted.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ struct Session {
     requests: Cipher,
     opened_at: Duration,
     counter: u32,
+    /// The process that opened it. A forked child would repeat its nonces.
+    process: u32,
 }
 
 /// Decrypts the replies of one session, which may arrive after its successor was opened.
@@ -70,12 +72,21 @@ impl Sessions {
         });
         let (requests, cipher) = (Cipher::new(&prefix.request_key(key)), Cipher::new(&prefix.reply_key(key)));
         self.replies.insert(prefix.session(), Replies { server, cipher, opened_at: now });
-        self.current.insert(server, Session { prefix, requests, opened_at: now, counter: 0 });
+        self.current.insert(
+            server,
+            Session { prefix, requests, opened_at: now, counter: 0, process: std::process::id() },
+        );
         true
     }
 
     fn usable(&mut self, now: Duration, server: SocketAddr) -> Option<&mut Session> {
-        self.current.get_mut(&server).filter(|session| session.is_usable(now))
+        self.current
+            .get_mut(&server)
+            .filter(|session| session.is_usable(now) && session.process == std::process::id())
+    }
+
+    pub(super) fn has_one(&self, now: Duration, server: SocketAddr) -> bool {
+        self.current.get(&server).is_some_and(|session| session.is_usable(now))
     }
 
     /// Appends the encrypted request, or a hello if there is no session.
@@ -99,7 +110,7 @@ impl Sessions {
         };
         let kind =
             if self.doubt_cluster_key.remove(&server) { KeyKind::Cluster } else { keys.preferred_kind() };
-        Hello { kind, key: keys.of(kind).map(|key| key.id()).unwrap_or_default() }.encode(format, id, out);
+        keys.hello(kind).encode(format, id, out);
     }
 
     /// The reply in a datagram, if it is authentic or a refusal.
@@ -108,10 +119,13 @@ impl Sessions {
         format: Format,
         datagram: &'a [u8],
         buffer: &'a mut Vec<u8>,
-    ) -> Option<&'a [u8]> {
+    ) -> Option<(&'a [u8], Evidence)> {
         let plaintext = match Received::decode(datagram) {
             Received::Reply(id, ciphertext) => {
-                return ciphertext.decrypt(&self.replies.get(&id)?.cipher, buffer);
+                return Some((
+                    ciphertext.decrypt(&self.replies.get(&id)?.cipher, buffer)?,
+                    Evidence::Authentic,
+                ));
             }
             Received::Reset(id, refusal) => {
                 let reset = self.current.iter().find(|(_, session)| session.prefix.session() == id);
@@ -130,11 +144,11 @@ impl Sessions {
         let is_old = status == Status::UnknownCommand
             || matches!(Refusal::of(status), Some(Refusal::SourceUnverified | Refusal::ClientKeyRequired));
         if !is_old {
-            return Refusal::of(status).map(|_| plaintext);
+            return RefusalReply::decode(format, plaintext).map(|_| (plaintext, Evidence::Forgeable));
         }
         buffer.clear();
         RefusalReply { id, refusal: Refusal::EncryptionUnavailable, cookie: None }.encode(format, buffer);
-        Some(buffer)
+        Some((buffer, Evidence::Forgeable))
     }
 }
 
@@ -144,23 +158,11 @@ impl Session {
     }
 }
 
-fn status_of(format: Format, reply: &[u8]) -> Option<(MessageId, Status)> {
-    match format {
-        Format::Raw => {
-            let (id, rest) = reply.split_first_chunk()?;
-            Some((MessageId(*id), Status::from_code((*rest.first()?).into(), format)))
-        }
-        Format::Protobuf => {
-            protobuf::decode_response(reply).ok().map(|response| (response.id, response.status))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::wire::encryption::{EncryptedRequest, HELLO_COMMAND, encrypt_reply};
-    use crate::{AccessKey, Key, Operation, Request, Response};
+    use crate::{AccessKey, Key, MessageId, Operation, Request, Response};
 
     const SERVER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
     const ID: MessageId = MessageId([7; 16]);
@@ -193,7 +195,7 @@ mod tests {
         let (cipher, mut reply) =
             (Cipher::new(&prefix.reply_key(keys().of(prefix.kind()).unwrap())), Vec::new());
         encrypt_reply(&cipher, &prefix.session(), 1, &mut reply, |out| out.push(9));
-        sessions.decrypt(Format::Raw, &reply, &mut Vec::new()) == Some(&[9])
+        sessions.decrypt(Format::Raw, &reply, &mut Vec::new()) == Some((&[9], Evidence::Authentic))
     }
 
     #[test]
@@ -215,6 +217,17 @@ mod tests {
         assert_eq!(sent.iter().map(|(_, counter)| *counter).collect::<Vec<_>>(), [1, 2, 1, 1]);
         assert!(sent[0].0 == sent[1].0 && sent[1].0 != sent[2].0 && sent[2].0 != sent[3].0);
         assert_eq!([1, 2, 3].map(|at| decrypts_reply(&mut sessions, sent[at].0)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_forked_child_opens_its_own_session() {
+        let mut sessions = Sessions::default();
+        challenge(&mut sessions, 0, Refusal::EncryptionRequired);
+        let (parent, _) = send(&mut sessions, 0).unwrap();
+        sessions.current.get_mut(&SERVER).unwrap().process += 1;
+        assert_eq!(send(&mut sessions, 0), None);
+        challenge(&mut sessions, 0, Refusal::EncryptionRequired);
+        assert_ne!(send(&mut sessions, 0).unwrap().0, parent);
     }
 
     #[test]
@@ -256,7 +269,7 @@ mod tests {
                     _ => None,
                 };
                 assert_eq!(
-                    passed.map(|reply| status_of(format, reply).unwrap().1.code(format)),
+                    passed.map(|(reply, _)| status_of(format, reply).unwrap().1.code(format)),
                     expected,
                     "{code}"
                 );

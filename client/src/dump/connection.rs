@@ -52,7 +52,7 @@ impl Connection {
                 is_strict: strict::is_strict(&status),
                 is_cache: import::is_cache(&status),
             }),
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset && !line.is_encrypted() => {
                 Ok(Self { line: open()?, is_legacy: true, is_strict: false, is_cache: false })
             }
             Err(error) => Err(error),
@@ -237,7 +237,9 @@ impl Connection {
     /// Asks whether records would fit. Fails with [`ErrorKind::Unsupported`] if the node does not know the request.
     pub fn room(&mut self, demand: &Demand) -> io::Result<Room> {
         match self.line.ask(&demand.encode()) {
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => Err(ErrorKind::Unsupported.into()),
+            Err(error) if error.kind() == ErrorKind::ConnectionReset && !self.line.is_encrypted() => {
+                Err(ErrorKind::Unsupported.into())
+            }
             response => valid(Room::decode(&response?)),
         }
     }

@@ -27,15 +27,22 @@ pub fn read(path: &Path) -> Result<[u8; 32], String> {
 /// As [`read`].
 pub fn read_with_warning(path: &Path) -> Result<([u8; 32], Option<String>), String> {
     let read = text::read_bytes(path, *FILE_BYTES.end());
-    let bytes = read.map_err(|error| format!("{}: {error}", path.display()))?;
+    parse(path, &read.map_err(|error| format!("{}: {error}", path.display()))?)
+}
+
+/// Like [`read_with_warning`], for the contents of a file that was already read.
+///
+/// # Errors
+/// As [`read`].
+pub fn parse(path: &Path, bytes: &[u8]) -> Result<([u8; 32], Option<String>), String> {
     if FILE_BYTES.contains(&bytes.len()) {
-        let warning = invisible_part(&bytes).map(|part| {
+        let warning = invisible_part(bytes).map(|part| {
             format!(
                 "{} has {part}, which is part of the key: a file without it is another key",
                 path.display()
             )
         });
-        return Ok((blake3::derive_key(CONTEXT, without_line_end(&bytes)), warning));
+        return Ok((blake3::derive_key(CONTEXT, without_line_end(bytes)), warning));
     }
     let (min, max) = (FILE_BYTES.start(), FILE_BYTES.end());
     Err(format!("{} has {} bytes; allowed: {min} to {max}", path.display(), bytes.len()))

@@ -1,10 +1,11 @@
 //! A blocking, authenticated TCP connection to a node.
 //!
-//! It uses TLS, unless the node predates that. Invariant: no request leaves in plaintext before the node has proven that it
-//! accepts plaintext, so an attacker cannot force the fallback.
+//! It uses TLS, unless the node closes every such attempt, as a release without TLS does. Invariant: no request leaves in plaintext
+//! before the node has proven that it accepts plaintext, and a warning is on standard error.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Once;
 use std::time::Duration;
 
 use super::conversation::{BulkKey, Conversation, Fault, Heard, Hello};
@@ -18,6 +19,9 @@ use crate::wire::cipher;
 const NEWEST: u8 = 1;
 /// How long a member may take for anything.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The pause before each TLS attempt. A node with too many connections closes one too.
+const TLS_PAUSES_MS: [u64; 4] = [0, 10, 40, 150];
 
 /// The key with which a client opens a [`Line`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,23 +88,33 @@ impl Line {
     /// # Errors
     /// As [`Self::open`]. A wrong key is [`ErrorKind::InvalidData`].
     pub fn connect(member: SocketAddr, credential: &Credential) -> io::Result<Self> {
-        let mut line = Self::dial(member, credential)?;
-        line.talk.over_tls();
-        line.tls = Some(Box::new(Tls::connect(line.talk.key())));
-        let Err(error) = line.greet() else { return Ok(line) };
-        let is_rejected = matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
-        if !is_rejected || line.tls.is_some_and(|tls| tls.has_received()) {
-            return Err(error);
+        for pause in TLS_PAUSES_MS {
+            std::thread::sleep(Duration::from_millis(pause));
+            let mut line = Self::dial(member, credential)?;
+            line.talk.over_tls();
+            line.tls = Some(Box::new(Tls::connect(line.talk.key())));
+            let Err(error) = line.greet() else { return Ok(line) };
+            let is_closed = matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
+            if !is_closed || line.tls.is_some_and(|tls| tls.has_received()) {
+                return Err(error);
+            }
         }
         if credential.requires_tls {
-            let why =
-                "the node closed the connection: its release has no TLS, or it has too many connections";
+            let why = "the node closed each TLS connection; see its log";
             return Err(io::Error::new(ErrorKind::ConnectionRefused, why));
         }
         let mut line = Self::dial(member, credential)?;
         line.greet()?;
         // Only a response authenticates the node.
-        line.ask(&TIME).map(|_| line)
+        line.ask(&TIME)?;
+        warn_of_plaintext(member);
+        Ok(line)
+    }
+
+    /// Whether it uses TLS.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
     }
 
     fn dial(member: SocketAddr, credential: &Credential) -> io::Result<Self> {
@@ -183,6 +197,15 @@ impl Line {
             }
         }
     }
+}
+
+fn warn_of_plaintext(member: SocketAddr) {
+    static WARNED: Once = Once::new();
+    let warning = format!(
+        "warning: {member} closed each TLS connection, so this one is in plaintext; --encrypt forbids that"
+    );
+    // A closed standard error must not fail the connection.
+    WARNED.call_once(|| _ = writeln!(io::stderr(), "violet-client: {warning}"));
 }
 
 fn nonsense(fault: Fault) -> io::Error {

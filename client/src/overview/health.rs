@@ -2,6 +2,7 @@
 //!
 //! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning.
 
+mod access;
 mod warnings;
 
 pub use warnings::Warning;
@@ -49,6 +50,7 @@ struct Report {
     strict: Option<Strict>,
     impairment: Option<Impairment>,
     mode: Option<Mode>,
+    access: Option<access::Access>,
     /// The member has answered with an error.
     lacks_statistics: bool,
     unready: Option<String>,
@@ -230,6 +232,7 @@ impl Report {
             saturated_link: member_with(&stats["links"][0], "saturated_ms"),
             unconfirmed_write: member_with(&stats["unconfirmed_write"], "age_ms"),
             mode,
+            access: access::Access::parse(&stats["access"]),
             lacks_statistics: !memory.is_object(),
             unready: sentence(&stats["unready"]),
             wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),

@@ -26,7 +26,7 @@ use super::receive_buffer::ReceiveBuffer;
 use super::router::Router;
 use super::window::Window;
 use super::{Command, Completion, Datagrams, Error, Options, OptionsError, Output, SubmitError, Ticket};
-use crate::cookies::Cookies;
+use crate::cookies::{Cookies, Refusals};
 use crate::distances::Distances;
 use crate::exchange::{Backoff, scramble};
 use crate::ids::Session;
@@ -120,6 +120,8 @@ pub struct Engine {
     uncut_until: Duration,
     /// The batch that is being cut.
     long_batch: Batch,
+    /// A value was too long for a plain GET.
+    has_long_values: bool,
     has_streams: bool,
     /// By sequence number, the commands that the streams have yet to take.
     stream_commands: BTreeMap<u32, Owned>,
@@ -170,8 +172,7 @@ struct Attempts {
     retries: u32,
     batch_timeouts: u32,
     single_timeouts: u32,
-    /// Refusals that were answered by resending with a cookie.
-    challenges: u32,
+    refusals: Refusals,
     /// An attempt ended without a result or a refusal, so it may have executed.
     may_have_executed: bool,
     /// It was resent early because the server list changed.
@@ -278,6 +279,7 @@ impl Engine {
             items_alone_until: Duration::ZERO,
             uncut_until: Duration::ZERO,
             long_batch: Batch::default(),
+            has_long_values: false,
             has_streams: false,
             stream_commands: BTreeMap::new(),
             stream_queue: VecDeque::new(),
@@ -322,7 +324,7 @@ impl Engine {
         {
             return self.submit_to_stream(prepared);
         }
-        let format = self.options.format;
+        let (prepared, format) = (prepared.for_long_values(self.has_long_values), self.options.format);
         let operation = prepared.operation(format);
         let index = self.open_slot(prepared.kind, &operation);
         let slot = &mut self.slots[index];
@@ -418,6 +420,11 @@ impl Engine {
 
     pub(crate) fn distances(&mut self) -> &mut Distances {
         &mut self.router.distances
+    }
+
+    /// The unlisted members that have answered.
+    pub(crate) fn learned_members(&self) -> impl Iterator<Item = SocketAddr> {
+        self.router.learned().map(|server| self.router.address(server))
     }
 
     pub(crate) fn seed_placement(&mut self, now: Duration, placement: &Placement) {

@@ -140,6 +140,12 @@ impl Router {
         self.listed.iter().any(|&server| self.is_healthy(server))
     }
 
+    /// The live members outside the list that have answered. They serve any key after the listed servers.
+    pub(super) fn learned(&self) -> impl Iterator<Item = usize> + Clone {
+        let members = self.members.iter().flatten().copied();
+        members.filter(|&server| self.servers[server].heard_at.is_some() && !self.is_listed(server))
+    }
+
     pub(super) fn is_listed(&self, server: usize) -> bool {
         self.listed.contains(&server)
     }
@@ -190,13 +196,14 @@ impl Router {
         }
     }
 
-    /// Up to `count` distinct servers for a key: its first choice, then the list by distance, with suspects last.
+    /// Up to `count` distinct servers for a key: its first choice, then the list and the learned members by distance, with suspects last.
     pub(super) fn candidates(&self, hash: u64, kind: Kind, count: usize) -> Vec<SocketAddr> {
         let first = self.address(self.route(hash, kind, 0, 0));
-        let mut listed = Vec::from_iter(self.listed.iter().map(|&server| self.address(server)));
-        self.distances.sort(&mut listed, |address| !self.is_healthy(self.indices[&address]));
+        let others = self.listed.iter().copied().chain(self.learned());
+        let mut others = Vec::from_iter(others.map(|server| self.address(server)));
+        self.distances.sort(&mut others, |address| !self.is_healthy(self.indices[&address]));
         std::iter::once(first)
-            .chain(listed.into_iter().filter(|&address| address != first))
+            .chain(others.into_iter().filter(|&address| address != first))
             .take(count)
             .collect()
     }
@@ -211,7 +218,7 @@ impl Router {
     fn route_among(&self, replicas: &[u16], spread: usize, retries: usize) -> usize {
         let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
         let (tail, head) = self.listed.split_at(spread % self.listed.len());
-        let all = replicas.chain(head.iter().chain(tail).copied());
+        let all = replicas.chain(head.iter().chain(tail).copied()).chain(self.learned());
         let mut healthy = all.clone().filter(|&server| self.is_healthy(server));
         let choice = if retries < 2 { healthy.next() } else { healthy.cycle().nth(retries - 1) };
         choice.or_else(|| all.cycle().nth(retries)).expect("the list is not empty")

@@ -19,13 +19,17 @@ use crate::exchange::RetryPolicy;
 use crate::prepared::Owned;
 use crate::results::{Error, ItemError};
 use crate::wire::{Format, MessageId, Status};
-use connection::{Connection, Fault};
+use connection::{CLOSED, Connection, Fault};
 use transfer::Transfer;
 
 /// The time to connect and shake hands. It covers one lost SYN.
 const OPEN_MAX: Duration = Duration::from_secs(3);
 /// An idle stream is closed after half the time that a node allows.
-const REUSE_MAX: Duration = Duration::from_secs(5);
+const REUSE_MAX: Duration = Duration::from_secs(60);
+/// A stream outlives this many requests that nobody waits for. Behind more, a new stream is faster.
+const ABANDONED_MAX: usize = 16;
+/// Streams that are closed before their greeting are retried for this many [stalls](Timeouts::stall).
+const CLOSED_STALLS_MAX: u32 = 2;
 /// How long a failed server is remembered.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// The longest [`Timeouts::stall`].
@@ -90,7 +94,7 @@ pub(super) struct Streams<S> {
 struct Failure {
     at: Duration,
     fault: Fault,
-    /// The server has streams, so another may work.
+    /// Another stream to the server may work.
     is_passing: bool,
 }
 
@@ -165,13 +169,13 @@ impl<S: Read + Write> Streams<S> {
                 self.close(server, fault, timeouts);
             }
         }
+        self.close_abandoned(timeouts);
         for (ticket, mut transfer) in std::mem::take(&mut self.transfers) {
             match self.dispatch(&mut transfer, timeouts, connect) {
                 Some(end) => ended.push((transfer.job, end)),
                 None => _ = self.transfers.insert(ticket, transfer),
             }
         }
-        self.close_abandoned(timeouts);
         if self.connections.values().any(|connection| connection.has_unread) {
             self.clock.wake_at = now;
         }
@@ -212,7 +216,7 @@ impl<S: Read + Write> Streams<S> {
             // The node responded, but the caller stopped polling during the handshake.
             let has_responded = connection.progress_at == now || fault != Fault::Io(ErrorKind::TimedOut);
             let was_cut_short = at < now && has_responded;
-            let is_passing = was_cut_short || fault == Fault::Refused(Status::Overload);
+            let is_passing = was_cut_short || [CLOSED, Fault::Refused(Status::Overload)].contains(&fault);
             self.failures.insert(server, Failure { at, fault, is_passing });
         } else if !connection.awaited.is_empty() {
             self.failures.insert(server, Failure { at: now, fault, is_passing: true });
@@ -224,11 +228,14 @@ impl<S: Read + Write> Streams<S> {
         }
     }
 
-    /// Closes the streams whose requests have all ended otherwise, so that a later call does not send the rest of them.
+    /// Closes the streams that have only abandoned requests, if those are too many or make no progress.
     fn close_abandoned(&mut self, timeouts: Timeouts) {
         let abandoned = self.connections.iter().filter(|(_, connection)| {
             let awaited = &connection.awaited;
-            !awaited.is_empty() && awaited.iter().all(|request| !self.transfers.contains_key(&request.ticket))
+            !awaited.is_empty()
+                && awaited.iter().all(|request| !self.transfers.contains_key(&request.ticket))
+                && (ABANDONED_MAX < awaited.len()
+                    || self.clock.has_reached(connection.progress_at + OPEN_MAX))
         });
         for server in Vec::from_iter(abandoned.map(|(&server, _)| server)) {
             self.close(server, Fault::Io(ErrorKind::TimedOut), timeouts);
@@ -265,9 +272,10 @@ impl<S: Read + Write> Streams<S> {
             Choice::Wait | Choice::Opening(_) => {}
             Choice::AllFailed => {
                 let failures = || transfer.job.servers.iter().filter_map(|server| self.failures.get(server));
-                if transfer.can_fall_back()
-                    || (transfer.attempts == 0 && !failures().any(|failure| failure.is_passing))
-                {
+                let retries_closed = now < transfer.waiting_since + CLOSED_STALLS_MAX * timeouts.stall;
+                let may_pass =
+                    |failure: &Failure| failure.is_passing && (failure.fault != CLOSED || retries_closed);
+                if transfer.can_fall_back() || (transfer.attempts == 0 && !failures().any(may_pass)) {
                     return Some(End::NoStream(self.cause(transfer)));
                 }
                 transfer.was_overloaded |=
@@ -371,9 +379,9 @@ impl<S: Read + Write> Streams<S> {
             self.failures.get(server).map_or(Fault::Io(ErrorKind::TimedOut), |failure| failure.fault)
         };
         let servers = &transfer.job.servers;
-        let live = servers
-            .iter()
-            .find(|server| matches!(fault_of(server), Fault::Refused(_) | Fault::Io(ErrorKind::Unsupported)));
+        let live = servers.iter().find(|server| {
+            matches!(fault_of(server), Fault::Refused(_) | Fault::Io(ErrorKind::Unsupported) | CLOSED)
+        });
         let server = live.unwrap_or(&servers[0]);
         match fault_of(server) {
             Fault::Refused(status) => Error::Refused { server: *server, status },

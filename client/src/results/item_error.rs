@@ -52,7 +52,8 @@ pub enum ItemError {
     NoStream {
         /// One of the servers that were tried.
         server: SocketAddr,
-        /// [`io::ErrorKind::Unsupported`] if it has no streams.
+        /// [`io::ErrorKind::Unsupported`] if it speaks another protocol, and [`io::ErrorKind::ConnectionReset`] if it closes
+        /// each connection, as a node without streams does.
         cause: io::ErrorKind,
     },
     /// The prefix of a scan is longer than [`NAME_BYTES_MAX`].
@@ -125,7 +126,7 @@ impl fmt::Display for ItemError {
             Self::HasSiblings => f.write_str("the key has siblings; put one value first"),
             Self::TooLarge => write!(
                 f,
-                "the value has more than {VALUE_BYTES_MAX} bytes and needs a TCP stream; the nodes need a newer release, or their TCP port is blocked"
+                "the value has more than {VALUE_BYTES_MAX} bytes and needs a TCP stream, but none could be opened; check the nodes' TCP port and logs"
             ),
             Self::NumberLost => f.write_str(
                 "the counter was changed, but the result was lost; read the key instead of retrying",
@@ -141,7 +142,10 @@ impl fmt::Display for ItemError {
             Self::NoStream { server, cause } => {
                 write!(f, "values above {VALUE_BYTES_MAX} bytes need a TCP stream, ")?;
                 match cause {
-                    io::ErrorKind::Unsupported => write!(f, "and so a newer release than {server} runs"),
+                    io::ErrorKind::Unsupported => write!(f, "but another program answers on {server}"),
+                    io::ErrorKind::ConnectionReset => {
+                        write!(f, "but {server} closed each connection; see its log")
+                    }
                     cause => write!(f, "but none could be opened to {server}: {cause}"),
                 }
             }

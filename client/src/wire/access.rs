@@ -1,6 +1,7 @@
 //! Access control on the wire: refusals, and the header that carries a cookie and a MAC.
 //!
-//! A client sends plain requests until a node refuses one with a cookie. It then *seals* its requests to that node:
+//! A node refuses a plain request, or a [hello](super::encryption::Hello) in its place, with a cookie. The client then
+//! *seals* its requests to that node:
 //!
 //! ```text
 //! f5 56 41 75 74 68 06  proof(1) counter(4) age_ms(4)  2a  cookie(16) mac(16)  request

@@ -32,6 +32,8 @@ const PREFIX_BYTES: usize = START_BYTES + 1 + 8 + size_of::<Cookie>();
 const REQUEST_HEADER_BYTES: usize = PREFIX_BYTES + 8;
 const REPLY_HEADER_BYTES: usize = START_BYTES + 1 + 4;
 const REPLY_KIND: u8 = 5;
+/// The hello of a sealing client has the code of its [`Proof`](super::access::Proof), which is this far below that of its kind.
+const SEALING_OFFSET: u8 = 2;
 const RESET_CODE: u8 = Refusal::EncryptionRequired as u8;
 
 /// Tells a client which of its sessions a reply belongs to.
@@ -65,7 +67,7 @@ impl KeyKind {
     }
 }
 
-/// Asks for a cookie without revealing the request, whose ID it has.
+/// Asks for a cookie without revealing the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The kind of the client's key.
@@ -77,9 +79,18 @@ pub struct Hello {
 impl Hello {
     /// Appends the request.
     pub fn encode(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        self.encode_as(self.kind as u8, format, id, out);
+    }
+
+    /// Appends the hello of a client that will seal its requests, and not encrypt them.
+    pub fn encode_for_sealing(&self, format: Format, id: MessageId, out: &mut Vec<u8>) {
+        self.encode_as(self.kind as u8 - SEALING_OFFSET, format, id, out);
+    }
+
+    fn encode_as(&self, code: u8, format: Format, id: MessageId, out: &mut Vec<u8>) {
         let request = Request { format, id, operation: Operation::Unknown(HELLO_COMMAND) };
         let value = |out: &mut Vec<u8>| {
-            out.push(self.kind as u8);
+            out.push(code);
             out.extend_from_slice(&self.key);
         };
         match format {
@@ -88,15 +99,25 @@ impl Hello {
         }
     }
 
-    /// Decodes a request whose command number is [`HELLO_COMMAND`].
+    /// Decodes a request whose command number is [`HELLO_COMMAND`], if its client will encrypt.
     #[must_use]
     pub fn decode(format: Format, datagram: &[u8]) -> Option<Self> {
+        Self::decode_with(0, format, datagram)
+    }
+
+    /// The inverse of [`Self::encode_for_sealing`].
+    #[must_use]
+    pub fn decode_for_sealing(format: Format, datagram: &[u8]) -> Option<Self> {
+        Self::decode_with(SEALING_OFFSET, format, datagram)
+    }
+
+    fn decode_with(offset: u8, format: Format, datagram: &[u8]) -> Option<Self> {
         let value = match format {
             Format::Raw => raw::value_behind_key(datagram),
             Format::Protobuf => protobuf::value_of_request(datagram),
         };
-        let (kind, key) = value?.split_first()?;
-        Some(Self { kind: KeyKind::of(*kind)?, key: *key.first_chunk()? })
+        let (code, key) = value?.split_first()?;
+        Some(Self { kind: KeyKind::of(code.checked_add(offset)?)?, key: *key.first_chunk()? })
     }
 }
 
@@ -364,7 +385,10 @@ mod tests {
         for format in [Format::Raw, Format::Protobuf] {
             let (hello, mut datagram) = (Hello { kind: KeyKind::Cluster, key: key().id() }, Vec::new());
             hello.encode(format, MessageId([1; 16]), &mut datagram);
-            assert_eq!(Hello::decode(format, &datagram), Some(hello));
+            let decode = |it: &[u8]| (Hello::decode(format, it), Hello::decode_for_sealing(format, it));
+            assert_eq!(decode(&std::mem::take(&mut datagram)), (Some(hello), None));
+            hello.encode_for_sealing(format, MessageId([1; 16]), &mut datagram);
+            assert_eq!(decode(&datagram), (None, Some(hello)));
         }
     }
 }

@@ -37,7 +37,11 @@ pub const OPENING_BYTES: usize = REQUEST_HEAD_BYTES + size_of::<Nonce>();
 pub const OPENING_LENGTH: u32 = u32::MAX;
 /// The most that the length of a request or reply adds to its value.
 pub const OVERHEAD_BYTES_MAX: usize = 320;
-/// A node closes a stream that has been idle for this long.
+/// A node closes an authenticated stream that has been idle for this long, or earlier to make room for another.
+pub const KEPT_MAX: Duration = Duration::from_secs(120);
+/// A node closes a stream after one of its keys has encrypted this much, a quarter of what TLS libraries allow.
+pub const KEY_BYTES_MAX: u64 = 64 << 30;
+/// A node closes a stream whose handshake, request or reply makes no progress for this long. Version 0.2.0 also closes idle ones then.
 pub const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A write executes at most once if all its attempts must start within this time after the first was sent. The node retries too,
 /// which uses the rest of the reply window.
@@ -128,15 +132,23 @@ impl Signer {
 pub struct Direction {
     cipher: Cipher,
     messages: u64,
+    bytes: u64,
 }
 
 impl Direction {
+    /// How much its key has encrypted.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Encrypts the next message in place, and fills in its tag.
     pub fn encrypt(&mut self, message: &mut [u8]) {
         let (head, body) = message.split_at_mut(REQUEST_HEAD_BYTES);
         let tag = self.cipher.encrypt(self.messages, &head[..LENGTH_BYTES], body);
         head[LENGTH_BYTES..].copy_from_slice(&tag);
         self.messages += 1;
+        self.bytes += body.len() as u64;
     }
 
     /// Decrypts the next message in place, and returns whether it is authentic.
@@ -145,6 +157,7 @@ impl Direction {
         let (head, body) = message.split_at_mut(REQUEST_HEAD_BYTES);
         let (length, tag) = head.split_last_chunk::<TAG_BYTES>().expect("a head ends with a tag");
         self.messages += 1;
+        self.bytes += body.len() as u64;
         self.cipher.decrypt(self.messages - 1, length, tag, body)
     }
 }
@@ -182,6 +195,7 @@ impl Encryption {
         let direction = |label: &[u8]| Direction {
             cipher: Cipher::new(&key.secret().derive(&[label, &greeted, random])),
             messages: 0,
+            bytes: 0,
         };
         Self { requests: direction(b"stream request"), replies: direction(b"stream reply") }
     }

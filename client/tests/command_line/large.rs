@@ -64,11 +64,9 @@ fn get_reads_the_mebibyte_that_set_wrote() {
 fn a_node_without_streams_gets_a_datagram_or_is_named() {
     let (server, listener) = bulk::open();
     let address = server.address().to_string();
+    std::thread::spawn(move || listener.incoming().take(1_000).for_each(drop));
     let script = Script::play(move || {
-        accept(&listener);
         server.answer(&server.receive(), Status::InvalidValue);
-        accept(&listener);
-        accept(&listener);
         let mut requests = std::iter::repeat_with(|| server.receive());
         server
             .answer_item(&requests.find(|request| request.item().value.bytes.len() == 59_000).unwrap(), b"");

@@ -36,7 +36,7 @@ impl Warning {
 }
 
 /// A rule's name, its description, the details if it applies, and the remedy.
-type Rule = (&'static str, &'static str, Option<String>, &'static str);
+pub(super) type Rule = (&'static str, &'static str, Option<String>, &'static str);
 
 impl Health {
     /// At most one warning of each kind, the most severe first.
@@ -44,7 +44,10 @@ impl Health {
     pub fn warnings(&self) -> Vec<Warning> {
         let errors = self.faults().into_iter().chain(self.strict_faults()).chain(self.data_faults());
         let [unconfirmed, saturated] = self.link_faults();
-        let (errors, risks) = (errors.chain([unconfirmed]), self.risks().into_iter().chain([saturated]));
+        let (errors, risks) = (
+            errors.chain([unconfirmed]).chain(self.access_faults()),
+            self.risks().into_iter().chain([saturated]),
+        );
         let rules = errors.map(|rule| (Level::Error, rule)).chain(risks.map(|rule| (Level::Warn, rule)));
         rules
             .filter_map(|(level, (name, what, detail, remedy))| {
@@ -244,8 +247,12 @@ impl Health {
                     self.under_replicated_partitions()
                         .filter(|count| self.strict().is_none_or(|it| it.lost < *count)),
                 ),
-                "Repair ends this by itself. If the count does not fall, restart the members that are down, and check \
-                 TCP and free memory.",
+                if 0 < self.retained_members() {
+                    "Restart the members that are down, or add capacity for their copies."
+                } else {
+                    "Repair ends this by itself. If the count does not fall, restart the members that are down, and check \
+                 TCP and free memory."
+                },
             ),
             ("few-members", "too few members for the backups", few, "Restart members or add nodes."),
             ("memory-full", "memory nearly full", full, ROOM_REMEDY),
@@ -280,7 +287,7 @@ impl Health {
     }
 
     /// Lists the members for which `detail` returns a suffix, or `None` if there are none.
-    fn affected(&self, detail: impl Fn(&Report) -> Option<String>) -> Option<String> {
+    pub(super) fn affected(&self, detail: impl Fn(&Report) -> Option<String>) -> Option<String> {
         listed(
             self.reports.iter().filter_map(|(address, report)| Some(format!("{address}{}", detail(report)?))),
         )

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Engine;
-use crate::cookies::CHALLENGES_MAX;
+use super::{Engine, Slot};
+use crate::cookies::{Evidence, Reaction};
 use crate::pipeline::Datagrams;
 use crate::results::Error;
-use crate::wire::access::{Refusal, RefusalReply};
+use crate::wire::access::RefusalReply;
 
 impl Engine {
-    /// Resends the operations of a refused flight with the cookie, or fails them if that cannot help.
+    /// Applies a refusal to the operations of its flight.
     #[cold]
     pub(super) fn on_refusal(
         &mut self,
@@ -18,28 +18,19 @@ impl Engine {
         from: SocketAddr,
         number: usize,
         reply: &RefusalReply,
+        evidence: Evidence,
     ) {
         // A single request may have moved on to another server since.
         let link = self.router.index(from).unwrap_or(self.flights[number].server);
         let server = self.router.address(link);
-        let resends = self.cookies.accept(now, server, reply);
+        let refused = self.cookies.on_refusal(now, server, reply, evidence);
         for index in self.slots_in(number, u64::MAX) {
-            let attempts = &mut self.slots[index].attempts;
-            if resends && attempts.challenges < CHALLENGES_MAX * (1 + attempts.retries) {
-                attempts.challenges += 1;
-                self.requeue(index);
-            } else {
-                self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }));
-            }
-        }
-        // The cookie is gone, so queued operations would start over and use up their challenges on the same key.
-        if matches!(
-            reply.refusal,
-            Refusal::WrongClientKey | Refusal::WrongClusterKey | Refusal::EncryptionUnavailable
-        ) {
-            while let Some(sequence) = self.links.get_mut(link).and_then(|link| link.queue.pop_front()) {
-                if let Some(index) = self.window.slot(sequence) {
-                    self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }));
+            let Slot { kind, attempts, .. } = &mut self.slots[index];
+            match attempts.refusals.react(refused, !kind.is_read(), 1 + attempts.retries) {
+                Reaction::Resend => self.requeue(index),
+                Reaction::Ignore => {}
+                Reaction::Fail => {
+                    self.complete(index, Err(Error::Refused { server, status: reply.refusal.status() }))
                 }
             }
         }

@@ -119,7 +119,7 @@ impl Engine {
             let datagram = std::mem::take(&mut slot.datagram);
             let request = wire::decode_request(&datagram, Accept::Auto).expect("it was encoded here");
             let prepared = Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes());
-            slot.kind = prepared.kind;
+            (slot.kind, self.has_long_values) = (prepared.kind, true);
             prepared.encode_item(format, slot.id, &mut slot.datagram);
             self.enqueue(index);
         } else {

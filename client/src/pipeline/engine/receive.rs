@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Batching, Engine};
+use crate::cookies::Evidence;
 use crate::wire::access::RefusalReply;
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
@@ -21,14 +22,16 @@ impl Engine {
     /// Handles a received datagram. Duplicate, corrupt and unrelated ones are ignored.
     pub fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
         let mut plaintext = std::mem::take(&mut self.plaintext);
-        if let Some(reply) = self.cookies.open(from, self.options.format, datagram, &mut plaintext) {
-            self.on_reply(now, from, reply);
+        if let Some((reply, evidence)) =
+            self.cookies.open((now, from), self.options.format, datagram, &mut plaintext)
+        {
+            self.on_reply(now, from, reply, evidence);
         }
         self.plaintext = plaintext;
     }
 
     #[inline(always)]
-    fn on_reply(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
+    fn on_reply(&mut self, now: Duration, from: SocketAddr, datagram: &[u8], evidence: Evidence) {
         let Some((response, index)) = self.decode(datagram) else { return };
         if let Some(server) = self.router.index(from) {
             self.router.on_heard(now, server);
@@ -42,7 +45,7 @@ impl Engine {
             // Without a flight, a retry is already scheduled.
             (Some(index), Some(refusal)) => {
                 let Some(number) = self.slots[index].flight else { return };
-                return self.on_refusal(now, from, number, &refusal);
+                return self.on_refusal(now, from, number, &refusal, evidence);
             }
             (None, _) => {}
         }
@@ -54,7 +57,7 @@ impl Engine {
             Some(flight) if 0 < flight.open && flight.batch_id == Some(response.id) => {
                 self.router.on_heard(now, flight.server);
                 if let Some(refusal) = refusal {
-                    return self.on_refusal(now, from, number, &refusal);
+                    return self.on_refusal(now, from, number, &refusal, evidence);
                 }
                 let mut replies = batch::replies(entries).filter_map(|(_, reply)| reply);
                 self.links[flight.server].ignores_reply_limit |=
@@ -64,6 +67,8 @@ impl Engine {
             _ if refusal
                 .is_some_and(|refusal| self.router.on_challenge(now, &refusal, &mut self.cookies)) => {}
             _ if self.router.on_reply(now, response.id, datagram) => {}
+            // The value of a refusal is a cookie, and may be forged.
+            _ if refusal.is_some() => {}
             // The flight has timed out, but its results are still valid.
             _ => _ = self.on_entries(now, from, entries),
         }

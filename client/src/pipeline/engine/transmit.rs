@@ -211,7 +211,7 @@ impl Engine {
         });
         let mut sequences = std::mem::take(&mut self.flights[number].sequences);
         sequences.clear();
-        let mut has_write = false;
+        let (mut has_write, is_hello) = (false, self.cookies.needs_hello(now, self.router.address(server)));
         for &index in &selection.slots[..selection.count] {
             let slot = &mut self.slots[index];
             if slot.attempts.sent == 0 {
@@ -219,6 +219,7 @@ impl Engine {
                 slot.attempts.first_server = server;
             }
             slot.attempts.sent += 1;
+            slot.attempts.refusals.on_sent(is_hello);
             slot.attempts.started_at.get_or_insert(now);
             slot.flight = Some(number);
             has_write |= !slot.kind.is_read();

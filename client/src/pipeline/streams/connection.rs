@@ -24,14 +24,19 @@ const REPLY_BYTES_MAX: usize = LARGE_VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX;
 /// Why a stream ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// [`ErrorKind::Unsupported`] if the peer has no streams.
+    /// [`ErrorKind::Unsupported`] if the peer speaks another protocol.
     Io(ErrorKind),
     Refused(Status),
 }
 
+/// The peer has closed the stream during its handshake. A node does that if it has too many connections, or no streams.
+pub(super) const CLOSED: Fault = Fault::Io(ErrorKind::ConnectionReset);
+
 #[derive(Debug)]
 pub(super) struct Connection<S> {
     socket: S,
+    /// The process that opened it. A forked child would repeat its nonces.
+    process: u32,
     phase: Phase,
     signer: Option<Signer>,
     encryption: Option<Box<Encryption>>,
@@ -69,6 +74,7 @@ impl<S: Read + Write> Connection<S> {
     pub(super) fn new(now: Duration, socket: S, keys: Keys) -> Self {
         Self {
             socket,
+            process: std::process::id(),
             phase: Phase::AwaitingGreeting(keys),
             signer: None,
             encryption: None,
@@ -124,6 +130,9 @@ impl<S: Read + Write> Connection<S> {
         now: Duration,
         mut on_reply: impl FnMut(Ticket, Result<Reply<'_>, Status>),
     ) -> Result<(), Fault> {
+        if self.encryption.is_some() && self.process != std::process::id() {
+            return Err(Fault::Io(ErrorKind::ConnectionAborted));
+        }
         // Replies that arrived before an error still count.
         let received = self.receive(now);
         let mut input = std::mem::take(&mut self.input);
@@ -133,12 +142,13 @@ impl<S: Read + Write> Connection<S> {
         }
         input.drain(..parsed);
         self.input = input;
-        let is_greeted = !matches!(self.phase, Phase::AwaitingGreeting(_));
         match received.and_then(|()| self.flush()).map_err(|error| error.kind()) {
             Ok(0) => {}
             Ok(_) => self.progress_at = now,
-            Err(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) if !is_greeted => {
-                return Err(Fault::Io(ErrorKind::Unsupported));
+            Err(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+                if !self.is_open() =>
+            {
+                return Err(CLOSED);
             }
             Err(kind) => return Err(Fault::Io(kind)),
         }

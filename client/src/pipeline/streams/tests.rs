@@ -210,7 +210,7 @@ impl World {
 }
 
 #[test]
-fn a_stream_is_reused_for_five_seconds() {
+fn a_stream_is_reused_for_a_minute() {
     World::new(&[WORKING], None).set(MIB).pause(REUSE_MAX / 2).set(MIB).pause(REUSE_MAX).set(MIB).check(
         expect![[r#"
             0 connect n0
@@ -262,17 +262,21 @@ fn blocked_tcp_is_noticed_within_the_deadline_and_remembered() {
 }
 
 #[test]
-fn only_a_value_that_needs_a_stream_asks_an_old_node_again() {
-    let world = World::new(&[Node::Down, Node::Old], None).set(59_000).pause(STALL_MAX);
-    world.set(59_000).set(59_001).check(expect![[r#"
-        0 connect n0
-        0 connect n1
-        0 no stream: NoStream { server: n1, cause: Unsupported }
-        1000 no stream: NoStream { server: n1, cause: Unsupported }
-        1000 connect n0
-        1000 connect n1
-        1000 no stream: NoStream { server: n1, cause: Unsupported }
-    "#]]);
+fn a_close_before_the_greeting_is_retried_unless_a_datagram_can_do() {
+    World::new(&[Node::Old], Some(600)).set(59_000).pause(STALL_MAX).set(59_001).check(expect![[r#""#]]);
+}
+
+#[test]
+fn a_stream_outlives_its_calls_unless_they_are_too_many_or_it_hangs() {
+    for (calls, pause, is_kept) in
+        [(ABANDONED_MAX, STALL_MAX, true), (ABANDONED_MAX + 1, STALL_MAX, false), (1, OPEN_MAX, false)]
+    {
+        let mut world = World::new(&[Node::Hangs], Some(600));
+        (0..calls).for_each(|_| world.submit(2_000));
+        let mut world = world.finish().pause(pause);
+        world.step();
+        assert_eq!(!world.streams.is_empty(), is_kept, "{calls} calls");
+    }
 }
 
 #[test]

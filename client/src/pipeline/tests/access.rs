@@ -78,9 +78,23 @@ fn endless_challenges_are_bounded() {
     world.guard.rejects_cookies = true;
     world.submit(put(b"key", b"value"));
     world.drain();
-    assert_eq!(world.sent.len(), 1 + CHALLENGES_MAX as usize);
-    world.errors.clear();
-    check_refused(world, Refusal::ClientKeyRequired);
+    let attempts = RetryPolicy::default().waits.len();
+    assert_eq!(world.sent.len(), attempts * (1 + CHALLENGES_MAX as usize));
+    assert!(matches!(world.errors[..], [Error::TimedOut { .. }]));
+}
+
+#[test]
+fn a_value_leaves_only_after_the_node_has_answered_a_hello() {
+    for has_key in [true, false] {
+        let mut world = guarded(1, Format::Protobuf, Some(KEY));
+        world.guard.key.take_if(|_| !has_key);
+        for _ in 0..2 {
+            world.submit(put(b"key", &[1; 500]));
+            world.check();
+        }
+        assert_eq!(Vec::from_iter(world.sent.iter().map(|sent| 500 < sent.1)), [false, true, true]);
+        assert!(world.now < FIRST_TIMEOUT);
+    }
 }
 
 #[test]

@@ -65,6 +65,9 @@ impl Cluster {
             (_, Dialect::Course(status)) => {
                 Vec::from_iter(status.map(|status| reply(&request, status, None)))
             }
+            (Operation::Unknown(wire::encryption::HELLO_COMMAND), _) => {
+                vec![reply(&request, Status::Malformed, None)]
+            }
             (Operation::GetPlacement { offset }, _) => vec![success(&self.page(offset))],
             (operation, Dialect::Old) if operation.command() == request_pieces::COMMAND => {
                 vec![reply(&request, Status::UnknownCommand, None)]

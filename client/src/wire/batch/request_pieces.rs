@@ -19,7 +19,7 @@ pub const COMMAND: u32 = 0x2e;
 pub const PIECES_MAX: usize = 64;
 /// The libraries send an item with a longer value on a stream, unless it fits a datagram.
 pub const ITEM_BYTES_MAX: usize = 16 << 10;
-/// They cut no longer batch, because each piece adds to the chance of a retry.
+/// The longest batch that the libraries send in pieces. Each piece adds to the chance of a retry.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 const HEADER_BYTES: usize = 8;
 
