@@ -111,14 +111,14 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     log_format::set(config.log, config.log_level);
     request_log::set(config.log_requests);
     let clock = Clock::start();
-    let mut booted = resolve::try_boot(matches, &mut config, clock)?;
+    let credentials = Credentials::load(&config)?;
+    let mut booted = resolve::try_boot(matches, &mut config, &credentials, clock)?;
     for signal in heeded(&[SIGINT, SIGTERM]) {
         signal_hook::flag::register_conditional_shutdown(signal, 0, &IS_LOADING)?;
     }
     // Signals that come from now on, and do not end it at once, wait for the loop below.
     let mut signals = Signals::new(heeded(&[SIGINT, SIGTERM, SIGHUP]))?;
-    let credentials = Credentials::load(&config)?;
-    let options = Options::new(&config, &credentials)?;
+    let options = Options::new(&config, &credentials);
     let admin = config.admin.map(|address| Admin::bind(address, options)).transpose()?;
     let progress = Startup::begin()?;
     if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {
@@ -134,16 +134,16 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         if signals.pending().any(is_shutdown) {
             return Ok(ExitCode::SUCCESS);
         }
-        booted = resolve::try_boot(matches, &mut config, clock)?;
+        booted = resolve::try_boot(matches, &mut config, &credentials, clock)?;
     };
     progress.enter(Phase::Loading);
     let members = boot.members.clone();
-    let server = Server::start_with(&config, clock, boot, credentials)?;
+    let server = Server::start_with(&config, clock, boot, Arc::clone(&credentials))?;
     if let Some(admin) = &admin {
         admin.set_legacy_metrics(config.legacy_metrics == violet::config::Switch::On);
         admin.serve(server.node());
     }
-    check::warn(&config, &members);
+    check::warn(&config, &credentials, &members);
     unknown.iter().for_each(|why| notice(&format!("{why}; the lookup will be retried")));
     settings::unknown_variables().for_each(|line| notice(&line));
     let silence = if startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };

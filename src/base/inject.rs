@@ -24,6 +24,8 @@ pub struct Bugs {
     pub withheld_requests_execute: bool,
     /// An encrypted frame is executed although it was made for an earlier start of its receiver.
     pub frames_outlive_restarts: bool,
+    /// The same for gossip.
+    pub gossip_outlives_restarts: bool,
     /// `peer-encryption=require` accepts unencrypted frames.
     pub plaintext_frames_execute: bool,
     /// The reply to an encrypted request is sent in plaintext.

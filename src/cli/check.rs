@@ -16,11 +16,12 @@ use violet::server::{Clock, preflight, startup};
 /// Fails as a start would. A host name that does not resolve is an error here, because the node would wait for it.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let (mut config, _) = settings::load(matches)?;
-    let (boot, unknown) =
-        resolve::try_boot(matches, &mut config, Clock::start())?.map_err(Failure::Unresolved)?;
-    Options::new(&config, &Credentials::load(&config)?)?.check(config.admin)?;
+    let credentials = Credentials::load(&config)?;
+    let (boot, unknown) = resolve::try_boot(matches, &mut config, &credentials, Clock::start())?
+        .map_err(Failure::Unresolved)?;
+    Options::new(&config, &credentials).check(config.admin)?;
     preflight::check(&config, &boot)?;
-    warn(&config, &boot.members);
+    warn(&config, &credentials, &boot.members);
     unknown.iter().for_each(|why| notice(&format!("warning: servers: {why}")));
     settings::unknown_variables().for_each(|line| notice(&line));
     println!("violet: the settings are valid");
@@ -28,7 +29,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 }
 
 /// What the user should know about the settings.
-pub fn warn(config: &Config, members: &[SocketAddr]) {
+pub fn warn(config: &Config, credentials: &Credentials, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
@@ -42,7 +43,7 @@ pub fn warn(config: &Config, members: &[SocketAddr]) {
     {
         notice(&line);
     }
-    settings::guessable_keys(config).for_each(|line| notice(&line));
+    credentials.warnings().iter().for_each(|line| notice(&format!("warning: {line}")));
     if let Some(line) = startup::unlisted(config, members) {
         notice(&line);
     }

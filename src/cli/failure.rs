@@ -5,7 +5,6 @@ use rand::rngs::SysError;
 use std::io;
 use std::path::PathBuf;
 use violet::admin::AdminError;
-use violet::admin::access::TokenError;
 use violet::admin::profile::{FetchError, RawError, RenderError};
 use violet::config::ConfigError;
 use violet::local_cluster::ClusterError;
@@ -46,8 +45,7 @@ pub(crate) enum Failure {
     NodeList { reason: String },
     #[error("{0}; only profiles of one build can be merged, so select its nodes and pass it as --binary")]
     MixedBuilds(String),
-    #[error(transparent)]
-    Token(#[from] TokenError),
+
     #[error(transparent)]
     Usage(#[from] clap::Error),
     #[error(transparent)]

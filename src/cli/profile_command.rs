@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
-use violet::admin::access;
 use violet::admin::profile::{
     self, CHILD_FLAG, Costs, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, TlsFiles,
 };
+use violet::server::credentials::read_token;
 use violet_cli_support::text;
 
 /// Each node takes a thread and a connection.
@@ -122,7 +122,9 @@ fn addresses(matches: &ArgMatches) -> Result<BTreeSet<SocketAddr>, Failure> {
 
 fn endpoint(matches: &ArgMatches, admin: SocketAddr) -> Result<Endpoint, Failure> {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
-    let token = path("admin-token-file").map(|file| access::word("admin-token-file", &file)).transpose()?;
+    let mut warnings = Vec::new();
+    let token = path("admin-token-file").map(|file| read_token(&file, &mut warnings)).transpose()?;
+    warnings.iter().for_each(|line| crate::notice(line));
     let endpoint = Endpoint::new(admin, token);
     let Some(cas) = path("tls-ca-file") else { return Ok(endpoint) };
     let identity = path("tls-cert-file").zip(path("tls-key-file"));

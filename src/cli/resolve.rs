@@ -7,6 +7,7 @@ use clap::ArgMatches;
 use std::time::Duration;
 use violet::config::Config;
 use violet::node::Boot;
+use violet::server::credentials::Credentials;
 use violet::server::{Clock, startup};
 use violet_cli_support::text;
 use violet_client::servers::ServersError;
@@ -18,18 +19,20 @@ const DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_
 pub type Booted = Result<(Boot, Vec<ServersError>), String>;
 
 /// Resolves the node's own address into `config`, and the seed list.
-pub fn try_boot(matches: &ArgMatches, config: &mut Config, clock: Clock) -> Result<Booted, Failure> {
+pub fn try_boot(
+    matches: &ArgMatches,
+    config: &mut Config,
+    credentials: &Credentials,
+    clock: Clock,
+) -> Result<Booted, Failure> {
     let (Config { listen, advertise, .. }, unresolved) = settings::load(matches)?;
     if let Some(why) = unresolved {
         return Ok(Err(why));
     }
     (config.listen, config.advertise) = (listen, advertise);
-    match startup::boot(config, clock.now()) {
+    match startup::boot(config, credentials, clock.now()) {
         Err(error) if error.is_unresolved() => Ok(Err(error.to_string())),
-        booted => {
-            settings::key_warnings(config).for_each(|line| eprintln!("violet: {}", text::shown(&line)));
-            Ok(Ok(booted?))
-        }
+        booted => Ok(Ok(booted?)),
     }
 }
 

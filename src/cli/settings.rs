@@ -10,14 +10,11 @@ use std::path::{Path, PathBuf};
 use violet::config::{Config, SETTINGS, Setting};
 use violet::server::startup;
 use violet_cli_support::{text, words};
-use violet_client::members::key;
 
 /// Longest file of settings, and longest script or scenario.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Where systemd puts the unit's copies of the secrets.
 const CREDENTIALS: &str = "/run/credentials/violet.service";
-/// No key is longer.
-const KEY_FILE_BYTES_MAX: usize = 4_096;
 
 /// Loads the settings of `violet serve`. If the host name of `advertise` or `--index` does not resolve, it returns the reason
 /// as well, and the node's address is not valid.
@@ -85,40 +82,6 @@ fn look_up(name: &str) -> Result<SocketAddr, String> {
     let is_foreign = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err();
     let best = addresses.min_by_key(|address| (is_foreign(address), address.is_ipv6()));
     best.ok_or_else(|| "the host has no address".to_owned())
-}
-
-/// Warnings about key files that look like another key. A pipe is skipped, because it can be read only once.
-pub fn key_warnings(config: &Config) -> impl Iterator<Item = String> {
-    let files =
-        [("cluster-key-file", &config.cluster_key_file), ("accepted-key-file", &config.accepted_key_file)];
-    files.into_iter().filter_map(|(setting, path)| {
-        let (_, warning) = key::read_with_warning(path.as_ref().filter(|path| path.is_file())?).ok()?;
-        Some(format!("warning: {setting}: {}", warning?))
-    })
-}
-
-/// Warnings about keys that can be guessed. A pipe is skipped here too.
-pub fn guessable_keys(config: &Config) -> impl Iterator<Item = String> {
-    let files = [
-        ("cluster-key-file", &config.cluster_key_file),
-        ("accepted-key-file", &config.accepted_key_file),
-        ("client-key-file", &config.client_key_file),
-        ("accepted-client-key-file", &config.accepted_client_key_file),
-        ("read-only-key-file", &config.read_only_key_file),
-        ("accepted-read-only-key-file", &config.accepted_read_only_key_file),
-        ("backup-key-file", &config.backup_key_file),
-        ("accepted-backup-key-file", &config.accepted_backup_key_file),
-    ];
-    files.into_iter().filter_map(|(setting, path)| {
-        let path = path.as_ref().filter(|path| path.is_file())?;
-        startup::is_guessable(&text::read_bytes(path, KEY_FILE_BYTES_MAX).ok()?).then(|| {
-            format!(
-                "warning: {setting}: the key in {} looks guessable, and one captured packet is enough to test \
-                 guesses; create one with `violet keygen` and rotate to it",
-                path.display()
-            )
-        })
-    })
 }
 
 /// Warnings about misspelt variables, which would otherwise be ignored silently.

@@ -130,7 +130,7 @@ tree() {
   sed "s|/usr/lib/violet/|$2/lib/violet/|" "$here/backup/violet-backup.service" >"$1/lib/systemd/system/violet-backup.service"
   install -m 644 "$here/backup/violet-backup.timer" "$1/lib/systemd/system/"
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
-  install -D -m 644 -t "$1/share/violet" "$here/../../client/python/violet.py" "$here/../../client/java/Violet.java"
+  install -D -m 644 -t "$1/share/violet" "$here"/../../client/python/violet*.py "$here/../../client/java/Violet.java"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
 }
 

@@ -9,7 +9,7 @@
 //! by [`BulkPlane::answer`]: this is never the request path, and may take its time.
 //!
 //! A member that does not read its response, or trickles, stops only itself, and only until its deadline. A connection
-//! at rest keeps no buffers. A stranger can occupy only the memory of one TLS handshake.
+//! at rest keeps no buffers. A stranger's connection has the memory of one TLS handshake, until another needs its place.
 //!
 //! A connection that carries frames is authenticated here, and then moves to the thread of the [`streams`].
 //!
@@ -25,37 +25,34 @@ mod streams;
 mod tests;
 
 use super::clock::Clock;
+use crate::acceptor::unproven::Standing;
+use crate::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::{Metric, Sheet};
 use crate::outbox::BulkAsk;
 use crate::peer::bulk::{BulkKey, NONCE_BYTES};
+use crate::requests::access::Credential;
 use crate::time::{Duration, Instant};
 use answering::Answering;
 use asking::Asking;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 pub(super) use node_plane::NodePlane;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 pub(super) use streams::Streams;
+use violet_client::Refusal;
 
 /// Requests on their way from the controller.
 const ASKS_PASSED_ON_MAX: usize = 128;
 /// Outcomes on their way to the controller; each may be as large as a frame.
 const OUTCOMES_PASSED_ON_MAX: usize = 16;
-/// Connections that the kernel keeps until they are accepted.
-pub(super) const BACKLOG: i32 = 128;
-/// Connections accepted before others get their turn.
-const ACCEPTS_A_ROUND_MAX: usize = 64;
-/// How long nothing is accepted after the system had no file descriptor or memory for it.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Longest sleep; nothing depends on it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The buffer for hellos, frame headers and one TLS record. Unencrypted bodies are read in place.
@@ -70,10 +67,14 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn is_member(&self, id: MemberId) -> bool;
     /// Whether connections to this member use TLS.
     fn encrypts_for(&self, member: MemberId) -> bool;
-    /// Whether a backup key may make this request.
-    fn is_backup_request(&self, request: &[u8]) -> bool;
+    /// Whether a credential admits a connection from this address, and permits a request.
+    fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal>;
+    /// What an address suggests before its connection has authenticated.
+    fn standing(&self, _source: IpAddr) -> Standing {
+        Standing::Client
+    }
     /// A connection was closed for a cause that its operator should know.
-    fn on_refused(&self, _from: Option<SocketAddr>, _cause: &'static str) {}
+    fn on_refused(&self, _from: SocketAddr, _cause: &'static str) {}
     /// A member has answered a request of this node.
     fn on_response(&self, _from: MemberId) {}
     /// Takes over a connection that has begun as a client stream.
@@ -187,7 +188,7 @@ impl Bulk {
 
 /// What the thread is made of.
 pub(super) struct Parts<P> {
-    pub(super) listener: TcpListener,
+    pub(super) acceptor: Acceptor,
     pub(super) plane: Arc<P>,
     pub(super) identity: Identity,
     pub(super) clock: Clock,
@@ -196,27 +197,12 @@ pub(super) struct Parts<P> {
     pub(super) controller: Arc<Waker>,
 }
 
-/// Takes the TCP port of this address.
-pub(super) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_nonblocking(true)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    // Connections of this node's last start may linger; this option does not share the port with another process.
-    #[cfg(unix)]
-    socket.set_reuse_address(true)?;
-    socket.bind(&SockAddr::from(address))?;
-    socket.listen(backlog)?;
-    Ok(TcpListener::from_std(socket.into()))
-}
-
 /// Starts the thread.
 pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine)> {
-    let Parts { mut listener, plane, identity, clock, sheet, times, controller } = parts;
+    let Parts { mut acceptor, plane, identity, clock, sheet, times, controller } = parts;
     let poll = Poll::new()?;
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+    poll.registry().register(&mut acceptor.listener, LISTENER, Interest::READABLE)?;
     let (asks, asks_end) = flume::bounded(ASKS_PASSED_ON_MAX);
     let (outcomes, outcomes_end) = flume::bounded(OUTCOMES_PASSED_ON_MAX);
     let stop = Arc::new(AtomicBool::new(false));
@@ -224,8 +210,7 @@ pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine
     let thread = BulkThread {
         stop: Arc::clone(&stop),
         poll,
-        listener,
-        accept_at: Instant::ZERO,
+        acceptor,
         asks: asks_end,
         answering: Answering::new(Arc::clone(&plane)),
         plane,
@@ -319,6 +304,12 @@ enum End {
     Plaintext,
     /// A backup key does not permit its request.
     Forbidden,
+    /// It has only a backup key, and is outside `allow-clients`.
+    NotAllowed,
+    /// It had not authenticated when another connection needed its place.
+    Displaced,
+    /// It has not authenticated in time.
+    Unproven,
     /// Too long a frame.
     TooLarge,
     /// Authentic, but no member.
@@ -339,22 +330,25 @@ impl End {
             Self::Closed | Self::ClientStream | Self::FrameStream(_) => None,
             Self::Forged | Self::WrongKey => Some(Metric::BulkForged),
             Self::Plaintext => Some(Metric::BulkPlaintext),
-            Self::Forbidden => Some(Metric::RefusedPrivilege),
+            Self::Forbidden | Self::NotAllowed => Some(Metric::RefusedPrivilege),
             Self::TooLarge => Some(Metric::BulkTooLarge),
             Self::Unknown => Some(Metric::BulkRefusedUnknown),
-            Self::Full => Some(Metric::BulkRefusedFull),
+            Self::Full | Self::Displaced => Some(Metric::BulkRefusedFull),
             Self::Malformed => Some(Metric::BulkMalformed),
-            Self::TimedOut => Some(Metric::BulkTimedOut),
+            Self::TimedOut | Self::Unproven => Some(Metric::BulkTimedOut),
             Self::Panicked => Some(Metric::Panics),
         }
     }
 
-    /// Its cause, if that is a matter of keys or settings.
+    /// Its cause, if the operator should know it.
     fn cause(self) -> Option<&'static str> {
         match self {
             Self::WrongKey => Some("it has the wrong cluster key or backup key"),
             Self::Plaintext => Some("it is not encrypted (peer-encryption=require); upgrade its program"),
             Self::Forbidden => Some("a backup key cannot write or administer"),
+            Self::NotAllowed => Some("its address is not in allow-clients"),
+            Self::Displaced => Some("it had not authenticated, and a newer connection needed its place"),
+            Self::Unproven => Some("it did not authenticate in time"),
             _ => None,
         }
     }
@@ -370,9 +364,7 @@ impl End {
 struct BulkThread<P> {
     stop: Arc<AtomicBool>,
     poll: Poll,
-    listener: TcpListener,
-    /// When to accept again; far when the poll will tell.
-    accept_at: Instant,
+    acceptor: Acceptor,
     asks: flume::Receiver<BulkAsk>,
     plane: Arc<P>,
     answering: Answering<P>,
@@ -387,9 +379,7 @@ impl<P: BulkPlane> BulkThread<P> {
         let mut events = Events::with_capacity(128);
         while !self.stop.load(Ordering::Acquire) {
             self.sleep(&mut events)?;
-            if self.accept_at <= self.tools.now() {
-                self.accept();
-            }
+            self.accept();
             self.asking.deliver(&mut self.tools);
             self.take_asks();
             self.answering.release_durable(&mut self.tools);
@@ -405,7 +395,8 @@ impl<P: BulkPlane> BulkThread<P> {
         let now = self.tools.now();
         let has_asks = self.asking.takes_more() && !self.asks.is_empty();
         let has_work = has_asks || !self.tools.ready.is_empty();
-        let deadline = self.answering.next_deadline(now).min(self.asking.next_deadline()).min(self.accept_at);
+        let deadline =
+            self.answering.next_deadline(now).min(self.asking.next_deadline()).min(self.acceptor.deadline());
         let time = if has_work { Duration::ZERO } else { deadline.since(now).min(SLEEP_MAX) };
         match self.poll.poll(events, Some(time)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -414,7 +405,7 @@ impl<P: BulkPlane> BulkThread<P> {
         for event in events.iter() {
             match event.token() {
                 WAKER => {}
-                LISTENER => self.accept_at = Instant::ZERO,
+                LISTENER => self.acceptor.on_ready(),
                 token => self.tools.ready.push_back(token),
             }
         }
@@ -423,14 +414,8 @@ impl<P: BulkPlane> BulkThread<P> {
 
     fn accept(&mut self) {
         for _ in 0..ACCEPTS_A_ROUND_MAX {
-            match self.listener.accept() {
-                Ok((stream, _)) => self.answering.accept(stream, &mut self.tools),
-                Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => return self.accept_at = Instant::FAR,
-                    io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
-                    _ => return self.accept_at = self.tools.now() + ACCEPT_PAUSE,
-                },
-            }
+            let Some((stream, from)) = self.acceptor.accept(self.tools.now()) else { return };
+            self.answering.accept(stream, from, &mut self.tools);
         }
     }
 

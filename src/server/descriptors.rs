@@ -15,6 +15,9 @@ const OPEN_SLOTS: Reserve = Reserve { count: 256, share: 8 };
 /// What each port leaves to the next more important one.
 const PORT: Reserve = Reserve { count: 64, share: 16 };
 
+/// For connections to the service port that have not authenticated.
+const UNPROVEN: Reserve = Reserve { count: 128, share: 8 };
+
 /// So many descriptors, but at most one in `share` of the limit.
 struct Reserve {
     count: u64,
@@ -49,6 +52,11 @@ impl Port {
 /// How many slots may stay open for reads.
 pub(crate) fn open_slots_max() -> usize {
     OPEN_SLOTS.under(limit()).max(1) as usize
+}
+
+/// How many connections to the service port may be in their handshake.
+pub(crate) fn unproven_max() -> usize {
+    UNPROVEN.under(limit()).max(1) as usize
 }
 
 /// Raises the soft limit for this many memcached connections. Returns a warning if the hard limit is too low for them.

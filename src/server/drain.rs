@@ -13,6 +13,8 @@ use mio::net::TcpStream;
 pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(8);
 /// For this long only idle connections are closed, because a `noreply` client cannot tell which commands came too late.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A memcached connection stays open until it is this old. PHP opens one per page, and writes the session at its end.
+const AGE_MIN: Duration = Duration::from_secs(2);
 /// How often the connections are checked.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(10);
 
@@ -36,7 +38,11 @@ impl Drain {
         }
         let elapsed = now.since(self.started);
         for entry in connections.entries() {
-            connections.wind_down(&entry, now, IDLE_WAIT_MAX <= elapsed);
+            let start =
+                if entry.is_stream { self.started } else { self.started.max(entry.opened_at + AGE_MIN) };
+            if start <= now {
+                connections.wind_down(&entry, now, IDLE_WAIT_MAX <= now.since(start));
+            }
         }
         let open = connections.entries();
         if !open.is_empty() && elapsed < DRAIN_TIME_MAX {

@@ -1,21 +1,18 @@
-//! Fail-fast startup validation: addresses, cluster keys, the seed list and the random seed.
+//! Fail-fast startup validation: addresses, the seed list and the random seed.
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
-mod guessable;
-mod keys;
-
 use super::data;
 use crate::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
+use crate::credentials::{Credentials, Role};
 use crate::ids::Site;
 use crate::log::{Geometry, Space};
 use crate::node::Boot;
 use crate::node::disk::new_log;
 use crate::node::identity::Identity;
 use crate::node::persisted_state::PersistedState;
+use crate::peer::greeting::Accord;
 use crate::time::Instant;
-pub use guessable::is_guessable;
-use keys::Keys;
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
 use std::io;
@@ -50,8 +47,6 @@ pub enum BootError {
         "advertise: {advertise} and the listen address {listen} are different members in servers; list this node once"
     )]
     TwoIdentities { advertise: SocketAddr, listen: SocketAddr },
-    #[error("{setting}: {reason}")]
-    Key { setting: &'static str, reason: String },
     #[error("durability: sync needs a data directory; set data")]
     SyncWithoutData,
     #[error(transparent)]
@@ -64,14 +59,6 @@ pub enum BootError {
     DiskLimitWithoutDiskValues,
     #[error("disk-mib: compaction needs at least {0} MiB with this memory-mib")]
     DiskLimitTooLow(u64),
-    #[error("{0} needs {1}")]
-    KeyMissing(&'static str, &'static str),
-    #[error("{0}: this is also the key of {1}, which permits more; create a separate key")]
-    ReusedKey(&'static str, &'static str),
-    #[error(
-        "{0}: this is the cluster key, with which a client could join the cluster; create a separate key"
-    )]
-    SharedKey(&'static str),
     #[error("servers: {0}")]
     Servers(#[from] ServersError),
     #[error("servers: {path}: {source}")]
@@ -117,10 +104,16 @@ pub struct Listed {
 ///
 /// # Errors
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
-pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), BootError> {
+pub fn boot(
+    config: &Config,
+    credentials: &Credentials,
+    now: Instant,
+) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
     check_storage(config)?;
-    let Keys { accord, client_keys, read_only_keys } = keys::load(config)?;
+    let accord = accord(config, credentials)?;
+    let [client_keys, read_only_keys] =
+        [Role::Client, Role::ReadOnly].map(|role| credentials.secrets.keys(role));
     let Listed { members: list, mut unknown } = members(config)?;
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
@@ -151,6 +144,14 @@ pub fn boot(config: &Config, now: Instant) -> Result<(Boot, Vec<ServersError>), 
         },
         unknown,
     ))
+}
+
+fn accord(config: &Config, Credentials { secrets, .. }: &Credentials) -> Result<Accord, BootError> {
+    let ((own, accepted), mut random) = (secrets.cluster_keys(), [0; size_of::<u128>()]);
+    SysRng.try_fill_bytes(&mut random).map_err(BootError::Random)?;
+    let accord =
+        Accord::new(own, config.shared()).encrypting(config.peer_encryption, u128::from_le_bytes(random));
+    Ok(accepted.into_iter().fold(accord, Accord::accepting).with_backup_keys(secrets.keys(Role::Backup)))
 }
 
 /// Whether a node that knows no other address would not form a new cluster against the operator's intent.
@@ -369,7 +370,6 @@ fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootE
 
 #[cfg(test)]
 mod tests {
-    use super::keys::cluster_key;
     use super::*;
     use std::path::PathBuf;
 
@@ -418,7 +418,9 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let config =
                 Config { listen: parse(listen), advertise: advertise.map(parse), ..Config::default() };
-            boot(&config, Instant::ZERO).map(|(boot, _)| boot.members).map_err(|error| error.to_string())
+            boot(&config, &Credentials::default(), Instant::ZERO)
+                .map(|(boot, _)| boot.members)
+                .map_err(|error| error.to_string())
         };
         assert_eq!(check("127.0.0.1:9", None), Ok(vec!["127.0.0.1:9".parse().expect("an address")]));
         assert!(check("[::1]:9", None).is_ok());
@@ -438,7 +440,9 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let (listen, advertise, servers) = (parse(listen), advertise.map(parse), servers.cloned());
             let config = Config { listen, advertise, servers, ..Config::default() };
-            boot(&config, Instant::ZERO).map(|_| ()).map_err(|error| error.to_string())
+            boot(&config, &Credentials::default(), Instant::ZERO)
+                .map(|_| ())
+                .map_err(|error| error.to_string())
         };
         assert_eq!(check("127.0.0.1:0", None, None), Ok(()));
         assert_eq!(check("127.0.0.1:9", None, Some(&list)), Ok(()));
@@ -490,27 +494,5 @@ mod tests {
         let is_named = |port: u16| ephemeral_port_warning_for(port, "32768\t60999\n").is_some();
         assert!(is_named(32_768) && is_named(60_999) && !is_named(32_767) && !is_named(61_000));
         assert!(!is_named(0) && ephemeral_port_warning_for(40_000, "strange").is_none());
-    }
-
-    #[test]
-    fn key_files_have_bounds_and_different_bytes_make_different_keys() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let with_key = |bytes: usize| {
-            let path = directory.path().join("key");
-            std::fs::write(&path, vec![7; bytes]).expect("a file");
-            cluster_key(&Config { cluster_key_file: Some(path), ..Config::default() })
-                .map_err(|error| error.to_string())
-        };
-        assert!(with_key(15).expect_err("short").ends_with("key has 15 bytes; allowed: 16 to 4096"));
-        assert!(with_key(4_097).is_err());
-        assert_ne!(with_key(16), with_key(17));
-        assert_ne!(with_key(16), cluster_key(&Config::default()).map_err(|error| error.to_string()));
-        let missing = Config { cluster_key_file: Some(PathBuf::from("/no/such/key")), ..Config::default() };
-        assert!(
-            cluster_key(&missing)
-                .expect_err("missing")
-                .to_string()
-                .starts_with("cluster-key-file: /no/such/key: ")
-        );
     }
 }

@@ -1,24 +1,25 @@
 //! The listener's part of the memcached port and of client streams: it admits connections, and collects those that have work.
 //!
-//! Invariant: a connection beyond its limit or outside `allow-clients` is closed before any command is read. At the limit,
-//! a new memcached connection takes the place of one that has not completed its handshake or login.
+//! Invariant: a connection beyond its limit or outside `allow-clients` is closed before any command is read. At a limit,
+//! the [acceptor](crate::acceptor) first tries to make room.
 
 use super::bulk::new_nonce;
 use super::client_socket::ClientSocket;
 use super::connections::{Connections, Entry, INDEX_BITS};
 use super::drain::Drain;
-use crate::config::{Config, Networks, TlsMode};
-use crate::credentials::Credentials;
+use crate::acceptor::{self, ACCEPTS_A_ROUND_MAX, Acceptor, BACKLOG, Shortage};
+use crate::config::{Config, TlsMode};
+use crate::credentials::{Credentials, Incident};
 use crate::descriptors::Port;
 use crate::memcached::Connection;
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 use crate::time::{Duration, Instant};
 use mio::event::Event;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use socket2::{SockRef, TcpKeepalive};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -27,31 +28,24 @@ use violet_client::{Refusal, Status};
 
 /// The token of the listening socket. Those of the connections follow it, and the lanes' are below.
 pub(super) const FIRST_TOKEN: usize = 16;
-/// Connections that the kernel keeps until they are accepted.
-pub(super) const BACKLOG: i32 = 1_024;
 /// The most client streams.
 pub(super) const STREAMS_MAX: usize = 512;
-/// Connections accepted before others get their turn.
-const ACCEPTS_A_ROUND_MAX: usize = 64;
-/// How long nothing is accepted after the system had no file descriptor or memory for it.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// TCP keepalive frees the connections of hosts that are gone.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// The listening socket and the connections to serve.
 pub(super) struct TcpClients {
     /// The memcached port; `None` if there is none, and from the start of the drain.
-    listener: Option<TcpListener>,
+    listener: Option<Acceptor>,
     drain: Option<Drain>,
     pub(super) connections: Arc<Connections>,
-    allowed: Networks,
+
     tls: TlsMode,
     credentials: Arc<Credentials>,
     connections_max: usize,
     /// The high bits of the last connection's ID. They start at random, so that no ID of an earlier process returns.
     serial: u64,
-    /// When to accept again; far when the poll will tell.
-    accept_at: Instant,
+
     scan_at: Instant,
     /// The connections that wait for a thread.
     pub(super) due: Vec<Arc<Entry>>,
@@ -59,26 +53,21 @@ pub(super) struct TcpClients {
 
 impl TcpClients {
     pub(super) fn new(
-        listener: Option<TcpListener>,
+        listener: Option<Acceptor>,
         connections: Arc<Connections>,
         credentials: Arc<Credentials>,
         config: &Config,
         seed: u64,
     ) -> Self {
-        let (allowed, connections_max) = (config.allow_clients.clone(), config.memcached_connections);
-        let (accept_at, scan_at) =
-            (if listener.is_some() { Instant::ZERO } else { Instant::FAR }, Instant::ZERO);
         Self {
             listener,
             drain: None,
             connections,
-            allowed,
             tls: config.memcached_tls,
             credentials,
-            connections_max,
+            connections_max: config.memcached_connections,
             serial: seed,
-            accept_at,
-            scan_at,
+            scan_at: Instant::ZERO,
             due: Vec::new(),
         }
     }
@@ -86,7 +75,7 @@ impl TcpClients {
     pub(super) fn register(&mut self, registry: &Registry) -> io::Result<()> {
         self.listener
             .iter_mut()
-            .try_for_each(|it| registry.register(it, Token(FIRST_TOKEN), Interest::READABLE))
+            .try_for_each(|it| registry.register(&mut it.listener, Token(FIRST_TOKEN), Interest::READABLE))
     }
 
     /// Whether there is any socket to poll or work to do. A node that has only UDP clients skips both.
@@ -101,7 +90,7 @@ impl TcpClients {
     /// Takes an event whose token is at least [`FIRST_TOKEN`].
     pub(super) fn on_event(&mut self, event: &Event) {
         let Some(index) = (event.token().0 - FIRST_TOKEN).checked_sub(1) else {
-            return self.accept_at = Instant::ZERO;
+            return self.listener.iter_mut().for_each(Acceptor::on_ready);
         };
         let Some(entry) = &self.connections.table.read()[index] else { return };
         let has_hung_up = event.is_read_closed() || event.is_error();
@@ -118,7 +107,8 @@ impl TcpClients {
 
     /// When [`TcpClients::collect`] should be called without an event.
     pub(super) fn deadline(&self) -> Instant {
-        self.drain.as_ref().map_or(self.accept_at, |drain| drain.check_at).min(self.connections.deadline())
+        let accept_at = self.listener.as_ref().map_or(Instant::FAR, Acceptor::deadline);
+        self.drain.as_ref().map_or(accept_at, |drain| drain.check_at).min(self.connections.deadline())
     }
 
     /// Accepts connections, adds those that are ready or overdue to `due`, and runs the drain.
@@ -134,8 +124,8 @@ impl TcpClients {
         }
         if self.drain.is_none() && self.connections.is_draining() {
             // Connections in the backlog may have delivered commands already.
-            self.accept_at = now;
-            self.accept(now, registry, outbox, BACKLOG as usize + 1);
+            self.listener.iter_mut().for_each(Acceptor::on_ready);
+            self.accept(now, registry, outbox, BACKLOG + 1);
             (self.listener, self.drain) = (None, Some(Drain::new(now, &self.connections)));
         }
         self.drain.iter_mut().for_each(|drain| drain.check(now, &self.connections));
@@ -143,21 +133,9 @@ impl TcpClients {
 
     fn accept(&mut self, now: Instant, registry: &Registry, outbox: &Outbox, count_max: usize) {
         for _ in 0..count_max {
-            let Some(listener) = self.listener.as_ref().filter(|_| self.accept_at <= now) else { break };
-            match listener.accept() {
-                Ok((stream, from)) => {
-                    let is_accepted = self.admit(now, registry, stream, from).is_some();
-                    outbox.count(if is_accepted {
-                        Metric::MemcachedAccepted
-                    } else {
-                        Metric::MemcachedRefused
-                    });
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = Instant::FAR,
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => {}
-                Err(_) => self.accept_at = now + ACCEPT_PAUSE,
-            }
+            let Some((stream, from)) = self.listener.as_mut().and_then(|it| it.accept(now)) else { return };
+            let is_accepted = self.admit(now, registry, stream, from).is_some();
+            outbox.count(if is_accepted { Metric::MemcachedAccepted } else { Metric::MemcachedRefused });
         }
     }
 
@@ -168,13 +146,17 @@ impl TcpClients {
         mut stream: TcpStream,
         from: SocketAddr,
     ) -> Option<()> {
-        self.allows(from).then_some(())?;
-        if !self.has_room(&stream) && self.connections.displace_pending() && !Port::Memcached.admits(&stream)
-        {
-            // A duplicate gets the descriptor that has just become free.
-            stream = TcpStream::from_std(SockRef::from(&stream).try_clone().ok()?.into());
+        if !self.connections.node.access().admission().allows(from.ip()) {
+            self.credentials.audit.report("memcached", from, &Incident::NotAllowed);
+            return None;
         }
-        if !self.has_room(&stream) {
+        let is_full = self.connections_max <= self.connections.count.load(Relaxed);
+        let displace = |shortage| {
+            self.connections.displace_pending()
+                || (shortage == Shortage::Descriptor && self.displace_stream(now))
+        };
+        if !acceptor::make_room(Port::Memcached, &mut stream, is_full, displace) {
+            self.credentials.audit.report("memcached", from, &Incident::Full);
             // It is closed whether or not it gets the reason.
             let _ = stream.write(b"ERROR Too many open connections\r\n");
             return None;
@@ -184,34 +166,46 @@ impl TcpClients {
             self.credentials.users(),
         );
         self.insert(registry, socket, |id| match users {
-            Some(users) => Connection::new(id, now).with_login(users),
-            None => Connection::new(id, now),
+            Some(users) => Connection::new(id, now).with_source(from).with_login(users),
+            None => Connection::new(id, now).with_source(from),
         })
     }
 
-    fn has_room(&self, stream: &TcpStream) -> bool {
-        self.connections.count.load(Relaxed) < self.connections_max && Port::Memcached.admits(stream)
+    fn displace_stream(&self, now: Instant) -> bool {
+        let Some((from, was_unproven)) = self.connections.displace_stream(now) else { return false };
+        self.credentials.audit.count(Metric::StreamsDisplaced);
+        if was_unproven {
+            self.credentials.audit.report("native", from, &Incident::Unproven);
+        }
+        true
     }
 
     fn admit_stream(&mut self, now: Instant, registry: &Registry, mut stream: TcpStream) -> Option<()> {
         let (from, nonce, connections) =
             (stream.peer_addr().ok()?, new_nonce()?, Arc::clone(&self.connections));
-        let has_room =
-            connections.stream_count.load(Relaxed) < STREAMS_MAX && Port::Memcached.admits(&stream);
-        if self.allows(from) && has_room && !connections.is_draining() {
+        let (admission, is_full) =
+            (connections.node.access().admission(), STREAMS_MAX <= connections.stream_count.load(Relaxed));
+        let displace = |shortage| {
+            (shortage == Shortage::Descriptor && connections.displace_pending()) || self.displace_stream(now)
+        };
+        // Where streams prove a key, that may be the cluster key, which is valid from any address.
+        let status = if !admission.requires_key() && !admission.allows(from.ip()) {
+            self.credentials.audit.report("native", from, &Incident::NotAllowed);
+            Refusal::SourceNotAllowed.status()
+        } else if connections.is_draining() {
+            Status::Overload
+        } else if acceptor::make_room(Port::Memcached, &mut stream, is_full, displace) {
             return self.insert(registry, ClientSocket::open(stream), |id| {
                 Connection::new(id, now).into_stream(&connections.node, &connections.options, from, nonce)
             });
-        }
-        let status = if self.allows(from) { Status::Overload } else { Refusal::SourceNotAllowed.status() };
+        } else {
+            self.credentials.audit.report("native", from, &Incident::Full);
+            Status::Overload
+        };
         let mut greeting = Vec::new();
         Greeting { status, value_bytes_max: 0, nonce }.encode(&mut greeting);
         let _ = stream.write(&greeting);
         None
-    }
-
-    fn allows(&self, from: SocketAddr) -> bool {
-        self.allowed.is_empty() || self.allowed.contains(from.ip())
     }
 
     /// Adds a socket to the poll and the table. `open` gets its ID.

@@ -265,7 +265,11 @@ fn data_that_needs_the_memory_of_the_workers_loads_with_one_worker() {
         let (listen, data) = ("127.0.0.1:0".parse().expect("an address"), Some(directory.path().to_owned()));
         let (config, clock) =
             (Config { listen, data, workers, memory_mib: 32, ..Config::default() }, Clock::start());
-        Server::start(&config, clock, startup::boot(&config, clock.now()).expect("valid settings").0)
+        Server::start(
+            &config,
+            clock,
+            startup::boot(&config, &Default::default(), clock.now()).expect("valid settings").0,
+        )
     };
     let server = start(1).expect("it starts");
     let client = client(server.address());

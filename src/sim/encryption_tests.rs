@@ -68,10 +68,13 @@ fn a_frame_is_for_one_start_of_its_receiver() {
     assert!(does_frame_outlive_restart(Bugs { frames_outlive_restarts: true, ..Bugs::default() }));
 }
 
-#[test]
-fn recorded_gossip_is_dropped_after_a_restart() {
-    let mut cluster =
-        Cluster::with_bugs(2, &[REQUIRED, &[("stale-after-ms", "60000")]].concat(), Bugs::default());
+/// Node 1 restarts while node 0 is gone, and gets a recording of node 0's frames on both lanes.
+fn does_recording_count_as_life(bugs: Bugs) -> bool {
+    let mut cluster = Cluster::with_bugs(2, REQUIRED, bugs);
+    let (write, id) = (forwarded_write(&mut cluster), {
+        let view = cluster.0.hosts[0].process.as_ref().unwrap().node.view();
+        view.member(view.me()).id
+    });
     let (from, process) = (cluster.0.hosts[0].address, cluster.0.hosts[0].process.as_mut().unwrap());
     process.control.tick(cluster.0.now + Duration::from_secs(1), &mut process.outbox);
     let recorded = process
@@ -81,13 +84,22 @@ fn recorded_gossip_is_dropped_after_a_restart() {
         .next()
         .unwrap();
     process.outbox.clear();
+    cluster.0.hosts[0].pause();
     cluster.0.start(1);
-    cluster.0.run_for(Duration::from_secs(5));
-    let (before, now) = (cluster.count(1, Metric::PeerMisaddressed), cluster.0.now);
-    let process = cluster.0.hosts[1].process.as_mut().unwrap();
+    cluster.0.run_for(Duration::from_millis(1));
+    cluster.handle(1, from, &write[0].1);
+    let (now, process) = (cluster.0.now, cluster.0.hosts[1].process.as_mut().unwrap());
     let datagram = Datagram { from, to: Default::default(), received_at: now, bytes: &recorded };
-    process.control.handle(now, &datagram, &mut process.outbox);
-    assert_eq!(cluster.count(1, Metric::PeerMisaddressed), before + 1);
+    (0..2).for_each(|_| process.control.handle(now, &datagram, &mut process.outbox));
+    let view = cluster.0.hosts[1].process.as_ref().unwrap().node.view();
+    view.member(view.index_of(id).unwrap()).peer.generation() != 0
+}
+
+#[test]
+fn recorded_frames_are_no_sign_of_life() {
+    assert!(!does_recording_count_as_life(Bugs::default()));
+    assert!(does_recording_count_as_life(Bugs { gossip_outlives_restarts: true, ..Bugs::default() }));
+    assert!(does_recording_count_as_life(Bugs { frames_outlive_restarts: true, ..Bugs::default() }));
 }
 
 /// The adversary has an authentic plaintext frame from before the rollout.

@@ -47,7 +47,7 @@ class Deployment(contextlib.ExitStack):
         self._start_cluster()
         for port in self._site_ports:
             self._serve("django", [*self._django_environment(), *site, str(port)], port)
-        return self._run_faults(failures_per_stop_max=0)
+        return self._run_faults(failures_per_kill_max=0)
 
     def check_php(self, php: Command, haproxy: Command) -> str:
         self._start_cluster()
@@ -60,16 +60,16 @@ class Deployment(contextlib.ExitStack):
         for port in self._site_ports:
             self._serve("php", [*environment, *php, "-q", "-S", f"127.0.0.1:{port}", HERE / "site.php"], port)
         # HAProxy cannot move an open connection, so each request in progress may fail.
-        return self._run_faults(failures_per_stop_max=WORKERS)
+        return self._run_faults(failures_per_kill_max=WORKERS)
 
-    def _run_faults(self, failures_per_stop_max: int) -> str:
+    def _run_faults(self, failures_per_kill_max: int) -> str:
         stops = [("SIGTERM", Process.stop, node) for node in range(NODES)] + [("kill -9", Process.kill, 0)]
         with Visitors(self._site_ports) as visitors:
             visitors.check("before any fault", failures_max=0)
             for name, stop, node in stops:
                 stop(self._nodes[node])
                 time.sleep(STATE_SECONDS)
-                visitors.check(f"after {name} of node {node}", failures_per_stop_max)
+                visitors.check(f"after {name} of node {node}", failures_per_kill_max if stop is Process.kill else 0)
                 self._start_nodes(node)
                 time.sleep(STATE_SECONDS)
                 visitors.check(f"after the restart of node {node}", failures_max=0)

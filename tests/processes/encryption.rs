@@ -360,6 +360,11 @@ fn overviews_and_the_request_log_see_through_encryption() {
     let mut client = site.encrypting_client().without_routing();
     (0..32).for_each(|number| client.put(&[number], b"v", 0).unwrap());
     wait_until("the log", || site.read("nodes/node-0.log").contains(" forwarded to 127.0.0.1:"));
+    wait_until("IDs and replies", || {
+        [" command 0x1 decrypted from ", ": Success"]
+            .iter()
+            .all(|it| site.read("nodes/node-0.log").contains(it))
+    });
 }
 
 /// Large values, batches and scans, through a member that must forward some of them.

@@ -88,7 +88,8 @@ service:
   loadBalancerSourceRanges: []
 
 # A TCP port for memcached clients, on the pods and on the Service. In an upgraded cluster it activates record format 2.
-# With security.clientKeySecret it needs a login or required client certificates. security.allowClients applies.
+# Set security.clientKeySecret together with a login or required client certificates: either alone leaves a port open.
+# security.allowClients applies.
 memcached:
   enabled: false
   port: 11211

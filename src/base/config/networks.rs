@@ -11,6 +11,16 @@ const NETWORKS_MAX: usize = 256;
 pub struct Networks(Vec<(IpAddr, u32)>);
 
 impl Networks {
+    /// A short hash that ignores their order; `None` if there are none.
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<String> {
+        let hashes = self
+            .0
+            .iter()
+            .map(|(address, bits)| xxhash_rust::xxh3::xxh3_64(format!("{address}/{bits}").as_bytes()));
+        hashes.reduce(u64::wrapping_add).map(|sum| format!("list {:08x}", sum as u32))
+    }
+
     /// Whether the list has no entry.
     #[must_use]
     pub fn is_empty(&self) -> bool {

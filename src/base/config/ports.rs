@@ -1,6 +1,7 @@
 //! Conflicts between the settings that protect the memcached and admin ports. See docs/tls.md.
 //!
-//! Invariant: a node does not start if one of these settings would have no effect, or if a port would bypass another one.
+//! Invariant: a node does not start if one of these settings would have no effect, or if the memcached port would bypass
+//! the client key. Every other way around a port's authentication is a warning.
 
 use super::{ClientEncryption, Config, TlsMode};
 
@@ -73,6 +74,28 @@ impl Config {
         conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, conflict)| Err(conflict))
     }
 
+    /// The ports that are open beside one that authenticates.
+    pub fn port_warnings(&self) -> impl Iterator<Item = &'static str> {
+        let (has_key, has_login) = (self.client_key_file.is_some(), self.memcached_auth_file.is_some());
+        let has_admin_ca = self.admin_tls != TlsMode::Off && self.tls_client_ca_file.is_some();
+        let is_admin_open = self.admin.is_some() && self.admin_token_file.is_none() && !has_admin_ca;
+        let warnings = [
+            (
+                self.authenticates_memcached() && !has_key,
+                "memcached clients authenticate, but native clients can read and change the same items without a credential; set client-key-file",
+            ),
+            (
+                self.authenticates_memcached() && !has_login && has_admin_ca,
+                "a certificate for the admin port also opens the memcached port; set memcached-auth-file",
+            ),
+            (
+                (has_key || self.authenticates_memcached()) && is_admin_open,
+                "clients authenticate, but any local user can read statistics and profiles from the admin port; set admin-token-file",
+            ),
+        ];
+        warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
+    }
+
     /// Whether every memcached client needs a password or a certificate.
     #[must_use]
     pub fn authenticates_memcached(&self) -> bool {
@@ -93,7 +116,29 @@ mod tests {
             given.find(|(known, _)| *known == name).map(|(_, value)| value.to_owned())
         };
         let config = Config::load(None, |_| None, flag).unwrap();
-        config.check_ports().map_or_else(|conflict| conflict.to_string(), |()| "ok".to_owned())
+        config.check_ports().map_or_else(
+            |conflict| conflict.to_string(),
+            |()| {
+                config
+                    .port_warnings()
+                    .fold("ok".to_owned(), |all, it| all + " " + it.rsplit(' ').next().unwrap())
+            },
+        )
+    }
+
+    #[test]
+    fn an_open_port_beside_a_locked_one_names_the_missing_setting() {
+        let certificates = "memcached pair tls-client-ca-file memcached-tls=require";
+        for (settings, expected) in [
+            ("memcached admin admin-token-file", "ok"),
+            ("memcached memcached-auth-file", "ok client-key-file"),
+            (certificates, "ok client-key-file"),
+            (&format!("{certificates} client-key-file admin admin-tls=require"), "ok memcached-auth-file"),
+            ("client-key-file admin", "ok admin-token-file"),
+            ("memcached memcached-auth-file client-key-file admin admin-token-file", "ok"),
+        ] {
+            assert_eq!(check(settings), expected, "{settings}");
+        }
     }
 
     #[test]

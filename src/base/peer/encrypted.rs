@@ -55,6 +55,12 @@ impl Decrypted<'_> {
     pub fn is_for(&self, generation: Generation) -> bool {
         self.receiver == mark_of(generation)
     }
+
+    /// Whether its sender knew no start of its receiver.
+    #[must_use]
+    pub fn is_first_contact(&self) -> bool {
+        self.is_for(0)
+    }
 }
 
 impl FrameKey {

@@ -10,6 +10,7 @@ mod inbound;
 pub mod isolation;
 pub mod layout;
 pub mod link;
+pub mod liveness;
 pub mod membership;
 pub mod peer;
 pub mod placement;

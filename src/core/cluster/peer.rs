@@ -79,8 +79,6 @@ pub struct Peer {
     generation: AtomicU64,
     /// The generation in its gossip name. A rejoin raises that one, so it is only a guess.
     gossiped_generation: AtomicU64,
-    /// The sequence number of its newest gossip frame that named this start of the local node; 0 = none.
-    current_gossip: AtomicU64,
     newest_frames: AtomicU8,
     /// The hash of the last layout that it advertised as settled.
     settled: AtomicU64,
@@ -258,7 +256,6 @@ impl Peer {
             }
             inbound.begin(envelope.generation);
             self.generation.store(envelope.generation, Ordering::Relaxed);
-            self.current_gossip.store(0, Ordering::Relaxed);
             self.proven.store(0, Ordering::Release);
             self.reachability.reset();
             self.set_suspect_after_ms(0);
@@ -295,18 +292,6 @@ impl Peer {
         self.heard_at.fetch_max(now.as_nanos(), Ordering::Relaxed);
         self.reset_silence();
         Ok(age.lag)
-    }
-
-    /// Records an accepted gossip frame that names this start of the local node.
-    pub fn note_current_gossip(&self, envelope: &Envelope) {
-        self.current_gossip.fetch_max(envelope.sequence, Ordering::Relaxed);
-    }
-
-    /// Whether a gossip frame was sent before one that named this start of the local node.
-    #[must_use]
-    pub fn is_earlier_gossip(&self, envelope: &Envelope) -> bool {
-        envelope.generation == self.generation()
-            && envelope.sequence < self.current_gossip.load(Ordering::Relaxed)
     }
 
     /// How much earlier than possible its frames arrived, if more than `allowed`. The local clock was frozen for that long.

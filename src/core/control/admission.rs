@@ -36,6 +36,9 @@ impl Control {
             }
             return;
         }
+        if greeting.is_signed && self.on_sender_answer(now, datagram, &greeting, outbox) {
+            return;
+        }
         if is_member && self.on_id_greeting(now, datagram.from, &greeting, outbox) {
             return;
         }

@@ -3,8 +3,8 @@
 //! A gossip frame is sealed for the ID that derives from the receiver's address, because its sender may know only the
 //! address. Invariant: a payload reaches [`Membership`] only after its sender has passed [admission](super::admission).
 //!
-//! Gossip is how a member learns of a restart, so it must reach any start of its receiver. Once a member's encrypted gossip
-//! names this start, its earlier frames can only be recordings or late, and are dropped.
+//! Encrypted gossip that does not name this start of the node may be a recording, and changes nothing until its sender has
+//! answered a [challenge](crate::cluster::liveness). Even then it is no sign of life: it draws a frame that tells its sender this start.
 
 use super::Control;
 use crate::cluster::FrameLane;
@@ -22,15 +22,44 @@ use std::net::SocketAddr;
 impl Control {
     /// Handles one datagram of the gossip lane.
     pub fn handle(&mut self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
+        self.on_gossip(now, datagram, false, outbox);
+    }
+
+    /// Sends the challenges that frames of either lane have made due.
+    pub(super) fn challenge_senders(&self, now: Instant, outbox: &mut Outbox) {
+        let due = self.node.liveness.lock().take_due(now, |address| !self.applicants.nonce_for(now, address));
+        for (address, asks) in due {
+            self.greet(address, &Greeting { asks, ..self.applicants.greeting() }, outbox);
+        }
+    }
+
+    /// Returns whether a signed greeting answers one of those.
+    pub(super) fn on_sender_answer(
+        &mut self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        greeting: &Greeting,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let held = self.node.liveness.lock().on_answer(greeting.answers, greeting.start);
+        if let Some((from, bytes)) = &held {
+            self.on_gossip(now, &Datagram { from: *from, bytes, ..*datagram }, true, outbox);
+        }
+        self.node.liveness.lock().has_asked(greeting.answers)
+    }
+
+    fn on_gossip(&mut self, now: Instant, datagram: &Datagram<'_>, was_held: bool, outbox: &mut Outbox) {
         self.node.detect_pause(now, outbox);
         if datagram.received_at < self.node.states().fenced_at() {
             return outbox.count(Metric::PeerFenced);
         }
         let (receiver, mut buffer) = (MemberId::of(self.me.address), Vec::new());
-        let mut names_this_start = false;
+        let mut misaddressed = None;
         let opened = if is_encrypted(datagram.bytes) {
             let frame = self.key.decrypt(receiver, datagram.bytes, &mut buffer);
-            names_this_start = frame.is_some_and(|frame| frame.is_for(self.generation));
+            misaddressed = frame.filter(|frame| {
+                !frame.is_for(self.generation) && !inject!(self.node.replica(), gossip_outlives_restarts)
+            });
             frame.map(|frame| (frame.envelope, frame.body))
         } else if self.key.requires_encryption() && !Greeting::claims(datagram.bytes) {
             return self.on_plaintext(now, datagram, outbox);
@@ -48,32 +77,30 @@ impl Control {
         let Some(sender) = Membership::sender_of(packet).filter(|name| name.id == envelope.sender) else {
             return outbox.count(Metric::GossipRejected);
         };
+        let process = (envelope.sender, envelope.generation);
+        if misaddressed.is_some()
+            && !self.node.liveness.lock().check(now, process, datagram.from, Some(datagram.bytes))
+        {
+            outbox.count(Metric::PeerMisaddressed);
+            return self.challenge_senders(now, outbox);
+        }
         if !self.admit(now, datagram, (sender, envelope.generation), theirs, outbox)
             || !self.admits_format(now, (datagram.from, sender), theirs, packet, outbox)
         {
             return outbox.count(Metric::PeerUnknown);
         }
-        // Frames of unknown members go straight to gossip, which decides whether they join.
-        let view = self.node.view();
-        if let Some(from) = view.index_of(envelope.sender) {
-            let peer = &view.member(from).peer;
-            if !names_this_start && peer.is_earlier_gossip(&envelope) {
-                return outbox.count(Metric::PeerMisaddressed);
-            }
-            let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
-            let accepted =
-                peer.accept(FrameLane::Gossip, &envelope, || true, received_at, now, self.stale_after);
-            if let Err(metric) = accepted {
-                self.node.answer_stale(now, &view, from, metric, outbox);
-                return outbox.count(metric);
-            }
-            if names_this_start {
-                peer.note_current_gossip(&envelope);
-            }
-            self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
-            if self.node.ends_partition(peer, envelope.member_status) {
-                // The gossip payload is still valid.
-                self.node.rejoin(now, heard_at, outbox);
+        let is_new =
+            || self.peers.get(&sender.id).is_none_or(|peer| peer.generation() != envelope.generation);
+        match misaddressed {
+            None if !self.accept_gossip(now, datagram, &envelope, outbox) => return,
+            None => {}
+            // A node that joins cannot know this start.
+            Some(frame) if frame.is_first_contact() && was_held && is_new() => {}
+            Some(_) => {
+                outbox.count_many(Metric::PeerMisaddressed, (!was_held).into());
+                let mut sends = Vec::new();
+                self.membership.announce_to(now, sender.address, &mut sends);
+                return self.respond(now, Some((sender.address, &envelope)), sends, outbox);
             }
         }
         self.applicants.clear_refusal(datagram.from);
@@ -90,10 +117,49 @@ impl Control {
             // A rejoin adds one, which never overtakes the generation of a predecessor whose clock was ahead.
             self.membership.advance_generation(now, theirs.start, &mut sends);
         }
-        self.send(now, sends, outbox);
+        self.respond(now, is_encrypted(datagram.bytes).then_some((sender.address, &envelope)), sends, outbox);
+    }
+
+    /// Applies a known member's frame to its failure detector. Returns whether the frame is fresh.
+    fn accept_gossip(
+        &self,
+        now: Instant,
+        datagram: &Datagram<'_>,
+        envelope: &Envelope,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let view = self.node.view();
+        // Frames of unknown members go straight to gossip, which decides whether they join.
+        let Some(from) = view.index_of(envelope.sender) else { return true };
+        let peer = &view.member(from).peer;
+        let (received_at, heard_at) = (datagram.received_at, peer.heard_at());
+        if let Err(metric) =
+            peer.accept(FrameLane::Gossip, envelope, || true, received_at, now, self.stale_after)
+        {
+            self.node.answer_stale(now, &view, from, metric, outbox);
+            outbox.count(metric);
+            return false;
+        }
+        self.node.detect_frozen_clock(now, peer, heard_at, envelope.sent_at, outbox);
+        if self.node.ends_partition(peer, envelope.member_status) {
+            // The gossip payload is still valid.
+            self.node.rejoin(now, heard_at, outbox);
+        }
+        true
     }
 
     pub(super) fn send(&mut self, now: Instant, sends: Vec<(SocketAddr, Vec<u8>)>, outbox: &mut Outbox) {
+        self.respond(now, None, sends, outbox);
+    }
+
+    /// Sends packets. Those for the address of `asker` are made for the process that sent that envelope.
+    fn respond(
+        &mut self,
+        now: Instant,
+        asker: Option<(SocketAddr, &Envelope)>,
+        sends: Vec<(SocketAddr, Vec<u8>)>,
+        outbox: &mut Outbox,
+    ) {
         let member_status = self.node.link().member_status();
         for (to, packet) in sends {
             if self.is_refused_seed(now, to) {
@@ -111,8 +177,10 @@ impl Control {
             let peer = self.membership.id_at(to).and_then(|id| self.peers.get(&id));
             // A release that is refused must not be able to open the frame, or it would count this node as a member.
             let oldest = self.applicants.accord().frame_versions().oldest;
-            let newest = peer.map_or(0, |peer| peer.newest_frames());
-            let generation = peer.map_or(0, |peer| peer.generation());
+            let (newest, generation) = match asker {
+                Some((address, theirs)) if address == to => (theirs.newest, theirs.generation),
+                _ => peer.map_or((0, 0), |peer| (peer.newest_frames(), peer.addressed_generation())),
+            };
             let replicas = self.node.replicas_change();
             let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
             let (key, receiver) = (&self.key, MemberId::of(to));

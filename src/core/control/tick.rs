@@ -113,6 +113,7 @@ impl Control {
         if is_due || self.followed != self.membership.changes() || self.tables.next_slice_at().is_some() {
             self.follow_members(now, outbox);
         }
+        self.challenge_senders(now, outbox);
         self.send(now, sends, outbox);
         if !is_due {
             self.node.continue_copies(now, outbox);

@@ -58,6 +58,8 @@ const BUSY: Status = Status::Other(0x7c);
 /// The settings of all connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
+    /// A stream ends when one of its keys has encrypted this much.
+    pub key_bytes_max: u64,
     allows_flush: bool,
     order: MemcachedOrder,
     value_bytes_max: usize,
@@ -84,6 +86,7 @@ impl Options {
             order: config.connection_order(),
             value_bytes_max: config.item_bytes_max(),
             sheds_value: false,
+            key_bytes_max: violet_client::wire::stream::KEY_BYTES_MAX,
             timeout,
             started,
             pid,

@@ -2,13 +2,15 @@
 //!
 //! Invariant: a write keeps its client's ID and starts only before its deadline, so a retry on another stream or node executes at most once.
 
+use super::pipeline::Pipeline;
 use super::{Action, Options, Outcome, Parsed, State, Step, Style};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
-use crate::requests::access::{Access, Trust};
+use crate::requests::access::{AcceptedKey, Access, Credential, Permission};
 use crate::requests::op::is_extended;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use violet_client::wire::MESSAGE_ID_BYTES;
 use violet_client::wire::cipher::TAG_BYTES;
 use violet_client::wire::item::{Command, Verb};
@@ -16,7 +18,7 @@ use violet_client::wire::stream::{
     self, Direction, Encryption, Greeting, Nonce, OPENING_BYTES, OPENING_LENGTH, OVERHEAD_BYTES_MAX,
     REQUEST_HEAD_BYTES, Signer,
 };
-use violet_client::{AccessKey, MessageId, Refusal, Status};
+use violet_client::{MessageId, Refusal, Status};
 
 /// The state of one stream.
 #[derive(Debug)]
@@ -24,8 +26,8 @@ pub(super) struct Stream {
     from: SocketAddr,
     greeted_at: Instant,
     authentication: Authentication,
-    /// What its key permits.
-    trust: Trust,
+    key: Option<Arc<AcceptedKey>>,
+    pub(super) permission: Permission,
     /// The next request was verified or decrypted. That request is parsed again until it can start.
     is_verified: bool,
     /// What is left to do when that request starts.
@@ -35,12 +37,8 @@ pub(super) struct Stream {
 #[derive(Debug)]
 enum Authentication {
     NotRequired,
-    /// The client must prove that it has one of these keys.
-    AwaitingProof {
-        keys: Vec<(AccessKey, Trust)>,
-        greeting: Greeting,
-        requires_encryption: bool,
-    },
+    /// The client must prove that it has a key.
+    AwaitingProof(Greeting),
     Signed(Signer),
     Encrypted(Box<Direction>),
 }
@@ -67,36 +65,38 @@ impl Stream {
         options: &Options,
         out: &mut Vec<u8>,
     ) -> Self {
-        let keys: Vec<_> = access.stream_keys().map(|(key, trust)| (key.clone(), trust)).collect();
-        let status = if keys.is_empty() { Status::Success } else { Refusal::ClientKeyRequired.status() };
+        let admitted = access.admission().admit(from.ip(), Credential::NoKey);
+        let status = admitted.map_or(Refusal::ClientKeyRequired.status(), |_| Status::Success);
         let greeting = Greeting { status, value_bytes_max: options.value_bytes_max as u32, nonce };
         greeting.encode(out);
-        let authentication = if keys.is_empty() {
-            Authentication::NotRequired
-        } else {
-            Authentication::AwaitingProof {
-                keys,
-                greeting,
-                requires_encryption: access.requires_encryption(),
-            }
-        };
+        let authentication =
+            admitted.map_or(Authentication::AwaitingProof(greeting), |_| Authentication::NotRequired);
         Self {
             from,
             greeted_at: now,
             authentication,
-            trust: Trust::Client,
+            key: None,
+            permission: admitted.unwrap_or_default(),
             is_verified: false,
             pending: None,
         }
     }
 
     /// Parses and authenticates the next request. An encrypted one is decrypted in place.
-    pub(super) fn parse<'a>(&mut self, now: Instant, input: &'a mut [u8], options: &Options) -> Parsed<'a> {
+    pub(super) fn parse<'a>(
+        &mut self,
+        now: Instant,
+        input: &'a mut [u8],
+        access: &Access,
+        options: &Options,
+    ) -> Parsed<'a> {
         let length = u32::from_le_bytes(*input.first_chunk().ok_or(REQUEST_HEAD_BYTES)?);
         let answer = |status, consumed| Step::new(Action::Answer(status), Style::Native, consumed);
         let last = |status| Ok(Step { next: State::Closed, ..answer(status, 0) });
-        if matches!(self.authentication, Authentication::AwaitingProof { .. }) && self.pending.is_none() {
-            self.pending = Some(self.authenticate(length, input)?);
+        if let Authentication::AwaitingProof(greeting) = self.authentication
+            && self.pending.is_none()
+        {
+            self.pending = Some(self.authenticate(access, &greeting, length, input)?);
         }
         match self.pending {
             Some(Pending::Signed) => return Ok(answer(Status::Success, REQUEST_HEAD_BYTES)),
@@ -122,7 +122,7 @@ impl Stream {
         let action = match Command::decode_value(command) {
             _ if length == 0 => Action::Answer(Status::Success),
             Ok((_, command)) if is_extended(command.verb) => Action::Answer(Status::UnknownCommand),
-            Ok((_, command)) if self.trust == Trust::Reader && command.verb != Verb::Get => {
+            Ok((_, command)) if !self.permission.allows(command.verb != Verb::Get) => {
                 self.pending = Some(Pending::ReadOnly);
                 Action::Answer(Refusal::ReadOnly.status())
             }
@@ -135,50 +135,71 @@ impl Stream {
     }
 
     /// Checks the first request, which is a proof or an opening. Fails with the length that it needs.
-    fn authenticate(&mut self, length: u32, input: &[u8]) -> Result<Pending, usize> {
-        let Authentication::AwaitingProof { keys, greeting, requires_encryption } = &self.authentication
-        else {
-            unreachable!("only the first request is a proof")
-        };
+    fn authenticate(
+        &mut self,
+        access: &Access,
+        greeting: &Greeting,
+        length: u32,
+        input: &[u8],
+    ) -> Result<Pending, usize> {
         let proven = match length {
             OPENING_LENGTH => {
                 let opening = input.first_chunk().ok_or(OPENING_BYTES)?;
-                keys.iter().find_map(|(key, trust)| {
-                    let Encryption { requests, replies } = Encryption::accept(key, greeting, opening)?;
+                access.keys().iter().find_map(|key| {
+                    let Encryption { requests, replies } = Encryption::accept(&key.key, greeting, opening)?;
                     Some((
                         Authentication::Encrypted(requests.into()),
-                        *trust,
+                        key,
                         Pending::Encrypted(replies.into()),
                     ))
                 })
             }
-            _ if *requires_encryption => return Ok(Pending::Refused(Refusal::EncryptionRequired)),
+            _ if access.requires_encryption() => return Ok(Pending::Refused(Refusal::EncryptionRequired)),
             0 => {
                 let proof = input.get(..REQUEST_HEAD_BYTES).ok_or(REQUEST_HEAD_BYTES)?;
-                keys.iter().find_map(|(key, trust)| {
-                    let mut signer = Signer::new(key.clone(), greeting.nonce);
-                    signer.verify(proof).then_some((Authentication::Signed(signer), *trust, Pending::Signed))
+                access.keys().iter().find_map(|key| {
+                    let mut signer = Signer::new(key.key.clone(), greeting.nonce);
+                    signer.verify(proof).then_some((Authentication::Signed(signer), key, Pending::Signed))
                 })
             }
             _ => None,
         };
-        let Some((authentication, trust, pending)) = proven else {
+        let Some((authentication, key, pending)) = proven else {
             return Ok(Pending::Refused(Refusal::WrongClientKey));
         };
-        (self.authentication, self.trust) = (authentication, trust);
+        match access.admission().admit(self.from.ip(), key.credential) {
+            Ok(permission) => self.permission = permission,
+            Err(refusal) => return Ok(Pending::Refused(refusal)),
+        }
+        (self.authentication, self.key) = (authentication, Some(Arc::clone(key)));
         Ok(pending)
     }
 
-    /// The step of the last [`Stream::parse`] has started. Returns the key of all later replies, if it was an opening.
-    pub(super) fn on_started(&mut self, access: &Access, turn: &mut Turn<'_>) -> Option<Box<Direction>> {
-        self.is_verified = false;
-        match self.pending.take()? {
-            Pending::Signed => turn.outbox.count(Metric::ClientUnencrypted),
-            Pending::Encrypted(replies) => return Some(replies),
-            Pending::ReadOnly => access.note_read_only(turn.now, self.from, turn.outbox),
-            Pending::Refused(refusal) => access.refuse_stream(turn.now, self.from, refusal, turn.outbox),
+    /// The step of the last [`Stream::parse`] has started. Returns `false` if a key has encrypted enough, so that the client
+    /// must open another stream.
+    pub(super) fn on_started(
+        &mut self,
+        access: &Access,
+        options: &Options,
+        turn: &mut Turn<'_>,
+        pipeline: &mut Pipeline,
+    ) -> bool {
+        (self.is_verified, pipeline.permission) = (false, self.permission);
+        match self.pending.take() {
+            None => self.key.iter().for_each(|key| _ = key.on_request()),
+            Some(Pending::Signed) => turn.outbox.count(Metric::ClientUnencrypted),
+            Some(Pending::Encrypted(replies)) => pipeline.encryption = Some(replies),
+            Some(Pending::ReadOnly) => access.note_read_only(turn.now, self.from, turn.outbox),
+            Some(Pending::Refused(refusal)) => {
+                access.refuse_stream(turn.now, self.from, refusal, turn.outbox)
+            }
         }
-        None
+        match (&self.authentication, &pipeline.encryption) {
+            (Authentication::Encrypted(requests), Some(replies)) => {
+                requests.bytes().max(replies.bytes()) < options.key_bytes_max
+            }
+            _ => true,
+        }
     }
 }
 
@@ -186,7 +207,7 @@ impl Authentication {
     fn verify(&mut self, request: &mut [u8]) -> bool {
         match self {
             Self::NotRequired => true,
-            Self::AwaitingProof { .. } => false,
+            Self::AwaitingProof(_) => false,
             Self::Signed(signer) => signer.verify(request),
             Self::Encrypted(requests) => requests.decrypt(request),
         }

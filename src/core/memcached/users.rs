@@ -2,6 +2,10 @@
 //!
 //! Invariant: only hashes are kept, a check takes the same time whichever entry matches, and no error repeats a line's text.
 
+use parking_lot::RwLock;
+
+/// The most removed passwords that [`Users::is_login`] still recognises.
+const REMOVED_MAX: usize = 64;
 /// The longest user name, and the longest password. RFC 4616 requires this much.
 pub(super) const FIELD_BYTES_MAX: usize = 255;
 
@@ -16,37 +20,59 @@ pub enum Role {
 
 /// The accepted pairs of user and password. A user may have several passwords, for rotation.
 #[derive(Default)]
-pub struct Users(Vec<(blake3::Hash, Role)>);
+pub struct Users(RwLock<Vec<Password>>);
 
-/// Why an auth file cannot be used.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
-pub enum UsersError {
-    #[error("line {0}: {1}")]
-    Line(usize, &'static str),
-    #[error("has no USER:PASSWORD line")]
-    Empty,
+#[derive(Clone, Copy)]
+struct Password {
+    hash: blake3::Hash,
+    /// The length of its text login.
+    bytes: usize,
+    /// `None` once it is removed.
+    role: Option<Role>,
 }
+
+/// The first malformed line of an auth file, and why.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {0}: {1}")]
+pub struct UsersError(usize, &'static str);
 
 impl Users {
     /// Adds the users of one file. Blank lines, lines that start with `#` and whitespace around a line are ignored.
     ///
     /// # Errors
-    /// A line is malformed, or nobody could write.
+    /// A line is malformed. The others were added, and a password that is in both files only reads.
     pub fn add(&mut self, text: &str, role: Role) -> Result<(), UsersError> {
-        let earlier = self.0.len();
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let (user, password) = split(line).map_err(|why| UsersError::Line(number, why))?;
-            let hash = hash(user.as_bytes(), password.as_bytes());
-            if self.0[..earlier].iter().any(|(known, _)| *known == hash) {
-                return Err(UsersError::Line(number, "this user and password are in both auth files"));
-            }
-            self.0.push((hash, role));
+        let lines = (1..)
+            .zip(text.lines().map(str::trim))
+            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let mut result = Ok(());
+        for (number, line) in lines {
+            result = result.and(self.add_line(line, role).map_err(|why| UsersError(number, why)));
         }
-        if role == Role::ReadWrite && self.0.len() == earlier { Err(UsersError::Empty) } else { Ok(()) }
+        result
+    }
+
+    fn add_line(&mut self, line: &str, role: Role) -> Result<(), &'static str> {
+        let (user, password) = split(line)?;
+        let (hash, passwords) = (hash(user.as_bytes(), password.as_bytes()), self.0.get_mut());
+        match passwords.iter_mut().find(|known| known.hash == hash) {
+            Some(known) if known.role != Some(role) => {
+                known.role = Some(Role::ReadOnly);
+                return Err("this user and password are in both auth files");
+            }
+            Some(_) => {}
+            None => passwords.push(Password { hash, bytes: line.len(), role: Some(role) }),
+        }
+        Ok(())
+    }
+
+    /// Accepts only these users from now on, also on connections that have yet to log in.
+    pub fn replace(&self, users: Self) {
+        let (mut new, mut passwords) = (users.0.into_inner(), self.0.write());
+        let removed =
+            passwords.iter().filter(|old| new.iter().all(|it| it.hash != old.hash)).take(REMOVED_MAX);
+        new.extend(Vec::from_iter(removed.map(|old| Password { role: None, ..*old })));
+        *passwords = new;
     }
 
     /// The role of this user, if the password is right.
@@ -54,13 +80,22 @@ impl Users {
     pub fn check(&self, user: &[u8], password: &[u8]) -> Option<Role> {
         let given = hash(user, password);
         // `Hash` compares in constant time.
-        self.0.iter().fold(None, |found, (known, role)| if *known == given { Some(*role) } else { found })
+        self.0.read().iter().fold(None, |found, known| if known.hash == given { known.role } else { found })
+    }
+
+    /// Whether a value is the text login of a current or recent user.
+    pub(super) fn is_login(&self, value: &[u8]) -> bool {
+        let matches = |known: &Password| {
+            let space = value.iter().position(|byte| *byte == b' ');
+            space.is_some_and(|space| known.hash == hash(&value[..space], &value[space + 1..]))
+        };
+        self.0.read().iter().any(|known| known.bytes == value.len() && matches(known))
     }
 }
 
 impl std::fmt::Debug for Users {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Users({})", self.0.len())
+        write!(formatter, "Users({})", self.0.read().len())
     }
 }
 
@@ -109,13 +144,25 @@ mod tests {
     }
 
     #[test]
+    fn removed_passwords_are_refused_and_recognised_up_to_a_limit() {
+        let users = Users::default();
+        for number in 0..REMOVED_MAX + 2 {
+            let mut next = Users::default();
+            next.add(&format!("app:{number}"), Role::ReadWrite).unwrap();
+            users.replace(next);
+        }
+        assert_eq!(
+            (users.is_login(b"app 0"), users.is_login(b"app 1"), users.check(b"app", b"1")),
+            (false, true, None)
+        );
+    }
+
+    #[test]
     fn an_error_names_the_line_but_not_its_text() {
         let long = format!("a:{}", "p".repeat(FIELD_BYTES_MAX + 1));
-        let errors =
-            ["# none", "a:b\n\nsecret", ":secret", "a:", "a :secret", "a: secret", "a:se\tcret", &long]
-                .map(|text| format!("{}\n", Users::default().add(text, Role::ReadWrite).unwrap_err()));
+        let errors = ["a:b\n\nsecret", ":secret", "a:", "a :secret", "a: secret", "a:se\tcret", &long]
+            .map(|text| format!("{}\n", Users::default().add(text, Role::ReadWrite).unwrap_err()));
         expect_test::expect![[r#"
-            has no USER:PASSWORD line
             line 3: expected USER:PASSWORD
             line 1: the user name is empty
             line 1: the password is empty
@@ -127,6 +174,6 @@ mod tests {
         .assert_eq(&errors.concat());
         let mut users = Users::default();
         users.add(&long[..long.len() - 1], Role::ReadWrite).unwrap();
-        assert!(matches!(users.add(&long[..long.len() - 1], Role::ReadOnly), Err(UsersError::Line(1, _))));
+        assert!(matches!(users.add(&long[..long.len() - 1], Role::ReadOnly), Err(UsersError(1, _))));
     }
 }

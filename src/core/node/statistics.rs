@@ -145,6 +145,7 @@ impl Node {
         let impairment =
             self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": self.describe(it) }));
         stats["impairment"] = impairment.into();
+        stats["access"] = self.access().to_json();
         stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids() && !self.is_activated()).into();

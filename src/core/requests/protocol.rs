@@ -2,8 +2,9 @@
 //!
 //! It is an enum because generics would compile the request path twice.
 
+use super::access::{Permission, Permitted};
 use super::available::Available;
-use super::op::{Client, LocalCommand, Op, ReplyTo};
+use super::op::{Client, LocalCommand, ReplyTo};
 use super::shared::Shared;
 use super::shared::batch::Batch;
 use super::shared::cold::{Parked, ParkedFrame, Sender};
@@ -19,6 +20,7 @@ use crate::peer::{Answered, Message};
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
+use violet_client::wire::item::Verb;
 use violet_client::{Key, MessageId};
 
 /// The protocol that `consistency` selects.
@@ -81,10 +83,11 @@ impl Protocol {
     pub(super) fn submit(
         &self,
         turn: &mut Turn<'_>,
-        ops: &[Op<'_>],
+        ops: Permitted<'_, '_>,
         received_at: Instant,
         batch: Option<Batch>,
     ) {
+        let ops = ops.ops();
         match self {
             Self::Available(available) => available.submit(turn, ops, received_at, batch),
             Self::Strict(strict) => strict.submit(turn, ops, received_at, batch),
@@ -96,9 +99,11 @@ impl Protocol {
     pub(super) fn execute_alone<'a>(
         &self,
         turn: &mut Turn<'_>,
+        permission: Permission,
         local: LocalCommand<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Outcome<'a>> {
+        permission.allows(local.command.verb != Verb::Get).then_some(())?;
         self.available()?.front_end.execute_alone(turn, local, scratch)
     }
 
@@ -108,7 +113,15 @@ impl Protocol {
     }
 
     /// Erases the cluster's data.
-    pub(super) fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId, delay: Duration) {
+    pub(super) fn flush(
+        &self,
+        turn: &mut Turn<'_>,
+        permission: Permission,
+        to: ReplyTo,
+        id: MessageId,
+        delay: Duration,
+    ) {
+        assert!(permission.may_write(), "the connection refuses a read-only user's flush");
         self.available()
             .expect("strict mode does not start with `memcached-flush`")
             .front_end

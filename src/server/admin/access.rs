@@ -11,14 +11,8 @@ use super::Response;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use std::fmt;
-use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use violet_cli_support::text;
 
-/// Longest token: it has to fit into a request with everything else.
-const TOKEN_BYTES_MAX: usize = 4_096;
 /// Paths that need no token.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 /// Paths that the metrics token may read. They change nothing and show no stored data.
@@ -44,12 +38,10 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// Reads the token in the file that this setting names.
-    ///
-    /// # Errors
-    /// As [`word`].
-    pub fn read(setting: &str, path: &Path) -> Result<Self, TokenError> {
-        word(setting, path).map(|word| Self(blake3::hash(word.as_bytes())))
+    /// Keeps only the hash of this word.
+    #[must_use]
+    pub fn new(word: &str) -> Self {
+        Self(blake3::hash(word.as_bytes()))
     }
 
     fn is_in(self, head: &str, is_cross_site: bool) -> bool {
@@ -65,42 +57,6 @@ impl Token {
         let password = named.as_ref().and_then(|named| named.splitn(2, |byte| *byte == b':').nth(1));
         scheme.eq_ignore_ascii_case("Basic") && password.is_some_and(is_it)
     }
-}
-
-/// Why a token file cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
-pub enum TokenError {
-    #[error("{0}: {1}")]
-    Unreadable(PathBuf, #[source] io::Error),
-    #[error("{0} is empty")]
-    Empty(PathBuf),
-    #[error("{0}: allowed: one word of printable ASCII characters")]
-    Malformed(PathBuf),
-}
-
-/// Reads the token in a file, without a byte order mark and surrounding whitespace. Warns on standard error if the
-/// file is world-readable; that is the default for Kubernetes Secrets, so it is no error.
-///
-/// # Errors
-/// [`TokenError`] if the file is unreadable or malformed.
-pub fn word(setting: &str, path: &Path) -> Result<String, TokenError> {
-    let unreadable = |error| TokenError::Unreadable(path.to_owned(), error);
-    let bytes = text::read_bytes(path, TOKEN_BYTES_MAX).map_err(unreadable)?;
-    let text = text::decode(bytes).map_err(|why| unreadable(io::Error::other(why)))?;
-    let word = text.trim();
-    if word.is_empty() {
-        return Err(TokenError::Empty(path.to_owned()));
-    }
-    // Other characters do not pass through HTTP unchanged.
-    if !word.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(TokenError::Malformed(path.to_owned()));
-    }
-    if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-        let path = text::shown(&path.display().to_string());
-        eprintln!("violet: {setting}: {path} is world-readable; restrict it if this host has other users");
-    }
-    Ok(word.to_owned())
 }
 
 /// Whether a path is a health check, which needs neither a token nor a client certificate.
@@ -164,35 +120,6 @@ pub(super) fn field<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
-
-    fn read(text: &[u8], mode: u32) -> Result<Token, String> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("token");
-        fs::write(&path, text).expect("a file");
-        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("it is ours");
-        Token::read("admin-token-file", &path)
-            .map_err(|why| why.to_string().replace(&path.display().to_string(), "FILE"))
-    }
-
-    #[test]
-    fn a_token_file_holds_one_word_however_it_was_saved() {
-        let token = read(b"s3cret", 0o600).expect("a token");
-        assert_eq!((read(b"s3cret\n", 0o640), read(b"s3cret\r\n", 0o400)), (Ok(token), Ok(token)));
-        assert_ne!(read(b"s3cret2", 0o600), Ok(token));
-        assert_eq!(format!("{token:?}"), "Token", "it is in no log");
-        let refused = |text: &[u8], mode| read(text, mode).expect_err("no token");
-        assert_eq!([refused(b"", 0o600), refused(b"\n", 0o600)], ["FILE is empty"; 2]);
-        assert!(refused(b"two words", 0o600).starts_with("FILE: allowed: one word"));
-        assert!(refused(b"s3cret\nother\n", 0o600).starts_with("FILE: allowed: one word"));
-        let utf16: Vec<u8> = "\u{feff}s3cret\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for saved in [&b"s3cret \n"[..], b"\n\ts3cret\n\n", b"\xef\xbb\xbfs3cret\r", &utf16] {
-            assert_eq!(read(saved, 0o644), Ok(token), "{saved:?}");
-        }
-        let missing =
-            Token::read("admin-token-file", Path::new("/no/such/token")).expect_err("missing").to_string();
-        assert!(missing.starts_with("/no/such/token: No such file"), "{missing}");
-    }
 
     fn status(token: Option<Token>, path: &str, fields: &str) -> Option<u16> {
         let head = format!("GET {path} HTTP/1.1\r\n{fields}\r\n\r\n");
@@ -217,19 +144,19 @@ mod tests {
     fn a_link_from_another_site_opens_only_the_page() {
         let link = "Authorization: Basic bWU6czNjcmV0\r\nSec-Fetch-Site: cross-site\r\n\
                     Sec-Fetch-Mode: navigate\r\nSec-Fetch-Dest: document";
-        for (token, refused) in [(None, Some(403)), (read(b"s3cret", 0o600).ok(), Some(401))] {
+        for (token, refused) in [(None, Some(403)), (Some(Token::new("s3cret")), Some(401))] {
             assert_eq!(status(token, "/", link), None);
             assert_eq!(status(token, "/profile", link), refused);
             assert_eq!(status(token, "/", &link.replace("document", "iframe")), refused);
             assert_eq!(status(token, "/", &link.replace("navigate", "cors")), refused);
         }
         assert_eq!(status(None, "/", &format!("{link}\r\nHost: evil.example")), Some(403));
-        assert_eq!(status(read(b"other", 0o600).ok(), "/", link), Some(401));
+        assert_eq!(status(Some(Token::new("other")), "/", link), Some(401));
     }
 
     #[test]
     fn with_a_token_only_the_token_counts() {
-        let token = read(b"s3cret", 0o600).ok();
+        let token = Some(Token::new("s3cret"));
         for right in [
             "Authorization: Bearer s3cret",
             "Host: a.example:1\r\nauthorization:bearer  s3cret",

@@ -1,10 +1,9 @@
-//! The admin HTTP server, an acceptor with a fixed thread pool. Invariant: no request modifies the node's data.
+//! The admin HTTP server, a poll loop with a fixed thread pool. Invariant: no request modifies the node's data.
 //!
-//! The `acceptor` buffers each request, a handler thread parses it ([`http`]), checks [`access`] and answers it from
-//! `routes`, and the acceptor closes the connection. The server starts before the node, which may take long to load its
+//! The `reader` buffers each request, a handler thread parses it ([`http`]), checks [`access`] and answers it from
+//! `routes`, and the reader closes the connection. The server starts before the node, which may take long to load its
 //! data. There is no keep-alive.
 
-mod acceptor;
 pub mod access;
 pub mod http;
 pub mod page;
@@ -12,6 +11,7 @@ pub mod print;
 mod process;
 pub mod profile;
 mod prometheus;
+mod reader;
 mod response;
 mod routes;
 mod transport;
@@ -20,11 +20,11 @@ pub use response::Response;
 pub use transport::Tls;
 
 use crate::config::{Config, TlsMode};
-use crate::credentials::{Credentials, Incident};
+use crate::credentials::{Credentials, Incident, Role};
 use crate::metrics::Metric;
 use crate::node::Node;
-use acceptor::{Acceptor, Call, Closer, Head};
-use access::{Token, TokenError, Tokens};
+use access::{Token, Tokens};
+use reader::{Call, Closer, Head, Reader};
 use routes::Routes;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -52,12 +52,6 @@ pub enum AdminError {
     InUse(SocketAddr),
     #[error("admin: cannot listen on {0}: {1}")]
     Refused(SocketAddr, #[source] io::Error),
-    #[error("{0}: {1}")]
-    Token(&'static str, #[source] TokenError),
-    #[error(
-        "metrics-token-file: this is the admin token, which can start a profile; create a separate token"
-    )]
-    SharedToken,
 }
 
 /// How it is set up.
@@ -75,23 +69,14 @@ pub struct Options {
 
 impl Options {
     /// Those that the settings ask for.
-    ///
-    /// # Errors
-    /// [`AdminError`] when a token file cannot be used.
-    pub fn new(config: &Config, credentials: &Arc<Credentials>) -> Result<Self, AdminError> {
-        let read = |setting, path: &Option<PathBuf>| {
-            let token = path.as_ref().map(|path| Token::read(setting, path));
-            token.transpose().map_err(|error| AdminError::Token(setting, error))
-        };
-        let admin = read("admin-token-file", &config.admin_token_file)?;
-        let metrics = read("metrics-token-file", &config.metrics_token_file)?;
-        if metrics.is_some() && metrics == admin {
-            return Err(AdminError::SharedToken);
-        }
+    #[must_use]
+    pub fn new(config: &Config, credentials: &Arc<Credentials>) -> Self {
+        let [admin, metrics] =
+            [Role::Admin, Role::Metrics].map(|role| credentials.secrets.token(role).map(Token::new));
         let requires_certificate = config.admin_tls != TlsMode::Off && config.tls_client_ca_file.is_some();
         let tls = Tls { mode: config.admin_tls, requires_certificate, credentials: Arc::clone(credentials) };
         let symbolizer = Some(profile::Symbolizer { memory_bytes: config.memory_mib << 20 });
-        Ok(Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone(), symbolizer })
+        Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone(), symbolizer }
     }
 
     /// Whether they protect this address, if there is one.
@@ -149,7 +134,7 @@ impl Admin {
         };
         let listener = TcpListener::bind(address).map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
-        let (acceptor, closer) = Acceptor::new(listener, options.tls.clone()).map_err(refused)?;
+        let (reader, closer) = Reader::new(listener, options.tls.clone()).map_err(refused)?;
         let shared = Arc::new(Shared {
             options,
             routes: OnceLock::new(),
@@ -158,7 +143,7 @@ impl Admin {
             closer,
             stop: AtomicBool::new(false),
         });
-        let (sender, calls) = flume::bounded(acceptor::WAITING_MAX);
+        let (sender, calls) = flume::bounded(reader::WAITING_MAX);
         let mut threads = Vec::with_capacity(THREADS + 1);
         let mut start = |run: Box<dyn FnOnce() + Send>| {
             Builder::new().name("v-admin".into()).spawn(run).map(|thread| threads.push(thread))
@@ -167,8 +152,8 @@ impl Admin {
             let (shared, calls) = (Arc::clone(&shared), calls.clone());
             start(Box::new(move || shared.run(&calls))).map_err(refused)?;
         }
-        let for_acceptor = Arc::clone(&shared);
-        start(Box::new(move || acceptor.run(&sender, &for_acceptor.stop))).map_err(refused)?;
+        let for_reader = Arc::clone(&shared);
+        start(Box::new(move || reader.run(&sender, &for_reader.stop))).map_err(refused)?;
         Ok(Self { address, shared, threads })
     }
 
@@ -200,7 +185,7 @@ impl Admin {
         if let Some(routes) = self.shared.routes.get() {
             routes.profiles.cut_short();
         }
-        // The handlers end once the acceptor has dropped its end of their queue.
+        // The handlers end once the reader has dropped its end of their queue.
         self.shared.closer.wake();
         for thread in self.threads {
             // A thread that panicked has said so itself; there is nothing to save.
@@ -392,9 +377,7 @@ mod tests {
 
     #[test]
     fn a_profile_without_the_right_token_is_refused_with_the_flag() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), "s3cret\n").expect("written");
-        let tokens = Tokens { admin: Token::read("admin-token-file", file.path()).ok(), metrics: None };
+        let tokens = Tokens { admin: Some(Token::new("s3cret")), metrics: None };
         let loopback = "127.0.0.1:0".parse().expect("an address");
         let admin = Admin::bind(loopback, Options { tokens, ..Options::default() }).expect("it listens");
         admin.serve(&node(None));

@@ -62,11 +62,15 @@ pub(super) fn text(node: &Node, data: Option<&Path>, has_legacy_names: bool) -> 
     text + &process::text()
 }
 
-/// The part of `/metrics` about a certificate that expires at this Unix time.
-pub(super) fn certificate(not_after: u64) -> String {
+/// The part of `/metrics` about the TLS files and the auth files.
+pub(super) fn credentials(expires_at: Option<u64>, is_reload_failing: bool) -> String {
     let mut text = String::new();
-    let help = "Unix time at which the certificate in use, from tls-cert-file, expires.";
-    Page(&mut text).gauge("tls_certificate_expiry_timestamp_seconds", help, not_after);
+    let help = "1 while a changed TLS file or memcached auth file is not fully in force.";
+    Page(&mut text).gauge("credential_reload_failing", help, u64::from(is_reload_failing));
+    if let Some(time) = expires_at {
+        let help = "Unix time at which the first certificate in use expires, of all in tls-cert-file and tls-client-ca-file.";
+        Page(&mut text).gauge("tls_certificate_expiry_timestamp_seconds", help, time);
+    }
     text
 }
 
@@ -461,7 +465,7 @@ mod tests {
 
     /// Every metric: those of a node with a data directory, and those of strict mode.
     fn scrape(has_legacy_names: bool) -> String {
-        scrape_default_mode(has_legacy_names) + &strict_gauges() + &certificate(0)
+        scrape_default_mode(has_legacy_names) + &strict_gauges() + &credentials(Some(0), false)
     }
 
     fn strict_gauges() -> String {

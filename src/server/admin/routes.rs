@@ -35,9 +35,8 @@ impl Routes {
         match path {
             "/metrics" => {
                 let mut text = prometheus::text(&self.node, self.data.as_deref(), has_legacy_metrics);
-                text.extend(
-                    self.credentials.identity().map(|it| prometheus::certificate(it.validity.not_after)),
-                );
+                let status = self.credentials.status.lock();
+                text += &prometheus::credentials(status.expires_at, status.reload_error.is_some());
                 Response { kind: "text/plain; version=0.0.4", ..Response::text(200, text) }
             }
             "/" => Response { kind: "text/html; charset=utf-8", ..Response::text(200, page::HTML) },

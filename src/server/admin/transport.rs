@@ -1,4 +1,4 @@
-//! The socket of an admin client, with or without TLS. The acceptor reads it without blocking, and a handler writes it.
+//! The socket of an admin client, with or without TLS. The reader reads it without blocking, and a handler writes it.
 
 use crate::config::TlsMode;
 use crate::credentials::{Credentials, Incident};

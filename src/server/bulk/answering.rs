@@ -12,24 +12,27 @@
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn, new_nonce};
-use crate::descriptors::Port;
+use crate::acceptor;
+use crate::acceptor::unproven::{self, Arrival};
+use crate::descriptors::{self, Port};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::outbox::BulkAsk;
 use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
+use crate::requests::access::Credential;
 use crate::time::{Duration, Instant};
 use mio::Token;
 use mio::net::TcpStream;
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use violet_client::Refusal;
 
-/// Connections that others have opened, proven or not.
-pub(super) const INBOUND_MAX: usize = 64;
-/// Above so many, the members' connections that have been idle for longest are closed.
-const IDLE_KEPT_MAX: usize = INBOUND_MAX / 2;
-/// Proven connections of one member. It needs one; others may be left over from its last start.
+/// Above so many proven ones, the members' connections that have been idle for longest are closed.
+const IDLE_KEPT_MAX: usize = 32;
+/// Proven connections of one member. It needs one; others may be left over from its last start, and make room.
 pub(super) const INBOUND_PER_MEMBER_MAX: usize = 4;
 /// Proven connections of all clients together: `dump` and `load` open several each.
 const INBOUND_OF_PROGRAMS_MAX: usize = 24;
@@ -59,6 +62,8 @@ enum Step {
 struct Inbound {
     pipe: Pipe,
     step: Step,
+    address: SocketAddr,
+    arrival: Arrival,
     /// The member, once proven.
     from: Option<MemberId>,
     /// A request is there as a whole.
@@ -68,6 +73,19 @@ struct Inbound {
 }
 
 impl Inbound {
+    /// Whether it is a member's, and has done its work. A member reconnects when it has more.
+    fn is_spare(&self) -> bool {
+        self.step == Step::Idle && self.has_asked && self.from != Some(MemberId::PROGRAM)
+    }
+
+    fn check(&self, plane: &impl BulkPlane, request: Option<&[u8]>) -> Result<(), End> {
+        let credential =
+            if self.pipe.has_backup_key() { Credential::BackupKey } else { Credential::ClusterKey };
+        plane.admit(self.address.ip(), credential, request).map_err(|refusal| {
+            if refusal == Refusal::SourceNotAllowed { End::NotAllowed } else { End::Forbidden }
+        })
+    }
+
     fn is_working(&self) -> bool {
         match self.step {
             Step::Receiving | Step::Answering => true,
@@ -92,11 +110,13 @@ impl<P: BulkPlane> Answering<P> {
         Self { plane, connections, working: 0, in_line, response: Vec::new() }
     }
 
-    /// Takes in a new connection, if there is room: those that are there have come first.
-    pub(super) fn accept(&mut self, stream: TcpStream, tools: &mut Tools) {
-        if INBOUND_MAX <= self.connections.len() || !Port::Bulk.admits(&stream) {
+    /// Takes in a new connection. Members have no common limit, so only the unproven ones compete for room.
+    pub(super) fn accept(&mut self, mut stream: TcpStream, address: SocketAddr, tools: &mut Tools) {
+        let is_full = descriptors::unproven_max() <= self.unproven().count();
+        if !acceptor::make_room(Port::Bulk, &mut stream, is_full, |_| self.displace(tools)) {
             return tools.count(Metric::BulkRefusedFull, 1);
         }
+        let arrival = Arrival::new(self.plane.standing(address.ip()), address.ip(), tools.now());
         let Some(nonce) = new_nonce() else { return };
         let identity = &tools.identity;
         let talk = Conversation::answer((identity.key)(), identity.me, identity.generation, nonce)
@@ -107,10 +127,44 @@ impl<P: BulkPlane> Answering<P> {
         tools.count(Metric::BulkAccepted, 1);
         self.connections.insert(
             token,
-            Inbound { pipe, step: Step::Unproven, from: None, has_request: false, has_asked: false },
+            Inbound {
+                pipe,
+                step: Step::Unproven,
+                address,
+                arrival,
+                from: None,
+                has_request: false,
+                has_asked: false,
+            },
         );
         // A client stream usually has its first bytes here already, and then takes no place of a member.
         self.drive(token, tools);
+    }
+
+    fn unproven(&self) -> impl Iterator<Item = (Token, &Arrival)> + Clone {
+        self.connections
+            .iter()
+            .filter(|(_, it)| it.step == Step::Unproven)
+            .map(|(token, it)| (*token, &it.arrival))
+    }
+
+    /// Closes an unproven connection, or else a member's idle one. Returns whether there was any.
+    fn displace(&mut self, tools: &mut Tools) -> bool {
+        let unproven = unproven::choose(self.unproven()).and_then(|token| self.connections.remove(&token));
+        unproven.map(|inbound| self.close(&inbound, End::Displaced, tools)).is_some()
+            || self.close_oldest(Inbound::is_spare, End::Closed, tools)
+    }
+
+    /// Of some connections, closes the longest idle, or else the one that would expire first. Returns whether there was any.
+    fn close_oldest(&mut self, among: impl Fn(&Inbound) -> bool, end: End, tools: &mut Tools) -> bool {
+        let candidates = self.connections.iter().filter(|(_, it)| among(it));
+        let oldest = candidates
+            .min_by_key(|(_, it)| (it.step != Step::Idle, it.pipe.deadline))
+            .map(|(token, _)| *token);
+        oldest
+            .and_then(|token| self.connections.remove(&token))
+            .map(|inbound| self.close(&inbound, end, tools))
+            .is_some()
     }
 
     /// Answers a request of this node to itself.
@@ -170,7 +224,11 @@ impl<P: BulkPlane> Answering<P> {
         {
             let token = *token;
             let inbound = self.connections.remove(&token).expect("it was just found");
-            let end = if inbound.step == Step::Idle { End::Closed } else { End::TimedOut };
+            let end = match inbound.step {
+                Step::Idle => End::Closed,
+                Step::Unproven => End::Unproven,
+                _ => End::TimedOut,
+            };
             self.close(&inbound, end, tools);
         }
     }
@@ -178,7 +236,7 @@ impl<P: BulkPlane> Answering<P> {
     fn close(&mut self, inbound: &Inbound, end: End, tools: &mut Tools) {
         end.count(tools);
         if let Some(cause) = end.cause() {
-            self.plane.on_refused(inbound.pipe.peer_address(), cause);
+            self.plane.on_refused(inbound.address, cause);
         }
         if inbound.is_working() {
             self.on_work_done(tools);
@@ -193,7 +251,7 @@ impl<P: BulkPlane> Answering<P> {
             match inbound.step {
                 Step::Answering | Step::Released => {
                     self.rest(inbound, tools);
-                    self.make_room(tools);
+                    self.close_spare(tools);
                     return Ok(Turn::MayGoOn);
                 }
                 Step::InLine | Step::Held(_) => return Ok(Turn::Waits),
@@ -228,20 +286,16 @@ impl<P: BulkPlane> Answering<P> {
         Ok(())
     }
 
-    /// After a change of layout, more members may connect than there are places. Those that are done must not lock out the rest.
-    fn make_room(&mut self, tools: &mut Tools) {
-        let is_idle =
-            |it: &Inbound| it.step == Step::Idle && it.has_asked && it.from != Some(MemberId::PROGRAM);
-        while IDLE_KEPT_MAX <= self.connections.len() {
-            let idle = self.connections.iter().filter(|(_, it)| is_idle(it));
-            let oldest = idle.min_by_key(|(_, it)| it.pipe.deadline).map(|(token, _)| *token);
-            let Some(inbound) = oldest.and_then(|token| self.connections.remove(&token)) else { return };
-            self.close(&inbound, End::Closed, tools);
-        }
+    /// After a change of layout, many members connect. Those that are done give their memory back.
+    fn close_spare(&mut self, tools: &mut Tools) {
+        while IDLE_KEPT_MAX <= self.connections.len() - self.unproven().count()
+            && self.close_oldest(Inbound::is_spare, End::Closed, tools)
+        {}
     }
 
     /// Decides about an asker that has proven that it has a key.
-    fn admit(&mut self, inbound: &mut Inbound, tools: &Tools) -> Result<(), End> {
+    fn admit(&mut self, inbound: &mut Inbound, tools: &mut Tools) -> Result<(), End> {
+        inbound.check(&*self.plane, None)?;
         let from = inbound.pipe.talk().peer().expect("a proof comes after the hello").sender;
         if inbound.pipe.has_backup_key() && from != MemberId::PROGRAM {
             return Err(End::Forbidden);
@@ -253,9 +307,11 @@ impl<P: BulkPlane> Answering<P> {
             return Err(if from == MemberId::PROGRAM { End::Malformed } else { End::FrameStream(from) });
         }
         let others = self.connections.values().filter(|other| other.from == Some(from)).count();
-        let most = if from == MemberId::PROGRAM { INBOUND_OF_PROGRAMS_MAX } else { INBOUND_PER_MEMBER_MAX };
-        if most <= others {
+        if from == MemberId::PROGRAM && INBOUND_OF_PROGRAMS_MAX <= others {
             return Err(End::Full);
+        }
+        if from != MemberId::PROGRAM && INBOUND_PER_MEMBER_MAX <= others {
+            self.close_oldest(|other| other.from == Some(from), End::Full, tools);
         }
         inbound.from = Some(from);
         inbound.step = Step::Idle;
@@ -282,9 +338,7 @@ impl<P: BulkPlane> Answering<P> {
             return Err(End::Unknown);
         }
         let request = inbound.pipe.talk().take_frame();
-        if inbound.pipe.has_backup_key() && !self.plane.is_backup_request(&request) {
-            return Err(End::Forbidden);
-        }
+        inbound.check(&*self.plane, Some(&request))?;
         // The connection has authenticated only the start of such a request, so it must never reach `BulkPlane::answer`.
         if request.starts_with(&STREAMED_FRAMES.magic) {
             if !self.plane.on_frame(from, request) {

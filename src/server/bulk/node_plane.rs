@@ -3,10 +3,12 @@
 use super::BulkPlane;
 use super::Streams;
 use super::pipe::Pipe;
+use crate::acceptor::unproven::Standing;
 use crate::events::{Event, Level};
 use crate::ids::MemberId;
 use crate::log::slot_name;
 use crate::node::Node;
+use crate::requests::access::Credential;
 use crate::server::Clock;
 use crate::server::backups::SegmentFiles;
 use crate::server::connections::Connections;
@@ -21,11 +23,12 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use violet_client::Refusal;
 use violet_client::members::room::Demand;
 
 /// Backpressure for clients that do not retry: their request waits up to a second for the disk.
@@ -64,21 +67,27 @@ impl BulkPlane for NodePlane {
         self.node.link().key().encrypts_for(newest)
     }
 
-    fn is_backup_request(&self, request: &[u8]) -> bool {
-        Node::is_backup_request(request)
+    fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal> {
+        let permission = self.node.access().admission().admit(source, credential)?;
+        let is_permitted = permission.may_operate()
+            || (permission.may_copy() && request.is_none_or(Node::is_backup_request));
+        is_permitted.then_some(()).ok_or(Refusal::ReadOnly)
     }
 
-    fn on_refused(&self, from: Option<SocketAddr>, cause: &'static str) {
+    fn standing(&self, source: IpAddr) -> Standing {
+        Standing::of(&self.node, source)
+    }
+
+    fn on_refused(&self, from: SocketAddr, cause: &'static str) {
         let (now, mut logged_at) = (self.clock.now(), self.logged_at.lock());
         if logged_at.get(cause).is_some_and(|at| now.since(*at) < LOG_EVERY) {
             return;
         }
         logged_at.insert(cause, now);
-        let from = from.map_or_else(String::new, |from| format!(" from {from}"));
         let event = Event {
             level: Level::Warn,
             name: "bulk-refused",
-            text: format!("closed a TCP connection{from}: {cause}"),
+            text: format!("closed a TCP connection from {from}: {cause}"),
         };
         self.node.events().keep(log_format::tell(&event), event);
     }

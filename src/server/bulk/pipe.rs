@@ -164,11 +164,6 @@ impl Pipe {
         self.tls.as_ref().is_some_and(|tls| tls.has_backup_key())
     }
 
-    /// The other side's address, while it is connected.
-    pub(super) fn peer_address(&self) -> Option<SocketAddr> {
-        self.stream.peer_addr().ok()
-    }
-
     /// Says what is due after the other side's hello.
     pub(super) fn greet(&mut self) {
         self.talk.greet(&mut self.out);

@@ -8,15 +8,17 @@ mod held;
 mod hostile;
 mod tls;
 
-use super::answering::{INBOUND_MAX, INBOUND_PER_MEMBER_MAX};
+use super::answering::INBOUND_PER_MEMBER_MAX;
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
 use super::*;
+use crate::descriptors::unproven_max;
 use crate::metrics::Metrics;
 use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::server::tests::{PATIENCE, wait_until};
 use foe::Foe;
 use parking_lot::Mutex;
+use socket2::{Domain, Socket, Type};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener as StdTcpListener;
 use std::sync::atomic::AtomicU64;
@@ -48,11 +50,13 @@ impl BulkPlane for Stand {
         self.encrypts
     }
 
-    fn is_backup_request(&self, request: &[u8]) -> bool {
-        request.starts_with(b"size ")
+    fn admit(&self, _: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal> {
+        let is_permitted =
+            credential == Credential::ClusterKey || request.is_none_or(|it| it.starts_with(b"size "));
+        is_permitted.then_some(()).ok_or(Refusal::ReadOnly)
     }
 
-    fn on_refused(&self, _: Option<SocketAddr>, cause: &'static str) {
+    fn on_refused(&self, _: SocketAddr, cause: &'static str) {
         self.refused.lock().push(cause);
     }
 
@@ -114,15 +118,15 @@ impl Host {
     }
 
     fn start_in_mode(address: SocketAddr, key: [u8; 32], times: Times, requires_tls: bool) -> Self {
-        let listener = bind(address, BACKLOG).expect("a free port");
-        let address = listener.local_addr().expect("bound");
+        let acceptor = Acceptor::bind(address).expect("a free port");
+        let address = acceptor.listener.local_addr().expect("bound");
         let me = MemberId::of(address);
         let plane = Arc::new(Stand { encrypts: requires_tls, ..Stand::default() });
         let metrics = Arc::<Metrics>::default();
         let controller = Poll::new().expect("a poll");
         let waker = Waker::new(controller.registry(), WAKER).expect("a waker");
         let parts = Parts {
-            listener,
+            acceptor,
             plane: Arc::clone(&plane),
             identity: Identity {
                 me,
@@ -243,7 +247,7 @@ fn a_thousand_requests_of_all_sizes_each_way_are_answered() {
 
 #[test]
 fn idle_connections_do_not_lock_out_further_members() {
-    let (asked, members) = (Host::start(), [(); INBOUND_MAX + 2].map(|()| Host::start()));
+    let (asked, members) = (Host::start(), [(); 66].map(|()| Host::start()));
     for member in members.iter().chain(&members[..1]) {
         member.meet(&asked);
         assert_eq!(member.exchange(&asked, b"ab"), Some(b"ba".to_vec()));

@@ -1,7 +1,8 @@
-//! Counts and logs the connections that the memcached and admin ports turn away.
+//! Counts and logs the connections that the TCP ports turn away.
 //!
 //! Invariant: each event has its own rate limit, so a port scanner cannot hide a client's expired certificate.
 
+use crate::acceptor::DISPLACED;
 use crate::events::{Event, Level};
 use crate::logging::log_format;
 use crate::metrics::{Metric, Sheet};
@@ -23,6 +24,10 @@ pub(crate) enum Incident {
     Plaintext,
     /// An admin request other than a health check came without a certificate.
     NoCertificate,
+    /// The caller counts these three.
+    NotAllowed,
+    Full,
+    Unproven,
     /// These three carry their cause.
     TlsUnfinished(&'static str),
     LoginUnfinished(&'static str),
@@ -46,7 +51,7 @@ impl Audit {
         self.sheet.lock().iter().for_each(|sheet| sheet.add(metric, 1));
     }
 
-    /// `port` is the name of the port's setting.
+    /// `port` is the name of the port's setting, or `native`.
     pub(crate) fn report(&self, port: &str, from: SocketAddr, incident: &Incident) {
         let (metric, name, text) = match incident {
             Incident::TlsFailed(failure) => {
@@ -73,6 +78,13 @@ impl Audit {
                 "login-unfinished",
                 format!("closed before its login: {why}"),
             ),
+            Incident::NotAllowed => {
+                (None, "access-refused", "refused: its address is not in allow-clients".to_owned())
+            }
+            Incident::Full => (None, "connection-limit", "refused: all connections are in use".to_owned()),
+            Incident::Unproven => {
+                (None, "stream-unproven", format!("closed before it proved a key: {DISPLACED}"))
+            }
             // The connection counts each refused command.
             Incident::LoginFailed(why) => (None, "login-failed", format!("refused: {why}")),
         };

@@ -1,23 +1,32 @@
-//! The certificate and the memcached users that are in force. A thread replaces them when their files change.
+//! The one loader of a node's keys, tokens, passwords and certificates. A thread reloads the last two when their files change.
 //!
-//! Invariant: only a complete and valid set replaces an earlier one. Open connections keep what they were admitted with.
+//! Open connections keep what they were admitted with.
 
 mod audit;
 mod files;
+mod guessable;
 mod reload;
+mod secrets;
+mod status;
+mod watch;
 
 pub(crate) use audit::{Audit, Incident};
 pub use files::FileError;
+pub(crate) use secrets::Role;
+pub use secrets::read_token;
+pub(crate) use status::Status;
 
 use crate::config::{Config, PortConflict};
 use crate::memcached::Users;
+use crate::node::Node;
 use crate::tls::Identity;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use reload::Reloader;
+use secrets::Secrets;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
-/// Why the memcached and admin ports cannot be protected as the settings ask.
+/// Why the node cannot be protected as the settings ask.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum CredentialsError {
@@ -25,15 +34,20 @@ pub enum CredentialsError {
     Conflict(#[from] PortConflict),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error("{0}: {1}")]
+    Secret(&'static str, String),
     #[error("cannot start the thread that reloads certificates and passwords: {0}")]
     Thread(#[source] io::Error),
 }
 
-/// What the memcached and admin ports share. The default has neither a certificate nor users.
+/// What all ports share. The default has only the development key.
 #[derive(Debug, Default)]
 pub struct Credentials {
     identity: RwLock<Option<Arc<Identity>>>,
-    users: RwLock<Option<Arc<Users>>>,
+    users: Option<Arc<Users>>,
+    pub(crate) secrets: Secrets,
+    pub(crate) status: Mutex<Status>,
+    node: OnceLock<Weak<Node>>,
     pub(crate) audit: Audit,
 }
 
@@ -43,10 +57,31 @@ impl Credentials {
     /// # Errors
     /// [`CredentialsError`], which names the setting.
     pub fn load(config: &Config) -> Result<Arc<Self>, CredentialsError> {
+        let secrets = Secrets::load(config)?;
         config.check_ports()?;
-        let credentials = Arc::default();
-        Reloader::load(config, &credentials)?.start(&credentials).map_err(CredentialsError::Thread)?;
+        let mut credentials =
+            Self { status: Status::new(config, &secrets.shared).into(), secrets, ..Self::default() };
+        let (reloader, credentials) = (Reloader::load(config, &mut credentials)?, Arc::new(credentials));
+        reloader.start(&credentials).map_err(CredentialsError::Thread)?;
         Ok(credentials)
+    }
+
+    /// What weakens access control, although the node starts.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.status.lock().warnings().chain(&self.secrets.warnings).cloned().collect()
+    }
+
+    /// Keeps the statistics of this node up to date.
+    pub(crate) fn report_to(&self, node: &Arc<Node>) {
+        self.node.get_or_init(|| Arc::downgrade(node));
+        self.report();
+    }
+
+    fn report(&self) {
+        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+            node.access().set_report(self.status.lock().to_json());
+        }
     }
 
     /// The certificate, if any port has TLS.
@@ -56,6 +91,6 @@ impl Credentials {
 
     /// The users, if memcached clients must log in.
     pub(crate) fn users(&self) -> Option<Arc<Users>> {
-        self.users.read().clone()
+        self.users.clone()
     }
 }

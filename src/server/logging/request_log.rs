@@ -1,21 +1,22 @@
 //! Request tracing on stderr (`log-requests`): arrival, forwarding, replica reads and reply, correlated by request
 //! ID.
 //!
-//! Invariant: tracing only inspects datagrams; the core is unaware of it. It therefore omits a coordinator's direct
+//! Invariant: tracing only inspects datagrams, and the plaintexts that the outbox keeps. It therefore omits a coordinator's direct
 //! writes to replicas, which carry only the request's hash, and fragmented frames ([`crate::peer::fragments`]): a
-//! large value forwarded to a distant member shows only its arrival and reply. It decrypts frames, but not the requests
-//! and replies of an encrypting client. When disabled, it costs one comparison per datagram.
+//! large value forwarded to a distant member shows only its arrival and reply. It omits the key of an encrypted request.
+//! When disabled, it costs one comparison per datagram.
 
 use super::stderr;
 use crate::cluster::link::{staged_body, streamed_message};
 use crate::config::Switch;
 use crate::node::Node;
 use crate::outbox::Destination;
-use crate::outbox::{Datagram, Lane, Outbox};
+use crate::outbox::{Datagram, Lane, Outbox, Plaintext};
 use crate::peer::{Message, glance, glance_body};
 use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_client::wire::access::Sealed;
 use violet_client::wire::encryption::{EncryptedRequest, Received};
 use violet_client::wire::{self, Accept, Format, MessageId, Operation, Status};
 
@@ -37,7 +38,8 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
         return;
     }
     let waited_ms = now.since(datagram.received_at).as_secs_f64() * 1_000.0;
-    let what = match wire::decode_request(datagram.bytes, Accept::Auto) {
+    let request = Sealed::decode(datagram.bytes).map_or(datagram.bytes, |sealed| sealed.request);
+    let what = match wire::decode_request(request, Accept::Auto) {
         _ if EncryptedRequest::claims(datagram.bytes) => "encrypted".into(),
         Ok(request) => format!("{:?} {}", request.id, name_of(&request.operation)),
         Err(_) => "malformed".into(),
@@ -46,8 +48,15 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
 }
 
 /// Logs the datagrams of an outbox that belong to requests.
-pub(crate) fn note_sends(outbox: &Outbox, node: Option<&Node>) {
-    let mut lines = String::new();
+pub(crate) fn note_sends(outbox: &mut Outbox, node: Option<&Node>) {
+    let plaintexts = outbox.take_plaintexts().into_iter().filter_map(|(kind, client, bytes)| match kind {
+        Plaintext::Request => wire::decode_request(&bytes, Accept::Auto).ok().map(|it| {
+            format!("request {:?} command {:#x} decrypted from {client}\n", it.id, it.operation.command())
+        }),
+        Plaintext::Reply => decode_reply(&bytes)
+            .map(|(id, status)| format!("request {id:?} answered to {client}: {status:?}\n")),
+    });
+    let mut lines = String::from_iter(plaintexts);
     for send in outbox.sends() {
         let bytes = outbox.bytes(send);
         let to = match send.to {

@@ -13,7 +13,15 @@ fn start() -> (Server, SocketAddr) {
         let inline_batch = OrAuto::Number(INLINE_BATCH);
         let config = Config { listen, memcached: Some(port), workers: 3, inline_batch, ..Config::default() };
         let clock = Clock::start();
-        Some((Server::start(&config, clock, startup::boot(&config, clock.now()).unwrap().0).ok()?, port))
+        Some((
+            Server::start(
+                &config,
+                clock,
+                startup::boot(&config, &Default::default(), clock.now()).unwrap().0,
+            )
+            .ok()?,
+            port,
+        ))
     };
     (0..10).find_map(attempt).expect("a free port")
 }

@@ -42,7 +42,13 @@ impl fmt::Display for Failure {
             Error::InvalidCertificate(CertificateError::BadSignature) => f.write_str(
                 "its key does not match its certificate, or another CA of the same name issued that",
             ),
-            Error::InvalidCertificate(why) => write!(f, "its certificate is invalid: {why}"),
+            // `rustls` passes on these errors of its verifier without a type of its own.
+Error::InvalidCertificate(CertificateError::Other(why)) => match why.to_string().as_str() {
+"UnsupportedCertVersion" => f.write_str("its certificate is X.509 version 1; issue it with an extension, such as basicConstraints=CA:FALSE"),
+"CaUsedAsEndEntity" => f.write_str("its certificate is a CA's, as self-signed ones often are; issue one with basicConstraints=CA:FALSE"),
+why => write!(f, "its certificate is invalid: {why}"),
+},
+Error::InvalidCertificate(why) => write!(f, "its certificate is invalid: {why}"),
             Error::AlertReceived(alert) => match rejection(*alert) {
                 Some(why) => write!(f, "it rejected this node's certificate: {why}"),
                 None => write!(f, "it sent the alert {alert:?}"),

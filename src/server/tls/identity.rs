@@ -1,10 +1,10 @@
-//! Builds the TLS configurations of both ports from the texts of PEM files.
+//! Builds the TLS configurations of both ports.
 //!
 //! Sessions are not resumed, so a node keeps nothing about past clients, and a changed CA applies to every new connection.
 
 use super::validity::Validity;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use super::{KeyPair, pem};
+use rustls::pki_types::TrustAnchor;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -16,159 +16,94 @@ pub(crate) struct Identity {
     pub(crate) memcached: Arc<ServerConfig>,
     /// It admits clients without a certificate, which may then ask for health checks.
     pub(crate) admin: Arc<ServerConfig>,
-    /// That of the first certificate in the chain.
-    pub(crate) validity: Validity,
+    /// The Unix time at which one of the CAs has expired. `rustls` ignores their dates.
+    pub(crate) outdated_at: u64,
 }
 
-/// The file at fault, and why.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum IdentityError {
-    Chain(String),
-    Key(String),
-    ClientCas(String),
-}
+/// The usable CAs of a file. Without any, no certificate is accepted.
+#[derive(Debug)]
+pub(crate) struct ClientCas(Vec<(TrustAnchor<'static>, Validity)>);
 
 impl Identity {
-    pub(crate) fn parse(chain: &str, key: &str, client_cas: Option<&str>) -> Result<Self, IdentityError> {
-        let chain = certificates(chain).map_err(IdentityError::Chain)?;
-        let validity = Validity::of(&chain[0]).expect("`certificates` has checked each");
-        let key = private_key(key).map_err(IdentityError::Key)?;
-        let roots = client_cas.map(roots).transpose().map_err(IdentityError::ClientCas)?;
-        let provider = provider();
+    pub(crate) fn new(pair: &KeyPair, cas: Option<&ClientCas>, now: u64) -> Self {
         let config = |requires_certificate: bool| {
-            let verifier: Arc<dyn ClientCertVerifier> = match &roots {
-                None => WebPkiClientVerifier::no_client_auth(),
-                Some(roots) => {
-                    let builder =
-                        WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&provider));
-                    let builder =
-                        if requires_certificate { builder } else { builder.allow_unauthenticated() };
-                    builder.build().map_err(|error| IdentityError::ClientCas(error.to_string()))?
-                }
-            };
-            let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            let verifier = cas.map_or_else(WebPkiClientVerifier::no_client_auth, |cas| {
+                cas.verifier(requires_certificate, now)
+            });
+            let mut config = ServerConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()
                 .expect("ring supports the default versions")
                 .with_client_cert_verifier(verifier)
-                .with_single_cert(chain.clone(), key.clone_key())
-                .map_err(pair_error)?;
+                .with_cert_resolver(pair.resolver());
             (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-            Ok(Arc::new(config))
+            Arc::new(config)
         };
-        Ok(Self { memcached: config(true)?, admin: config(false)?, validity })
+        let ends = cas.into_iter().flat_map(ClientCas::validities).map(|it| it.not_after + 1);
+        Self {
+            memcached: config(true),
+            admin: config(false),
+            outdated_at: ends.filter(|end| now < *end).min().unwrap_or(u64::MAX),
+        }
     }
 }
 
-/// The configuration of a client of the admin port, with its own chain and key if it has them.
-pub(crate) fn client_config(
-    cas: &str,
-    identity: Option<(String, String)>,
-) -> Result<ClientConfig, IdentityError> {
+impl ClientCas {
+    /// Also returns the first fault of the file.
+    pub(crate) fn parse(bytes: &[u8]) -> (Self, Option<String>) {
+        let (mut store, mut validities, mut fault) = (RootCertStore::empty(), Vec::new(), None);
+        for (number, parsed) in (1..).zip(pem::certificates(bytes)) {
+            let add = |(der, validity)| {
+                store
+                    .add(der)
+                    .map(|()| validities.push(validity))
+                    .map_err(|error| format!("certificate {number} is unusable: {error}"))
+            };
+            fault = fault.or(parsed.and_then(add).err());
+        }
+        (Self(store.roots.into_iter().zip(validities).collect()), fault)
+    }
+
+    pub(crate) fn validities(&self) -> impl Iterator<Item = Validity> {
+        self.0.iter().map(|(_, validity)| *validity)
+    }
+
+    fn verifier(&self, requires_certificate: bool, now: u64) -> Arc<dyn ClientCertVerifier> {
+        let mut store: RootCertStore =
+            self.0.iter().filter(|(_, it)| now <= it.not_after).map(|(ca, _)| ca.clone()).collect();
+        let hints = store.subjects();
+        // `rustls` needs at least one CA. This one has no key, so it verifies nothing.
+        store.roots.push(TrustAnchor {
+            subject: Vec::new().into(),
+            subject_public_key_info: Vec::new().into(),
+            name_constraints: None,
+        });
+        let builder = WebPkiClientVerifier::builder_with_provider(store.into(), provider())
+            .clear_root_hint_subjects()
+            .add_root_hint_subjects(hints);
+        if requires_certificate { builder } else { builder.allow_unauthenticated() }
+            .build()
+            .expect("there is a CA")
+    }
+}
+
+/// The configuration of a client of the admin port, or what is wrong with its CAs.
+pub(crate) fn client_config(cas: &[u8], pair: Option<KeyPair>) -> Result<ClientConfig, String> {
+    let mut store = RootCertStore::empty();
+    pem::chain(cas)?
+        .into_iter()
+        .try_for_each(|(der, _)| store.add(der))
+        .map_err(|error| error.to_string())?;
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
-        .with_root_certificates(roots(cas).map_err(IdentityError::ClientCas)?);
-    let Some((chain, key)) = identity else { return Ok(builder.with_no_client_auth()) };
-    let chain = certificates(&chain).map_err(IdentityError::Chain)?;
-    builder.with_client_auth_cert(chain, private_key(&key).map_err(IdentityError::Key)?).map_err(pair_error)
+        .with_root_certificates(store);
+    Ok(match pair {
+        Some(pair) => builder.with_client_cert_resolver(pair.resolver()),
+        None => builder.with_no_client_auth(),
+    })
 }
 
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone")]
 pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
-}
-
-fn pair_error(error: rustls::Error) -> IdentityError {
-    match error {
-        rustls::Error::InconsistentKeys(_) => {
-            IdentityError::Key("this key does not match the first certificate in tls-cert-file".to_owned())
-        }
-        rustls::Error::InvalidCertificate(why) => IdentityError::Chain(format!(
-            "the first certificate is unusable ({why}); it must be X.509 version 3, with a subjectAltName"
-        )),
-        _ => IdentityError::Key(
-            "unsupported key; allowed: RSA of 2,048 to 4,096 bits, ECDSA P-256 or P-384, and Ed25519"
-                .to_owned(),
-        ),
-    }
-}
-
-/// The PEM parser rejects indented lines, as a file has that was pasted from YAML.
-fn trimmed(text: &str) -> String {
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
-}
-
-/// At least one certificate.
-fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(trimmed(text).as_bytes()).collect();
-    let found = found.map_err(|error| describe(&error))?;
-    match found.iter().position(|certificate| Validity::of(certificate).is_none()) {
-        _ if found.is_empty() => Err("has no PEM certificate (BEGIN CERTIFICATE)".to_owned()),
-        Some(index) => Err(format!("certificate {} is malformed", index + 1)),
-        None => Ok(found),
-    }
-}
-
-fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(trimmed(text).as_bytes()).map_err(|error| match error {
-        _ if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") => {
-            "the key is encrypted; decrypt it with openssl pkey".to_owned()
-        }
-        pem::Error::NoItemsFound => "has no PEM private key (BEGIN PRIVATE KEY)".to_owned(),
-        error => describe(&error),
-    })
-}
-
-fn roots(text: &str) -> Result<Arc<RootCertStore>, String> {
-    let mut roots = RootCertStore::empty();
-    for (number, certificate) in (1..).zip(certificates(text)?) {
-        roots.add(certificate).map_err(|error| format!("certificate {number} is unusable: {error}"))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-/// The parser's own messages may quote the file, which may hold a key.
-fn describe(error: &pem::Error) -> String {
-    match error {
-        pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line; the file may be truncated",
-        _ => "a PEM section is malformed",
-    }
-    .to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pem_files_are_read_or_refused_with_the_cause() {
-        let pair = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let (own, other) = (pair(), pair());
-        let (chain, key) = (own.cert.pem(), own.signing_key.serialize_pem());
-        let both = format!("subject=a\n\n{key}{chain}").replace('\n', " \n  ");
-        let results = [
-            (&chain[..], &key[..], None),
-            (&both, &both, Some(&both[..])),
-            (&chain, &other.signing_key.serialize_pem(), None),
-            (&key, &chain, None),
-            (&chain, &chain, None),
-            (&chain[..chain.len() / 2], &key, None),
-            (&key.replace("PRIVATE KEY", "CERTIFICATE"), &key, None),
-            (&chain, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"), None),
-            (&chain, &key, Some("")),
-        ]
-        .map(|(chain, key, cas)| format!("{:?}\n", Identity::parse(chain, key, cas).err()));
-        expect_test::expect![[r#"
-            None
-            None
-            Some(Key("this key does not match the first certificate in tls-cert-file"))
-            Some(Chain("has no PEM certificate (BEGIN CERTIFICATE)"))
-            Some(Key("has no PEM private key (BEGIN PRIVATE KEY)"))
-            Some(Chain("a PEM section has no END line; the file may be truncated"))
-            Some(Chain("certificate 1 is malformed"))
-            Some(Key("the key is encrypted; decrypt it with openssl pkey"))
-            Some(ClientCas("has no PEM certificate (BEGIN CERTIFICATE)"))
-        "#]]
-        .assert_eq(&results.concat());
-    }
 }

@@ -178,7 +178,7 @@ impl io::Read for NoInput {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::Identity;
+    use crate::tls::{Identity, KeyPair};
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use std::io::Read;
 
@@ -196,7 +196,8 @@ mod tests {
 
     fn open() -> (Session, ClientConnection) {
         let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let identity = Identity::parse(&pair.cert.pem(), &pair.signing_key.serialize_pem(), None).unwrap();
+        let own = KeyPair::parse(pair.cert.pem().as_bytes(), pair.signing_key.serialize_pem().as_bytes());
+        let identity = Identity::new(&own.unwrap(), None, 0);
         let mut roots = RootCertStore::empty();
         roots.add(pair.cert.der().clone()).unwrap();
         let config = ClientConfig::builder_with_provider(crate::tls::identity::provider())

@@ -1,7 +1,8 @@
 //! Reads the validity period of an X.509 certificate (RFC 5280, 4.1), which `rustls` checks only for the other side.
 //!
-//! The result serves warnings and reloads; no client is admitted by it.
+//! The result serves warnings and reloads, and takes an expired CA out of use.
 
+use super::der::{Fields, take};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A certificate that expires within this time is reported, unless more than a quarter of its lifetime remains.
@@ -9,12 +10,9 @@ const WARNING_SECONDS: u64 = 14 * 24 * 3_600;
 /// The end of the year 9999.
 const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
 
-/// The DER tags on the way to the validity.
-const INTEGER: u8 = 0x02;
+/// The DER tags of times.
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
 
 /// The first and the last second of a certificate, in Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,16 +24,8 @@ pub struct Validity {
 impl Validity {
     /// That of a DER certificate; `None` if it is malformed.
     #[must_use]
-    pub fn of(mut certificate: &[u8]) -> Option<Self> {
-        let mut outer = take(&mut certificate, SEQUENCE)?;
-        let mut fields = take(&mut outer, SEQUENCE)?;
-        // Version 1 has no such field.
-        let _ = take(&mut fields, VERSION);
-        // The serial number, the signature algorithm and the issuer.
-        for tag in [INTEGER, SEQUENCE, SEQUENCE] {
-            take(&mut fields, tag)?;
-        }
-        let mut times = take(&mut fields, SEQUENCE)?;
+    pub fn of(certificate: &[u8]) -> Option<Self> {
+        let mut times = Fields::of(certificate)?.times;
         Some(Self { not_before: take_time(&mut times)?, not_after: take_time(&mut times)? })
     }
 
@@ -43,6 +33,12 @@ impl Validity {
     #[must_use]
     pub fn contains(&self, now: u64) -> bool {
         self.not_before <= now && now <= self.not_after
+    }
+
+    /// The [problem](Self::problem) of the certificate at this position in its file.
+    pub(crate) fn problem_at(&self, index: usize, now: u64) -> Option<String> {
+        self.problem(now)
+            .map(|problem| if index == 0 { problem } else { format!("section {}: {problem}", index + 1) })
     }
 
     /// What an operator must know at this Unix time.
@@ -64,23 +60,6 @@ impl Validity {
 pub(crate) fn date(seconds: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(UNIX_SECONDS_MAX)))
         .to_string()
-}
-
-/// Takes the next element if it has this tag, and returns its contents.
-fn take<'a>(input: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    let (&[found, first], rest) = input.split_first_chunk()?;
-    let (length, rest) = match first {
-        _ if found != tag => return None,
-        0..=0x7f => (usize::from(first), rest),
-        0x81..=0x83 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
-        }
-        _ => return None,
-    };
-    let (contents, rest) = rest.split_at_checked(length)?;
-    *input = rest;
-    Some(contents)
 }
 
 fn take_time(input: &mut &[u8]) -> Option<u64> {

@@ -5,8 +5,10 @@ use crate::memcached::{Connection, Context, Options, Room};
 use crate::sim::host::CLIENT_KEY;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
-use violet_client::wire::stream::{self, GREETING_BYTES, IDLE_MAX, Signer};
+use violet_client::wire::stream::{self, GREETING_BYTES, IDLE_MAX, KEPT_MAX, Signer};
 use violet_client::{AccessKey, Refusal};
+
+const KEYED: &[(&str, &str)] = &[("format", "2"), ("client-key-file", "simulated")];
 
 fn command(verb: Verb, bytes: &[u8]) -> Command<'_> {
     let initial = verb.counts().then_some(1);
@@ -90,7 +92,7 @@ fn a_write_that_is_retried_on_another_stream_executes_once() {
 
 #[test]
 fn a_stream_needs_the_client_key_for_every_request() {
-    let mut cluster = Cluster::new(1, &[("format", "2"), ("client-key-file", "simulated")]);
+    let mut cluster = Cluster::new(1, KEYED);
     let signed = |key: &[u8], nonce| {
         let mut signer = Signer::new(AccessKey::client(key).unwrap(), [nonce; 16]);
         let (proof, mut set) = (signer.proof().to_vec(), streamed(1, Verb::Set, b"v"));
@@ -130,18 +132,49 @@ fn a_request_that_has_waited_through_a_pause_does_not_run() {
 }
 
 #[test]
-fn an_idle_stream_is_closed() {
-    let mut cluster = Cluster::new(1, DEFAULT);
+fn an_idle_stream_stays_longer_than_an_unproven_or_stalled_one() {
+    for (settings, input, limit) in [(DEFAULT, 0, KEPT_MAX), (DEFAULT, 1, IDLE_MAX), (KEYED, 0, IDLE_MAX)] {
+        let mut cluster = Cluster::new(1, settings);
+        let now = cluster.0.now;
+        let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
+        cluster.capture(0, |node, outbox| {
+            let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
+            connection.on_sent(now, GREETING_BYTES);
+            connection.receive(now, &vec![0; input]);
+            assert_eq!(connection.deadline(), now + limit);
+            for idle in [limit / 2, limit] {
+                let context = Context { node, options, connections: 0, room: Room::Ample };
+                connection.advance(&context, now + idle, outbox, &mut Vec::new());
+                assert_eq!(connection.is_finished(), idle == limit);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_stream_ends_when_its_key_has_encrypted_enough() {
+    let mut cluster = Cluster::new(1, KEYED);
     let now = cluster.0.now;
-    let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
+    let mut options = Options::new(cluster.0.hosts[0].config(), now, 0);
+    let get = streamed(1, Verb::Get, &[]);
+    options.key_bytes_max = get.len() as u64;
     cluster.capture(0, |node, outbox| {
-        let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
-        connection.on_sent(now, GREETING_BYTES);
-        assert_eq!(connection.deadline(), now + IDLE_MAX);
-        for idle in [IDLE_MAX / 2, IDLE_MAX] {
-            let context = Context { node, options, connections: 0, room: Room::Ample };
-            connection.advance(&context, now + idle, outbox, &mut Vec::new());
-            assert_eq!(connection.is_finished(), idle == IDLE_MAX);
+        let mut connection = Connection::new(1, now).into_stream(node, &options, CLIENT, [0; 16]);
+        let greeting = stream::Greeting::decode(connection.output().try_into().unwrap()).unwrap();
+        let (mut keys, opening) =
+            stream::Encryption::open(&AccessKey::client(CLIENT_KEY).unwrap(), &greeting, &[1; 16]);
+        connection.receive(now, &opening);
+        for is_last in [false, true] {
+            let mut request = get.clone();
+            keys.requests.encrypt(&mut request);
+            connection.receive(now, &request);
+            connection.advance(
+                &Context { node, options: &options, connections: 0, room: Room::Ample },
+                now,
+                outbox,
+                &mut Vec::new(),
+            );
+            assert_eq!(connection.wanted_bytes(Room::Ample) == 0, is_last);
         }
     });
 }

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 use violet::admin::access::{Token, Tokens};
 use violet::admin::http::Request;
 
-static TOKEN: LazyLock<Token> = LazyLock::new(|| token("s3cret"));
+static TOKEN: LazyLock<Token> = LazyLock::new(|| Token::new("s3cret"));
 /// Only its hash is compared, so the fuzzer cannot learn it.
-static UNKNOWN_TOKEN: LazyLock<Token> = LazyLock::new(|| token("a-token-that-is-in-no-seed"));
+static UNKNOWN_TOKEN: LazyLock<Token> = LazyLock::new(|| Token::new("a-token-that-is-in-no-seed"));
 
 pub fn check(input: &[u8]) -> Option<()> {
     let received = String::from_utf8_lossy(input);
@@ -33,12 +33,6 @@ pub fn check(input: &[u8]) -> Option<()> {
 
 fn admin(token: Token) -> Tokens {
     Tokens { admin: Some(token), metrics: None }
-}
-
-fn token(word: &str) -> Token {
-    let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&file, word).expect("a writable file");
-    Token::read("admin-token-file", file.path()).expect("a valid token")
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

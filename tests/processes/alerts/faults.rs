@@ -160,6 +160,7 @@ const WARNING: &[Case] = &[
     ),
     // The clock starts at 0, so these are 8 and 6 days.
     ("CertificateExpiring", NODE, &[(EXPIRY, "691200+0x20", "518400+0x20")]),
+    ("ReloadFailing", NODE, &[("violet_credential_reload_failing", ZERO, ONE)]),
     ("VotersInOneSite", "", &[("violet_strict_site_has_voter_majority", ZERO, ONE)]),
     (
         "VoterUnreachable",

@@ -92,14 +92,18 @@ impl Client {
 
     /// Sends a binary request, and returns the status and the body of its reply.
     pub fn binary(&mut self, opcode: u8, extra_bytes: u8, key: &str, value: &str) -> (u8, String) {
-        let body = [&vec![0; extra_bytes.into()], key.as_bytes(), value.as_bytes()].concat();
-        let start = [0x80, opcode, 0, key.len() as u8, extra_bytes, 0, 0, 0];
+        self.try_binary(opcode, &vec![0; extra_bytes.into()], key, value).unwrap()
+    }
+
+    pub fn try_binary(&mut self, opcode: u8, extras: &[u8], key: &str, value: &str) -> Option<(u8, String)> {
+        let body = [extras, key.as_bytes(), value.as_bytes()].concat();
+        let start = [0x80, opcode, 0, key.len() as u8, extras.len() as u8, 0, 0, 0];
         let mut header = [0; 24];
         self.send([&start[..], &(body.len() as u32).to_be_bytes(), &[0; 12], &body].concat());
-        self.read_exact(&mut header).unwrap();
+        self.read_exact(&mut header).ok()?;
         let mut body = vec![0; header[11].into()];
-        self.read_exact(&mut body).unwrap();
-        (header[7], String::from_utf8_lossy(&body[header[4].into()..]).into_owned())
+        self.read_exact(&mut body).ok()?;
+        Some((header[7], String::from_utf8_lossy(&body[header[4].into()..]).into_owned()))
     }
 
     /// Returns the status, or 0 without a response, and the body.

@@ -88,3 +88,22 @@ fn a_read_only_user_changes_nothing() {
     assert_eq!([reader.ask("mg stale"), writer.ask("mg stale")], ["HD X", "HD X W"]);
     assert!(reader.ask("stats").starts_with("STAT "));
 }
+
+#[test]
+fn a_repeated_login_is_answered_but_not_stored() {
+    let node = Node::start("LOGIN");
+    let (mut writer, mut reader) = (node.plain(), node.plain());
+    assert_eq!(
+        [
+            writer.log_in(WRITER),
+            writer.log_in(WRITER),
+            writer.set("other", READER),
+            reader.log_in(READER),
+            reader.log_in(READER)
+        ],
+        ["STORED"; 5]
+    );
+    assert_eq!(writer.ask(&format!("set login 0 0 10 noreply\r\n{WRITER}\r\nmn")), "MN");
+    assert_eq!(writer.set("similar", "app s3creT"), "STORED");
+    assert_eq!(reader.get("login other similar"), ["app s3creT"]);
+}

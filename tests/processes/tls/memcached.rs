@@ -82,6 +82,7 @@ fn a_refused_certificate_is_logged_with_its_cause_and_source_at_a_limited_rate()
     let (ours, other) = (&node.setup.authority, Authority::new("other"));
     for (config, cause) in [
         (ours.client(None), "it sent no certificate"),
+        (ours.client(Some(&other.own_pair())), "its certificate is a CA's"),
         (ours.client(Some(&ours.issue_for(2000, 2001))), "its certificate expired at 2001-01-01T00:00:00Z"),
         (ours.client(Some(&ours.issue_for(2099, 2100))), "its certificate is not valid before 2099-01-01"),
         (ours.client_of(&TLS12, Some(&other.issue())), "its certificate was not issued by a CA in"),
@@ -93,7 +94,7 @@ fn a_refused_certificate_is_logged_with_its_cause_and_source_at_a_limited_rate()
         node.await_log(&format!("memcached client {from}: TLS failed: {cause}"));
     }
     assert_eq!(Client::tls(node.setup.memcached, &ours.client(Some(&ours.issue()))).get("k").len(), 0);
-    (0..95).for_each(|_| assert_eq!(node.tls().ask("mn"), ""));
+    (0..94).for_each(|_| assert_eq!(node.tls().ask("mn"), ""));
     node.await_metric("tls_failed", 100);
     // Another kind of event is still logged, after those.
     node.plain().ask("mn");
@@ -106,6 +107,8 @@ fn a_drain_delivers_a_backlog_and_waits_for_half_a_record() {
     let mut node = Node::start(REQUIRE);
     let (mut slow, mut sending, mut idle, value) = (node.tls(), node.tls(), node.tls(), pattern(MIB));
     assert_eq!([slow.set("large", &value), sending.ask("mn"), idle.ask("mn")], ["STORED", "MN", "MN"]);
+    // The drain leaves younger connections open.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     slow.send(format!("get{}\r\ndelete probe\r\n", " large".repeat(8)));
     let record = sending.seal("mn\r\n");
     sending.socket.write_all(&record[..9]).unwrap();

@@ -8,4 +8,6 @@ mod login;
 mod memcached;
 mod node;
 mod reload;
+mod rights;
 mod startup;
+mod streams;

@@ -4,7 +4,7 @@ use super::authority::{Authority, Pair};
 use super::client::Client;
 use crate::fixture::{Process, ports, serve, wait_until};
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 pub const ADMIN_TOKEN: &str = "token-of-the-admin";
@@ -108,6 +108,23 @@ impl Node {
     pub fn await_metric(&self, name: &str, value: u64) {
         wait_until(name, || value <= self.metric(name));
         assert_eq!(self.metric(name), value, "{name}");
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.setup.service).into()
+    }
+
+    /// The problems and notes of `violet-client health`, each on a line.
+    pub fn health(&self) -> String {
+        let mut watcher = violet_client::overview::Watcher::default();
+        watcher.look_at_all(&mut violet_client::Client::new(vec![self.address()]).unwrap()).unwrap();
+        let problems = watcher.health().warnings().into_iter().map(|it| format!("[{}] {}", it.name, it.text));
+        Vec::from_iter(problems.chain(watcher.health().access_notes())).join("\n")
+    }
+
+    #[track_caller]
+    pub fn await_health(&self, text: &str) {
+        wait_until(text, || self.health().contains(text));
     }
 
     pub fn log(&self) -> String {

@@ -34,6 +34,7 @@ fn a_swapped_secret_applies_to_new_connections_of_both_ports() {
     assert_eq!(open.ask("mn"), "MN");
     publish(&node.setup, "2", &new);
     node.await_log("reloaded the TLS files; the certificate is valid until 2100-01-01");
+    node.await_log("reloaded the client CAs");
     let config = new.client(Some(&new.issue()));
     assert_eq!([Client::tls(*memcached, &config).ask("mn"), open.ask("mn")], ["MN"; 2]);
     assert_eq!(Client::tls(*admin, &config).http("/metrics", "").0, 200);
@@ -69,27 +70,47 @@ fn a_node_names_its_own_invalid_certificate_and_recovers_with_a_new_one() {
     expired.await_log("tls-cert-file: cert.pem: the certificate expired at 2001-01-01T00:00:00Z");
     early.await_log("tls-cert-file: cert.pem: the certificate is not valid before 2099-01-01T00:00:00Z");
     assert_eq!(expired.tls().ask("mn"), "");
+    expired.await_health("[certificate]");
     expired.await_log("it rejected this node's certificate: expired");
     expired.setup.install(&expired.setup.authority.issue());
     wait_until("the new certificate", || expired.tls().ask("mn") == "MN");
 }
 
 #[test]
-fn passwords_rotate_and_a_bad_file_changes_nothing() {
+fn a_removed_password_stops_working_whatever_else_is_wrong() {
     let node = Node::start("LOGIN");
-    let mut open = node.plain();
+    let (mut open, works) = (node.plain(), |login| node.plain().log_in(login) == "STORED");
     assert_eq!(open.log_in(WRITER), "STORED");
-    node.setup.write("users", "app:n3w\napp n3wer\n");
-    node.await_log(
-        "memcached-auth-file: users: line 2: expected USER:PASSWORD; the previous files stay in use",
-    );
-    assert_eq!(node.plain().log_in(WRITER), "STORED");
-    node.setup.write("readers", "");
-    node.setup.write("users", "app:n3w\n");
-    wait_until("the new password", || node.plain().log_in("app n3w") == "STORED");
-    assert_eq!(
-        [WRITER, READER].map(|it| node.plain().log_in(it)),
-        ["CLIENT_ERROR authentication failure"; 2]
-    );
+    node.await_health("set client-key-file");
+    node.setup.write("users", "app n3wer\napp:n3w\n");
+    node.await_log("reload-failed: memcached-auth-file: users: line 1: expected USER:PASSWORD");
+    assert_eq!([WRITER, "app n3w", READER].map(works), [false, true, true]);
+    node.await_health("[reload-failed]");
+    assert_eq!(node.metric("credential_reload_failing"), 1);
+    node.setup.write("users", "");
+    wait_until("the empty list", || node.metric("credential_reload_failing") == 0);
+    assert_eq!(["app n3w", READER].map(works), [false, true]);
+    fs::remove_file(node.setup.directory.path().join("readers")).unwrap();
+    wait_until("the deletion", || !works(READER));
     assert!(open.ask("mn") == "MN" && !node.log().contains("n3w"));
+}
+
+#[test]
+fn a_removed_or_expired_ca_admits_nobody_even_during_a_renewal() {
+    let (setup, revoked, expired) =
+        (Setup::new(), Authority::new("revoked"), Authority::until("expired", 2001));
+    setup.write("ca.pem", &(setup.authority.pem() + &revoked.pem() + &expired.pem()));
+    let node = setup.start("TLS CA --memcached-tls=require");
+    let Setup { authority, memcached, .. } = &node.setup;
+    let works =
+        |ca: &Authority| Client::tls(*memcached, &authority.client(Some(&ca.issue()))).ask("mn") == "MN";
+    assert_eq!([authority, &revoked, &expired].map(works), [true, true, false]);
+    node.await_health("ca.pem: section 3: the certificate expired at 2001");
+    node.setup.write("cert.pem", &authority.issue().certificate);
+    node.await_log("this key does not match");
+    node.setup.write("ca.pem", &(authority.pem() + &revoked.pem()[..200]));
+    wait_until("the removal", || !works(&revoked) && works(authority));
+    node.setup.write("ca.pem", "");
+    wait_until("the empty list", || !works(authority));
+    assert_eq!(node.tls().ask("mn"), "");
 }

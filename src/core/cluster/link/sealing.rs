@@ -114,6 +114,28 @@ impl Link {
         }
     }
 
+    /// Sends a pong that is made for the sender of `theirs`, and so tells that process this node's generation.
+    pub(crate) fn introduce(&self, now: Instant, member: &Member, theirs: &Envelope, outbox: &mut Outbox) {
+        let envelope = Envelope {
+            sender: self.me,
+            generation: self.generation,
+            sequence: member.peer.next_sequence(),
+            sent_at: now,
+            member_status: self.member_status(),
+            newest: self.key.newest(),
+        };
+        let body = |out: &mut Vec<u8>| {
+            push_answered(out, [].into_iter());
+            Message::Pong.encode(out);
+        };
+        let start = outbox.total_bytes();
+        outbox.send(Lane::Replication, member.address, |out| match self.key.encrypts_for(theirs.newest) {
+            true => self.key.encrypt((member.id, theirs.newest, theirs.generation), &envelope, out, body),
+            false => self.key.seal((member.id, theirs.newest), &envelope, out, body),
+        });
+        outbox.count_frame(Message::Pong.kind_and_bytes().0, outbox.total_bytes() - start);
+    }
+
     /// Returns the length of the frame.
     #[inline]
     fn seal_frame(&self, route: &Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) -> usize {

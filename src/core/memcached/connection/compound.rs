@@ -59,7 +59,8 @@ impl Connection {
         };
         let local =
             LocalCommand { key: &access.key, command: &sent, token: token_of(self.pipeline.next_hash()) };
-        let Some(mut outcome) = requests.execute_alone(turn, local, &mut scratch) else {
+        let Some(mut outcome) = requests.execute_alone(turn, self.pipeline.permission, local, &mut scratch)
+        else {
             self.pipeline.push_command(turn.view, step, access, local);
             return true;
         };

@@ -113,7 +113,7 @@ impl Pipeline {
             let local =
                 LocalCommand { key: &access.key, command: &command, token: token_of(self.next_hash()) };
             answer = requests
-                .execute_alone(turn, local, &mut scratch)
+                .execute_alone(turn, self.permission, local, &mut scratch)
                 .filter(|it| !is_read || self.may_hold(Some(index), it.reply.value.bytes.len(), context.room))
                 .map(|outcome| Answer::from(&outcome));
             if answer.is_none() {

@@ -1,4 +1,4 @@
-//! The node's side of [client encryption](violet_client::wire::encryption): hellos, sessions, requests and replies.
+//! The node's side of [client encryption](violet_client::wire::encryption): sessions, requests and replies.
 //!
 //! The reply to an encrypted request goes to [`ReplyTo::Encrypted`], which names the session. Other members cannot resolve that
 //! name, so they return the reply to the front end.
@@ -7,23 +7,24 @@
 
 use super::audit::Incident;
 use super::replay::{Freshness, id_of};
-use super::{Access, Trust};
+use super::{AcceptedKey, Access, Trust};
 use crate::ids::OwnAddress;
 use crate::metrics::Metric;
-use crate::outbox::{Datagram, Outbox};
+use crate::outbox::{Datagram, Outbox, Plaintext};
 use crate::requests::op::ReplyTo;
 use crate::time::Instant;
 use std::net::SocketAddr;
+use violet_client::Refusal;
 use violet_client::wire::access::RefusalReply;
 use violet_client::wire::cipher::Cipher;
-use violet_client::wire::encryption::{EncryptedRequest, Hello, KeyKind, Prefix, encrypt_reply};
-use violet_client::{AccessKey, Format, MessageId, Refusal};
+use violet_client::wire::encryption::{EncryptedRequest, Prefix, encrypt_reply};
 
 /// One client's keys under one cookie. They are expanded for each datagram, which takes a sixth of the memory.
 #[derive(Clone, Copy)]
 pub(super) struct Session {
     prefix: Prefix,
-    trust: Trust,
+    /// The index of its key.
+    key: u8,
     /// Its port is that of the first request. The client may use several sockets.
     client: SocketAddr,
     request_key: [u8; 32],
@@ -33,7 +34,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        (self.prefix, self.trust) == (other.prefix, other.trust)
+        (self.prefix, self.key) == (other.prefix, other.key)
     }
 }
 
@@ -44,29 +45,6 @@ impl std::fmt::Debug for Session {
 }
 
 impl Access {
-    /// Answers a hello with a cookie, or says why its key cannot be used.
-    #[cold]
-    pub(crate) fn answer_hello(
-        &self,
-        now: Instant,
-        request: &Datagram<'_>,
-        (format, id): (Format, MessageId),
-        hello: Hello,
-        outbox: &mut Outbox,
-    ) {
-        let refusal = if self.keys_of(hello.kind).any(|(key, _)| key.id() == hello.key) {
-            outbox.count(Metric::Answered);
-            Refusal::EncryptionRequired
-        } else {
-            let is_keyless = hello.kind == KeyKind::Client && self.keys.client.is_empty();
-            let refusal = if is_keyless { Refusal::EncryptionUnavailable } else { hello.kind.mismatch() };
-            outbox.count(Metric::RefusedWrongKey);
-            self.audit.log(now, Incident::Refused(None, refusal), request.from, outbox);
-            refusal
-        };
-        self.send_refusal(now, (request.to, request.from), (format, id), refusal, outbox);
-    }
-
     /// Decrypts a datagram into `buffer` and checks it. Returns `None` if it was refused or dropped.
     pub(crate) fn admit_encrypted<'a>(
         &self,
@@ -104,13 +82,13 @@ impl Access {
             }
             return None;
         }
-        if session.trust != Trust::Operator && !self.allows(from) {
-            self.refuse(now, &request, Refusal::SourceNotAllowed, outbox);
-            return None;
-        }
-        outbox.count(Metric::ClientEncrypted);
+        outbox.note_plaintext(Plaintext::Request, from, request.bytes);
         let reply_to = ReplyTo::Encrypted(issued_at.map_or(0, id_of) << u16::BITS | u64::from(from.port()));
-        Some((request, session.trust, reply_to))
+        let admitted = self.admission.admit(from.ip(), self.keys()[usize::from(session.key)].on_request());
+        let permission =
+            admitted.map_err(|refusal| self.refuse_via(now, &request, reply_to, refusal, outbox)).ok()?;
+        outbox.count(Metric::ClientEncrypted);
+        Some((request, Trust { permission, is_unverified: false }, reply_to))
     }
 
     /// Decrypts a request, and returns its session. That may be a new one.
@@ -127,9 +105,16 @@ impl Access {
         if let Some(session) = known.filter(|session| session.prefix == prefix) {
             return decrypts(&session.request_key).then_some(session);
         }
-        self.keys_of(prefix.kind()).find_map(|(key, trust)| {
+        self.keys.of_kind(prefix.kind()).find_map(|(index, AcceptedKey { key, .. })| {
             let request_key = Some(prefix.request_key(key)).filter(&mut decrypts)?;
-            Some(Session { prefix, trust, client, request_key, reply_key: prefix.reply_key(key), replies: 0 })
+            Some(Session {
+                prefix,
+                key: index,
+                client,
+                request_key,
+                reply_key: prefix.reply_key(key),
+                replies: 0,
+            })
         })
     }
 
@@ -153,18 +138,15 @@ impl Access {
         if inject!(self, replies_are_not_encrypted) {
             return outbox.reply(asked, client, write);
         }
+        let mut copy = outbox.keeps_plaintexts().then(Vec::new);
+        let write = |out: &mut Vec<u8>| {
+            let start = out.len();
+            write(out);
+            copy.iter_mut().for_each(|copy| copy.extend_from_slice(&out[start..]));
+        };
         outbox.reply(asked, client, |out| {
             encrypt_reply(&Cipher::new(&reply_key), &prefix.session(), replies, out, write)
         });
-    }
-
-    /// The accepted keys of a kind, and what each permits.
-    pub(super) fn keys_of(&self, kind: KeyKind) -> impl Iterator<Item = (&AccessKey, Trust)> {
-        let keys = &self.keys;
-        let all =
-            [(&keys.client, Trust::Client), (&keys.readers, Trust::Reader), (&keys.cluster, Trust::Operator)];
-        all.into_iter()
-            .filter(move |(_, trust)| (*trust == Trust::Operator) == (kind == KeyKind::Cluster))
-            .flat_map(|(keys, trust)| keys.iter().map(move |key| (key, trust)))
+        copy.iter().for_each(|copy| outbox.note_plaintext(Plaintext::Reply, client, copy));
     }
 }

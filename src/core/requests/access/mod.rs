@@ -5,74 +5,67 @@
 //!
 //! Invariant: a refused datagram changes no data, is counted once, and draws at most three times its size.
 
+mod admission;
 mod audit;
 mod budget;
 mod cookies;
 mod echoes;
 mod encrypted;
+mod keys;
+mod refusals;
 mod replay;
 
-use crate::config::{AdminCommands, ClientEncryption, Config, Consistency, Networks, Switch};
-use crate::ids::OwnAddress;
+pub(crate) use admission::Permitted;
+pub use admission::{Admission, Credential, Permission};
+pub(crate) use keys::AcceptedKey;
+pub use keys::AccessKeys;
+
+use crate::config::{AdminCommands, ClientEncryption, Config, Consistency, Switch};
 use crate::inject::Bugs;
 use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
+use crate::requests::op::ReplyTo;
 use crate::time::{Duration, Instant};
 use audit::{Audit, Incident};
 use budget::{Allowance, ReplyBudget};
 use cookies::Cookies;
 use echoes::Echoes;
+use parking_lot::Mutex;
 use replay::{Freshness, ReplayWindows};
 use std::net::SocketAddr;
-use std::sync::OnceLock;
-use violet_client::wire::access::{Proof, RefusalReply, Sealed};
-use violet_client::wire::encryption::{HELLO_COMMAND, Hello, KeyKind};
+use std::sync::{Arc, OnceLock};
+use violet_client::wire::access::{Proof, Sealed};
+use violet_client::wire::encryption::KeyKind;
 use violet_client::wire::{self, Accept, Rejected, batch};
-use violet_client::{AccessKey, Format, Keys, MessageId, Operation, Refusal};
+use violet_client::{Format, Keys, MessageId, Operation, Refusal};
 
 /// How far a client datagram is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trust {
+pub(crate) struct Trust {
+    pub(crate) permission: Permission,
     /// Its source address may be forged. The reply must pass through this node, which limits its size.
-    Unverified,
-    /// Its sender has a key that permits only reads.
-    Reader,
-    /// It passed all checks that are configured.
-    Client,
-    /// Its sender has the cluster key.
-    Operator,
+    pub(crate) is_unverified: bool,
 }
 
 /// What the seal of a datagram has proven.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Proven {
     Nothing,
     Address,
-    Key(Trust),
-}
-
-/// The keys that a node accepts: of each kind the current one, and a second during rotation.
-#[derive(Clone, Debug)]
-pub struct AccessKeys {
-    /// Empty if clients need no key.
-    pub client: Vec<AccessKey>,
-    /// The read-only keys and the backup keys.
-    pub readers: Vec<AccessKey>,
-    /// Derived from the cluster keys.
-    pub cluster: Vec<AccessKey>,
-    /// Authenticates cookies. It must be new at every start.
-    pub cookie_secret: [u8; 16],
+    Key(Credential),
 }
 
 /// The access control of one node.
 #[derive(Debug)]
 pub struct Access {
-    /// Whether datagrams must pass [`Self::admit`].
-    is_restricted: bool,
+    /// What every plaintext datagram may do, unless each must pass [`Self::admit`].
+    unrestricted: Option<Trust>,
     requires_encryption: bool,
     admin_commands: AdminCommands,
     is_strict: bool,
-    allowed: Networks,
+    admission: Admission,
+    /// What the driver reports about settings and files. A leaf lock.
+    report: Mutex<serde_json::Value>,
     accept: Accept,
     /// A sealed request that was delayed for longer is refused, so that it cannot outlast deduplication.
     delay_max: Duration,
@@ -87,20 +80,31 @@ pub struct Access {
 }
 
 impl Access {
-    /// Creates the checks that the settings ask for.
+    /// Creates the checks that the settings ask for. The cookie secret must be new at every start.
     #[must_use]
-    pub fn new(config: &Config, accept: Accept, keys: AccessKeys, seed: u64) -> Self {
-        let admits_anyone = config.allow_clients.is_empty() && keys.client.is_empty();
+    pub fn new(
+        config: &Config,
+        accept: Accept,
+        keys: AccessKeys,
+        cookie_secret: &[u8; 16],
+        seed: u64,
+    ) -> Self {
+        let admission =
+            Admission::new(config, keys.all().iter().any(|key| key.credential == Credential::ClientKey));
+        let admits_anyone = config.allow_clients.is_empty() && !admission.requires_key();
         let verifies = config.verify_source == Switch::On;
+        let is_restricted = !admits_anyone || verifies || config.admin_commands == AdminCommands::Key;
+        let anyone = admission.admit(config.listen.ip(), Credential::NoKey).ok().filter(|_| !is_restricted);
         Self {
-            is_restricted: !admits_anyone || verifies || config.admin_commands == AdminCommands::Key,
+            unrestricted: anyone.map(|permission| Trust { permission, is_unverified: false }),
             requires_encryption: config.client_encryption == ClientEncryption::Require,
             admin_commands: config.admin_commands,
             is_strict: config.consistency == Consistency::Strict,
-            allowed: config.allow_clients.clone(),
+            admission,
+            report: Mutex::default(),
             accept,
             delay_max: Duration::from_millis(config.patience_ms),
-            cookies: Cookies::new(&keys.cookie_secret),
+            cookies: Cookies::new(cookie_secret),
             windows: ReplayWindows::default(),
             budget: (admits_anyone && verifies).then(|| Box::new(ReplyBudget::new(seed))),
             echoes: Echoes::default(),
@@ -115,10 +119,26 @@ impl Access {
         if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
     }
 
-    /// Whether datagrams must pass [`Self::admit`].
     #[inline]
-    pub(crate) fn is_restricted(&self) -> bool {
-        self.is_restricted
+    pub(crate) fn unrestricted(&self) -> Option<Trust> {
+        self.unrestricted
+    }
+
+    /// Decides about the clients of all entry points.
+    #[must_use]
+    pub fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// Replaces the object to which the statistics add the keys.
+    pub fn set_report(&self, report: serde_json::Map<String, serde_json::Value>) {
+        *self.report.lock() = report.into();
+    }
+
+    pub(crate) fn to_json(&self) -> serde_json::Value {
+        let mut report = self.report.lock().clone();
+        report["keys"] = self.keys.to_json();
+        report
     }
 
     /// Whether plaintext requests are refused.
@@ -129,14 +149,14 @@ impl Access {
     /// The keys with which this node queries other members, which have its settings.
     pub(crate) fn own_keys(&self) -> Keys {
         let mut keys = Keys::default();
-        (keys.cluster, keys.encrypts) = (self.keys.cluster.first().cloned(), self.requires_encryption);
+        keys.cluster = self.keys.of_kind(KeyKind::Cluster).next().map(|(_, own)| own.key.clone());
+        keys.encrypts = self.requires_encryption;
         keys
     }
 
-    /// The keys that may open a client stream; none if streams need no key.
-    pub(crate) fn stream_keys(&self) -> impl Iterator<Item = (&AccessKey, Trust)> {
-        let keys = self.keys_of(KeyKind::Client).chain(self.keys_of(KeyKind::Cluster));
-        keys.filter(|_| !self.keys.client.is_empty())
+    /// The keys that may open a client stream.
+    pub(crate) fn keys(&self) -> &[Arc<AcceptedKey>] {
+        self.keys.all()
     }
 
     /// Counts and logs a refused stream.
@@ -163,10 +183,6 @@ impl Access {
         self.audit.log(now, Incident::PlaintextFrame, from, outbox);
     }
 
-    fn allows(&self, client: SocketAddr) -> bool {
-        self.allowed.is_empty() || self.allowed.contains(client.ip())
-    }
-
     /// Checks a datagram and removes its seal. Returns `None` if it was refused or dropped.
     pub(crate) fn admit<'a>(
         &self,
@@ -180,31 +196,24 @@ impl Access {
             Some(sealed) if !self.requires_encryption => self.verify(now, &request, sealed, outbox)?,
             _ => Proven::Nothing,
         };
-        let refusal = match proven {
-            _ if self.requires_encryption => Some(Refusal::EncryptionRequired),
-            Proven::Key(Trust::Operator) => None,
-            _ if !self.allows(request.from) => Some(Refusal::SourceNotAllowed),
-            Proven::Nothing | Proven::Address if !self.keys.client.is_empty() => {
-                Some(self.key_for(request.bytes))
-            }
-            _ => None,
+        let credential = if let Proven::Key(credential) = proven { credential } else { Credential::NoKey };
+        let admitted = match self.admission.admit(request.from.ip(), credential) {
+            _ if self.requires_encryption => Err(Refusal::EncryptionRequired),
+            Err(Refusal::ClientKeyRequired) => Err(self.key_for(request.bytes)),
+            admitted => admitted,
         };
-        if let Some(refusal) = refusal {
-            self.refuse(now, &request, refusal, outbox);
-            return None;
-        }
-        let trust = match (&self.budget, proven) {
-            (Some(budget), Proven::Nothing) => return self.admit_unverified(now, budget, request, outbox),
-            (_, Proven::Key(trust)) => {
-                outbox.count(Metric::ClientUnencrypted);
-                trust
+        let permission = admitted.map_err(|refusal| self.refuse(now, &request, refusal, outbox)).ok()?;
+        outbox.count_many(Metric::ClientUnencrypted, (credential != Credential::NoKey).into());
+        let mut is_unverified = false;
+        match &self.budget {
+            Some(budget) if proven == Proven::Nothing => {
+                self.admit_unverified(now, budget, &request, outbox)?;
+                is_unverified = !inject!(self, unverified_replies_bypass_the_front_end);
             }
-            _ => Trust::Client,
-        };
-        if let Some(budget) = &self.budget {
-            budget.note_verified(now, request.from);
+            Some(budget) => budget.note_verified(now, request.from),
+            None => {}
         }
-        Some((request, trust))
+        Some((request, Trust { permission, is_unverified }))
     }
 
     /// Which key a node that requires one asks for.
@@ -228,19 +237,21 @@ impl Access {
         let issued_at = self.cookies.issued_at(now, request.from.ip(), &seal.cookie);
         let (kind, required) = match seal.proof {
             Proof::ClusterKey => (KeyKind::Cluster, Refusal::ClusterKeyRequired),
-            Proof::ClientKey if !self.keys.client.is_empty() => (KeyKind::Client, Refusal::ClientKeyRequired),
+            Proof::ClientKey if self.admission.requires_key() => {
+                (KeyKind::Client, Refusal::ClientKeyRequired)
+            }
             Proof::ClientKey | Proof::Address => {
                 return Some(issued_at.map_or(Proven::Nothing, |_| Proven::Address));
             }
         };
-        let Some((_, trust)) = self.keys_of(kind).find(|(key, _)| sealed.is_signed_with(key)) else {
+        let Some((_, key)) = self.keys.of_kind(kind).find(|(_, it)| sealed.is_signed_with(&it.key)) else {
             self.refuse(now, request, kind.mismatch(), outbox);
             return None;
         };
         let timely = issued_at.filter(|issued_at| self.is_timely(*issued_at, seal.age_ms, request));
         let freshness = timely.map(|issued_at| self.windows.check(now, issued_at, seal.counter));
         if self.is_fresh(now, freshness, request.from, outbox) {
-            return Some(Proven::Key(trust));
+            return Some(Proven::Key(key.on_request()));
         }
         // A duplicate gets no reply, because its sender may be waiting for that of the original.
         if let Some((format, id, _)) =
@@ -276,15 +287,15 @@ impl Access {
         false
     }
 
-    fn admit_unverified<'a>(
+    fn admit_unverified(
         &self,
         now: Instant,
         budget: &ReplyBudget,
-        request: Datagram<'a>,
+        request: &Datagram<'_>,
         outbox: &mut Outbox,
-    ) -> Option<(Datagram<'a>, Trust)> {
+    ) -> Option<()> {
         let Some((_, id, operation)) = self.identify(request.bytes) else {
-            return Some((request, Trust::Unverified));
+            return Some(());
         };
         // These have large or split replies, and only clients that support cookies send them.
         let is_extension = matches!(
@@ -303,12 +314,11 @@ impl Access {
             || batch::reply_datagram_bytes(id).is_some()
             || batch::pieces::batch_id_of(id).is_some()
         {
-            self.refuse(now, &request, Refusal::SourceUnverified, outbox);
+            self.refuse(now, request, Refusal::SourceUnverified, outbox);
             return None;
         }
         budget.note_unverified(now, request.from, id, request.bytes.len());
-        let is_trusted = inject!(self, unverified_replies_bypass_the_front_end);
-        Some((request, if is_trusted { Trust::Client } else { Trust::Unverified }))
+        Some(())
     }
 
     /// Checks WIPEOUT, SHUTDOWN or Leave, and logs the decision. Returns whether to execute it.
@@ -318,7 +328,7 @@ impl Access {
         now: Instant,
         request: &Datagram<'_>,
         command: &'static str,
-        trust: Trust,
+        (permission, reply_to): (Permission, ReplyTo),
         outbox: &mut Outbox,
     ) -> bool {
         if self.echoes.contains(now, request.bytes) && !inject!(self, echoed_replies_execute) {
@@ -331,15 +341,15 @@ impl Access {
             _ if self.is_strict && admin_command_name(&Operation::Wipeout) == Some(command) => {
                 Refusal::CommandDisabled
             }
-            AdminCommands::Key if trust != Trust::Operator => Refusal::ClusterKeyRequired,
-            AdminCommands::Open if trust == Trust::Reader => Refusal::ReadOnly,
+            AdminCommands::Key if !permission.may_operate() => Refusal::ClusterKeyRequired,
+            AdminCommands::Open if !permission.may_write() => Refusal::ReadOnly,
             AdminCommands::Key | AdminCommands::Open => {
                 outbox.count(Metric::AdminCommands);
                 self.audit.log(now, Incident::Command(command), request.from, outbox);
                 return true;
             }
         };
-        self.refuse(now, request, refusal, outbox);
+        self.refuse_via(now, request, reply_to, refusal, outbox);
         false
     }
 
@@ -378,57 +388,6 @@ impl Access {
             Err(Rejected::Answer { format, id, .. }) => Some((format, id, None)),
             Err(Rejected::Drop(_)) => None,
         }
-    }
-
-    /// Counts, logs and answers a refusal.
-    #[cold]
-    fn refuse(&self, now: Instant, request: &Datagram<'_>, refusal: Refusal, outbox: &mut Outbox) {
-        let identity = self.identify(request.bytes);
-        if let Some((format, id, Some(Operation::Unknown(HELLO_COMMAND)))) = identity
-            && let Some(hello) = Hello::decode(format, request.bytes)
-        {
-            return self.answer_hello(now, request, (format, id), hello, outbox);
-        }
-        outbox.count_many(Metric::RefusedPrivilege, (refusal == Refusal::ReadOnly).into());
-        outbox.count(match refusal {
-            Refusal::EncryptionRequired => Metric::RefusedPlaintext,
-            Refusal::SourceUnverified => Metric::RefusedUnverified,
-            Refusal::ClientKeyRequired => Metric::RefusedNoKey,
-            Refusal::SourceNotAllowed => Metric::RefusedNotAllowed,
-            Refusal::WrongClientKey | Refusal::WrongClusterKey => Metric::RefusedWrongKey,
-            _ => Metric::RefusedAdmin,
-        });
-        let operation = identity.and_then(|(_, _, operation)| operation);
-        let command = operation.as_ref().and_then(admin_command_name);
-        // These two are the first step of every well-behaved client.
-        if command.is_some() || !matches!(refusal, Refusal::SourceUnverified | Refusal::ClientKeyRequired) {
-            self.audit.log(now, Incident::Refused(command, refusal), request.from, outbox);
-        }
-        // Two nodes must not refuse each other's refusals forever.
-        let is_refusal = operation.is_some_and(|operation| Refusal::from_code(operation.command()).is_some());
-        if let Some((format, id, _)) = identity.filter(|_| !is_refusal) {
-            self.send_refusal(now, (request.to, request.from), (format, id), refusal, outbox);
-        }
-    }
-
-    fn send_refusal(
-        &self,
-        now: Instant,
-        (asked, client): (OwnAddress, SocketAddr),
-        (format, id): (Format, MessageId),
-        refusal: Refusal,
-        outbox: &mut Outbox,
-    ) {
-        let is_final = matches!(
-            refusal,
-            Refusal::WrongClientKey
-                | Refusal::WrongClusterKey
-                | Refusal::CommandDisabled
-                | Refusal::ReadOnly
-                | Refusal::EncryptionUnavailable
-        );
-        let cookie = (!is_final).then(|| self.cookies.issue(now, client.ip()));
-        outbox.reply(asked, client, |out| RefusalReply { id, refusal, cookie }.encode(format, out));
     }
 }
 

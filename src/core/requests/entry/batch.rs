@@ -11,15 +11,20 @@ use crate::requests::access::Trust;
 use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
-use crate::time::Instant;
 use violet_client::wire::batch::pieces::{self, Overflow};
 use violet_client::wire::batch::request_pieces::Piece;
-use violet_client::{Refusal, Status, wire};
+use violet_client::{Status, wire};
 
 impl Requests {
     /// Runs a read with a [limited ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.
     #[inline(never)]
-    pub(super) fn on_limited_read(&self, turn: &mut Turn<'_>, op: &Op<'_>, received_at: Instant) {
+    pub(super) fn on_limited_read(
+        &self,
+        turn: &mut Turn<'_>,
+        op: &Op<'_>,
+        datagram: &Datagram<'_>,
+        trust: Trust,
+    ) {
         if self.shared.batches.is_full() {
             return self.shared.shed(turn, &op.client, Metric::ShedPending);
         }
@@ -29,7 +34,7 @@ impl Requests {
         let read = Op { client: Client { reply_to, needs_proxy: true, ..op.client }, ..*op };
         turn.outbox.count(Metric::BatchedRequests);
         let batch = Batch::new(token, op.client, Overflow::Cut, 1, turn.outbox.reply_buffer());
-        self.protocol.submit(turn, &[read], received_at, Some(batch));
+        self.start(turn, (trust.permission, &datagram.from), &[read], datagram.received_at, Some(batch));
     }
 
     #[inline(never)]
@@ -128,15 +133,8 @@ impl Requests {
         for op in &ops {
             shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), received_at);
         }
-        if trust == Trust::Reader && !inject!(shared.access, readers_write_in_batches) {
-            for write in ops.iter().filter(|op| op.client.mutates) {
-                shared.access.note_read_only(turn.now, datagram.from, turn.outbox);
-                refused.push((write.client, Refusal::ReadOnly.status()));
-            }
-            ops.retain(|op| !op.client.mutates);
-        }
         let batch = Batch::new(token, *sender, overflow, count.into(), turn.outbox.reply_buffer());
-        self.protocol.submit(turn, &ops, received_at, Some(batch));
+        self.start(turn, (trust.permission, &datagram.from), &ops, received_at, Some(batch));
         for (client, status) in refused {
             shared.answer_status(turn, &client, status);
         }

@@ -34,7 +34,13 @@ impl Requests {
         let shared = &*self.shared;
         turn.outbox.take_up(datagram.received_at).count(Metric::RequestsOther);
         if let Some(name) = admin_command_name(command)
-            && !shared.access.admit_command(turn.now, datagram, name, trust, turn.outbox)
+            && !shared.access.admit_command(
+                turn.now,
+                datagram,
+                name,
+                (trust.permission, client.reply_to),
+                turn.outbox,
+            )
         {
             return None;
         }
@@ -66,6 +72,9 @@ impl Requests {
                     hello,
                     turn.outbox,
                 ),
+                None if Hello::decode_for_sealing(client.format, datagram.bytes).is_some() => {
+                    shared.answer(turn, client, &success)
+                }
                 None => shared.answer_status(turn, client, Status::Malformed),
             },
             // Those with a key are operations, so only `Unknown` is left.

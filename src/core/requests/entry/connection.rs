@@ -6,10 +6,12 @@ use crate::cluster::link::Demand;
 use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::BatchExecution;
 use crate::metrics::Metric;
+use crate::requests::access::Permission;
 use crate::requests::op::{LocalCommand, Op, ReplyTo};
 use crate::requests::shared::items::Outcome;
 use crate::requests::shared::queue_delay::TARGET;
 use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
 use violet_client::MessageId;
 
 impl Requests {
@@ -18,19 +20,20 @@ impl Requests {
     pub(crate) fn execute_alone<'a>(
         &self,
         turn: &mut Turn<'_>,
+        permission: Permission,
         local: LocalCommand<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Outcome<'a>> {
-        self.protocol.execute_alone(turn, local, scratch)
+        self.protocol.execute_alone(turn, permission, local, scratch)
     }
 
     /// Starts up to 64 operations in order. Like a datagram, each may be lost, so the caller retries them.
-    pub(crate) fn submit(&self, turn: &mut Turn<'_>, ops: &[Op<'_>]) {
+    pub(crate) fn submit(&self, turn: &mut Turn<'_>, client: (Permission, &SocketAddr), ops: &[Op<'_>]) {
         turn.outbox.count_many(Metric::InternalRequests, ops.len() as u64);
         for op in ops {
             self.shared.note_received(turn, op, &op.client.reply_to, turn.now);
         }
-        self.protocol.submit(turn, ops, turn.now, None);
+        self.start(turn, client, ops, turn.now, None);
     }
 
     /// How long the network may take for an operation with a value of this length: to its coordinator, and from there to the
@@ -91,7 +94,14 @@ impl Requests {
     }
 
     /// Starts a `flush_all`, unless it is running already.
-    pub(crate) fn flush(&self, turn: &mut Turn<'_>, connection: u64, id: MessageId, delay: Duration) {
-        self.protocol.flush(turn, ReplyTo::Connection(connection), id, delay);
+    pub(crate) fn flush(
+        &self,
+        turn: &mut Turn<'_>,
+        permission: Permission,
+        connection: u64,
+        id: MessageId,
+        delay: Duration,
+    ) {
+        self.protocol.flush(turn, permission, ReplyTo::Connection(connection), id, delay);
     }
 }

@@ -10,7 +10,7 @@ use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
 use violet_client::wire::batch::{pieces, request_pieces};
 use violet_client::wire::encryption::EncryptedRequest;
-use violet_client::{Operation, Refusal, Status};
+use violet_client::{Operation, Status};
 
 const PIECE: Operation<'_> = Operation::Unknown(request_pieces::COMMAND);
 
@@ -30,12 +30,12 @@ impl Requests {
             return self.on_encrypted(turn, datagram);
         }
         let admitted;
-        let mut trust = Trust::Client;
-        let datagram = if self.shared.access.is_restricted() {
-            (admitted, trust) = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
-            &admitted
-        } else {
-            datagram
+        let (datagram, trust) = match self.shared.access.unrestricted() {
+            Some(trust) => (datagram, trust),
+            None => {
+                admitted = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
+                (&admitted.0, admitted.1)
+            }
         };
         self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from))
     }
@@ -60,7 +60,7 @@ impl Requests {
         let shared = &*self.shared;
         let needs_proxy = match shared.settings.reply_mode {
             // Only this node knows the size limit or the key of the reply.
-            _ if trust == Trust::Unverified || matches!(to, ReplyTo::Encrypted(_)) => true,
+            _ if trust.is_unverified || matches!(to, ReplyTo::Encrypted(_)) => true,
             ReplyMode::Direct => false,
             ReplyMode::Proxy => true,
             ReplyMode::Auto => shared.clients.needs_proxy(turn.now, datagram.from),
@@ -77,16 +77,19 @@ impl Requests {
             }
             Decoded::Op(op) => {
                 shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), datagram.received_at);
-                if trust == Trust::Reader && op.client.mutates {
-                    shared.access.note_read_only(turn.now, datagram.from, turn.outbox);
-                    shared.answer_status(turn, &op.client, Refusal::ReadOnly.status());
-                } else if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
+                if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);
                 } else if pieces::batch_id_of(op.client.id).is_some() && !op.client.mutates {
-                    self.on_limited_read(turn, op, datagram.received_at);
+                    self.on_limited_read(turn, op, datagram, trust);
                 } else {
-                    self.protocol.submit(turn, std::slice::from_ref(op), datagram.received_at, None);
+                    self.start(
+                        turn,
+                        (trust.permission, &datagram.from),
+                        std::slice::from_ref(op),
+                        datagram.received_at,
+                        None,
+                    );
                 }
             }
             Decoded::Batch(client) => self.on_batch(turn, datagram, trust, client),

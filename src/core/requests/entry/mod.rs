@@ -4,6 +4,7 @@ mod batch;
 mod commands;
 mod connection;
 mod datagram;
+mod gate;
 pub mod pieces;
 
 pub use commands::NodeRequest;

@@ -226,7 +226,15 @@ groups:
           severity: warning
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}"
-          description: "Replace tls-cert-file and tls-key-file. The node reloads them without a restart, or logs reload-failed."
+          description: "Renew the certificate that violet-client health names. The node reloads it without a restart, or logs reload-failed."
+      - alert: VioletReloadFailing
+        expr: violet_credential_reload_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A changed TLS or auth file of {{ $labels.instance }} is not fully in force"
+          description: "violet-client health and the reload-failed line in the log name the file. Correct it, or finish the renewal."
       # The remaining rules apply only with consistency=strict.
       - alert: VioletVotersInOneSite
         expr: max by (job, namespace, cluster) (violet_strict_site_has_voter_majority) == 1

@@ -3,7 +3,7 @@
 use super::symbolizer::CHILD_TIME_MAX;
 use super::{Format, Profile, Query};
 use crate::admin::response::{TLS_REQUIRED, WARNING_HEADER};
-use crate::tls::{self, IdentityError};
+use crate::tls::{self, KeyPair, PairError};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read, Write};
@@ -78,17 +78,20 @@ impl Endpoint {
     /// [`FetchError::TlsFlag`] if a file or the name is unusable.
     pub fn with_tls(self, files: &TlsFiles) -> Result<Self, FetchError> {
         let bad = |flag, why| FetchError::TlsFlag { flag, why };
-        let read = |flag, path: &Path| text::read(path, PEM_BYTES_MAX).map_err(|why| bad(flag, why));
-        let identity = match &files.identity {
-            Some((chain, key)) => Some((read("tls-cert-file", chain)?, read("tls-key-file", key)?)),
-            None => None,
+        let read = |flag, path: &Path| {
+            text::read_bytes(path, PEM_BYTES_MAX)
+                .map_err(|why| bad(flag, format!("{}: {why}", path.display())))
         };
-        let config =
-            tls::client_config(&read("tls-ca-file", &files.cas)?, identity).map_err(|error| match error {
-                IdentityError::Chain(why) => bad("tls-cert-file", why),
-                IdentityError::Key(why) => bad("tls-key-file", why),
-                IdentityError::ClientCas(why) => bad("tls-ca-file", why),
-            })?;
+        let pair = files.identity.as_ref().map(|(chain, key)| {
+            KeyPair::parse(&read("tls-cert-file", chain)?, &read("tls-key-file", key)?).map_err(|error| {
+                match error {
+                    PairError::Chain(why) => bad("tls-cert-file", why),
+                    PairError::Key(why) => bad("tls-key-file", why),
+                }
+            })
+        });
+        let config = tls::client_config(&read("tls-ca-file", &files.cas)?, pair.transpose()?)
+            .map_err(|why| bad("tls-ca-file", why))?;
         let name = match &files.server_name {
             Some(name) => ServerName::try_from(name.clone())
                 .map_err(|_| bad("tls-server-name", format!("'{name}' is not a host name or IP address")))?,

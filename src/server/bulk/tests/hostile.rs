@@ -167,28 +167,15 @@ fn garbage_is_refused_at_once() {
 }
 
 #[test]
-fn strangers_fill_the_house_and_members_keep_their_place() {
-    let times = Times { handshake: PATIENCE, ..PATIENT };
-    let host = host_that_knows_the_stranger(times);
+fn unproven_connections_displace_only_each_other_and_members_get_in() {
+    let host = host_that_knows_the_stranger(Times { handshake: PATIENCE, ..PATIENT });
     let mut member = Foe::proven(&host, STRANGER);
-    assert_eq!(member.exchange(b"ab"), Some(b"ba".to_vec()));
-    let mut others: Vec<Foe> = (1..INBOUND_MAX).map(|_| Foe::connect(&host, MemberId(1))).collect();
-    for other in &mut others {
-        other.hello();
-    }
-    let mut late = Foe::connect(&host, STRANGER);
-    assert_eq!(late.await_end(), 0);
-    assert_eq!(member.exchange(b"cd"), Some(b"dc".to_vec()));
-    // Where one leaves, one may come.
-    drop(others.pop());
-    let is_in = || {
-        let mut foe = Foe::connect(&host, STRANGER);
-        let hello = foe.talk.hello();
-        foe.send(&hello) && foe.hear() == Some(Heard::Hello)
-    };
-    wait_until("a free place", is_in);
-    assert_eq!(host.total(Metric::BulkForged) + host.total(Metric::BulkTimedOut), 0);
-    assert!(1 <= host.total(Metric::BulkRefusedFull));
+    assert!(member.exchange(b"ab").is_some());
+    let mut others: Vec<Foe> = (0..=unproven_max()).map(|_| Foe::connect(&host, MemberId(1))).collect();
+    assert!(Foe::proven(&host, STRANGER).exchange(b"ab").is_some() && member.exchange(b"cd").is_some());
+    others[..2].iter_mut().for_each(|other| assert_eq!(other.await_end(), 0));
+    others[2].hello();
+    assert_eq!((host.total(Metric::BulkRefusedFull), host.plane.refused.lock().len()), (2, 2));
 }
 
 #[test]
@@ -199,7 +186,8 @@ fn one_member_has_only_so_many_connections() {
     for foe in &mut foes {
         assert_eq!(foe.exchange(b"ab"), Some(b"ba".to_vec()));
     }
-    assert_eq!(Foe::proven(&host, STRANGER).exchange(b"ab"), None);
+    assert!(Foe::proven(&host, STRANGER).exchange(b"ab").is_some());
+    assert_eq!(foes.remove(0).await_end(), 0);
     assert_eq!(Foe::proven(&host, MemberId(1)).exchange(b"ab"), Some(b"ba".to_vec()));
     for foe in &mut foes {
         assert_eq!(foe.exchange(b"cd"), Some(b"dc".to_vec()));

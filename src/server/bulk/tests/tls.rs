@@ -75,8 +75,8 @@ fn unfinished_handshakes_are_bounded_in_number_time_and_size() {
     let mut long = begin_record(&host, 16_000);
     long.write_all(&[1; HANDSHAKE_BYTES_MAX]).unwrap();
     await_end(long);
-    let _held: Vec<_> = (0..INBOUND_MAX).map(|_| begin_record(&host, 100)).collect();
-    await_end(begin_record(&host, 100));
+    let mut held: Vec<_> = (0..=unproven_max()).map(|_| begin_record(&host, 100)).collect();
+    await_end(held.remove(0));
     assert_eq!((host.total(Metric::BulkForged), host.total(Metric::BulkRefusedFull)), (1, 1));
 
     let hasty = requiring(KEY, Times { handshake: SHORT, ..PATIENT });

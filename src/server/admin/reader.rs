@@ -2,18 +2,21 @@
 //!
 //! Invariant: a handler thread gets a connection only once its request is complete or too long, so an idle or
 //! trickling client blocks no other. The handler returns the connection for a lingering close: closing with unread input
-//! would reset it and discard the response. When a table is full, its oldest connection is closed.
+//! would reset it and discard the response.
 
 use super::transport::{Tls, Transport};
 use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
+use crate::Clock;
+use crate::acceptor::unproven::{self, Arrival, Standing};
+use crate::acceptor::{self, Acceptor, DISPLACED};
 use crate::descriptors::Port;
+use crate::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 /// Most connections with an incomplete request, and most that wait for a handler thread.
 pub(super) const WAITING_MAX: usize = 64;
@@ -21,8 +24,8 @@ pub(super) const WAITING_MAX: usize = 64;
 const LINGERING_MAX: usize = 64;
 /// How long an answered client may keep sending.
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
-/// Pause after a failed accept (out of descriptors), which would repeat at once.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after a failed `poll`, which would repeat at once.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a client has sent.
 #[derive(Debug)]
@@ -43,13 +46,15 @@ pub(super) type Call = (Transport, Head);
 struct Connection {
     transport: Transport,
     deadline: Instant,
+    arrival: Arrival,
     received: Vec<u8>,
 }
 
 /// Owns every connection that no handler is working on. Both tables are ordered by deadline.
 #[derive(Debug)]
-pub(super) struct Acceptor {
-    listener: TcpListener,
+pub(super) struct Reader {
+    acceptor: Acceptor,
+    clock: Clock,
     tls: Tls,
     wakeups: UnixStream,
     answered: flume::Receiver<TcpStream>,
@@ -57,33 +62,39 @@ pub(super) struct Acceptor {
     lingering: VecDeque<(TcpStream, Instant)>,
 }
 
-/// The handlers' side of the acceptor.
+/// The handlers' side of the reader.
 #[derive(Debug)]
 pub(super) struct Closer {
     wakeups: UnixStream,
     answered: flume::Sender<TcpStream>,
 }
 
-impl Acceptor {
+impl Reader {
     pub(super) fn new(listener: TcpListener, tls: Tls) -> io::Result<(Self, Closer)> {
         let (wakeups, waker) = UnixStream::pair()?;
-        listener.set_nonblocking(true)?;
         wakeups.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
         let (sender, answered) = flume::bounded(LINGERING_MAX);
-        let acceptor =
-            Self { listener, tls, wakeups, answered, waiting: VecDeque::new(), lingering: VecDeque::new() };
-        Ok((acceptor, Closer { wakeups: waker, answered: sender }))
+        let reader = Self {
+            acceptor: Acceptor::new(listener)?,
+            clock: Clock::start(),
+            tls,
+            wakeups,
+            answered,
+            waiting: VecDeque::new(),
+            lingering: VecDeque::new(),
+        };
+        Ok((reader, Closer { wakeups: waker, answered: sender }))
     }
 
     /// Runs until `stop` is set and [`Closer::wake`] is called.
     pub(super) fn run(mut self, calls: &flume::Sender<Call>, stop: &AtomicBool) {
         while !stop.load(Ordering::Acquire) {
             if !self.await_any() {
-                std::thread::sleep(ACCEPT_PAUSE);
+                std::thread::sleep(POLL_PAUSE);
             }
             discard_input(&self.wakeups);
-            self.linger(Instant::now());
+            self.linger(self.clock.now());
             self.read_requests(calls);
             self.accept();
         }
@@ -100,13 +111,13 @@ impl Acceptor {
         });
         let connections =
             waiting.chain(self.lingering.iter().map(|(stream, deadline)| (stream, PollFlags::IN, *deadline)));
-        let deadline = connections.clone().map(|(_, _, deadline)| deadline).min();
-        let left = deadline
-            .and_then(|deadline| Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok());
+        let accept_at = Some(self.acceptor.deadline()).filter(|time| *time != Instant::FAR);
+        let deadline = connections.clone().map(|(_, _, deadline)| deadline).chain(accept_at).min();
+        let left = deadline.and_then(|deadline| Timespec::try_from(deadline.since(self.clock.now())).ok());
         let mut sources: Vec<PollFd<'_>> =
             connections.map(|(stream, flags, _)| PollFd::new(stream, flags)).collect();
-        sources
-            .extend([PollFd::new(&self.listener, PollFlags::IN), PollFd::new(&self.wakeups, PollFlags::IN)]);
+        sources.push(PollFd::new(&self.wakeups, PollFlags::IN));
+        sources.extend(accept_at.is_none().then(|| PollFd::new(&self.acceptor.listener, PollFlags::IN)));
         matches!(poll(&mut sources, left.as_ref()), Ok(_) | Err(rustix::io::Errno::INTR))
     }
 
@@ -123,7 +134,7 @@ impl Acceptor {
     fn read_requests(&mut self, calls: &flume::Sender<Call>) {
         for mut connection in std::mem::take(&mut self.waiting) {
             match connection.read(&self.tls) {
-                Ok(None) if connection.deadline <= Instant::now() => {
+                Ok(None) if connection.deadline <= self.clock.now() => {
                     connection.transport.abandon(&self.tls, "it took too long")
                 }
                 Ok(None) => self.waiting.push_back(connection),
@@ -135,32 +146,29 @@ impl Acceptor {
         }
     }
 
-    /// Accepts one connection per round, so that each can be read before it is evicted.
+    /// Accepts one connection per round, so that each can be read before it is displaced.
     fn accept(&mut self) {
-        match self.listener.accept().and_then(|(stream, from)| Connection::new(stream, from)) {
-            // Closing an older connection frees a descriptor for the next one.
-            Ok(connection) if !Port::Admin.admits(&connection.transport.stream) => self.close_oldest(),
-            Ok(connection) => {
-                if self.waiting.len() == WAITING_MAX {
-                    self.close_oldest();
-                }
-                self.waiting.push_back(connection);
-            }
-            Err(error) if is_transient(&error) => {}
-            // Out of file descriptors: an immediate retry would fail too.
-            Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+        if self.acceptor.deadline() == Instant::FAR {
+            self.acceptor.on_ready();
+        }
+        let (now, is_full) = (self.clock.now(), WAITING_MAX <= self.waiting.len());
+        let Some((mut stream, from)) = self.acceptor.accept(now) else { return };
+        if acceptor::make_room(Port::Admin, &mut stream, is_full, |_| self.displace()) {
+            self.waiting.push_back(Connection::new(stream.into(), from, now));
         }
     }
 
-    fn close_oldest(&mut self) {
-        if let Some(oldest) = self.waiting.pop_front() {
-            oldest.transport.abandon(&self.tls, "a newer connection needed its place");
-        }
+    fn displace(&mut self) -> bool {
+        let index = unproven::choose(self.waiting.iter().map(|it| &it.arrival).enumerate());
+        index
+            .and_then(|index| self.waiting.remove(index))
+            .map(|it| it.transport.abandon(&self.tls, DISPLACED))
+            .is_some()
     }
 }
 
 impl Closer {
-    /// Ends the response and hands the connection to the acceptor, without waiting for the client.
+    /// Ends the response and hands the connection to the reader, without waiting for the client.
     pub(super) fn close(&self, stream: TcpStream) -> io::Result<()> {
         stream.shutdown(Shutdown::Write)?;
         stream.set_nonblocking(true)?;
@@ -170,9 +178,9 @@ impl Closer {
         Ok(())
     }
 
-    /// Interrupts the acceptor's `poll`.
+    /// Interrupts the reader's `poll`.
     pub(super) fn wake(&self) {
-        // This fails only if wake-ups are already pending, or the acceptor has ended.
+        // This fails only if wake-ups are already pending, or the reader has ended.
         let _ = (&self.wakeups).write(&[0]);
     }
 }
@@ -187,13 +195,13 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 impl Connection {
-    fn new(stream: TcpStream, from: SocketAddr) -> io::Result<Self> {
-        stream.set_nonblocking(true)?;
-        Ok(Self {
+    fn new(stream: TcpStream, from: SocketAddr, now: Instant) -> Self {
+        Self {
             transport: Transport::new(stream, from),
-            deadline: Instant::now() + CLIENT_TIME_MAX,
+            deadline: now + CLIENT_TIME_MAX,
+            arrival: Arrival::new(Standing::Client, from.ip(), now),
             received: Vec::with_capacity(1024),
-        })
+        }
     }
 
     /// Reads the available bytes. Returns `None` while the request is incomplete, and an error if it cannot complete.
@@ -224,19 +232,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answered_connections_linger_in_the_acceptor_up_to_a_limit() {
+    fn answered_connections_linger_up_to_a_limit() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (mut acceptor, closer) =
-            Acceptor::new(TcpListener::bind("127.0.0.1:0").unwrap(), Tls::default()).unwrap();
-        let now = Instant::now();
+        let (mut reader, closer) =
+            Reader::new(TcpListener::bind("127.0.0.1:0").unwrap(), Tls::default()).unwrap();
+        let now = Instant::ZERO;
         let mut clients = Vec::new();
         for count in 1..=LINGERING_MAX + 2 {
             clients.push(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
             closer.close(listener.accept().unwrap().0).unwrap();
-            acceptor.linger(now);
-            assert_eq!(acceptor.lingering.len(), count.min(LINGERING_MAX));
+            reader.linger(now);
+            assert_eq!(reader.lingering.len(), count.min(LINGERING_MAX));
         }
-        acceptor.linger(now + LINGER_TIME_MAX);
-        assert!(acceptor.lingering.is_empty());
+        reader.linger(now + LINGER_TIME_MAX);
+        assert!(reader.lingering.is_empty());
     }
 }

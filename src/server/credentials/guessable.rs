@@ -14,8 +14,7 @@ const REPEAT_BYTES: usize = 3;
 const PUBLIC_PREFIXES: [&str; 3] = ["-----BEGIN CERTIFICATE-----", "-----BEGIN PUBLIC KEY-----", "ssh-"];
 
 /// Whether the contents of a key file look like words, a pattern, too few random characters or a public key.
-#[must_use]
-pub fn is_guessable(contents: &[u8]) -> bool {
+pub(super) fn is_guessable(contents: &[u8]) -> bool {
     let key = contents.trim_ascii();
     if PUBLIC_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
         return true;
