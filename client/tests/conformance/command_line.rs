@@ -47,7 +47,7 @@ fn json_lines(objects: impl Iterator<Item = Value>) -> Vec<u8> {
 impl CommandLine {
     /// Returns the printed objects, and checks that the exit code agrees with them.
     fn run(&self, arguments: &[impl AsRef<std::ffi::OsStr>], input: &[u8]) -> Vec<Value> {
-        let Setup { servers, key_file, datagram_bytes, encrypts } = &self.0;
+        let Setup { servers, key_file, datagram_bytes, encrypts, .. } = &self.0;
         let path = key_file.with_file_name("input");
         fs::write(&path, input).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_violet-client"));

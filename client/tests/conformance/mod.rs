@@ -15,16 +15,19 @@
 //! set_many TTL K V...                      done
 //! get_many|remove_many K...                the single replies, joined by " ; "
 //! batch REQUEST ; REQUEST...               the same
+//! parallel N REQUEST                       of N concurrent calls, the first error or else the first reply
 //! any failure                              error MESSAGE
 //! ```
 
 mod command_line;
+mod faults;
 mod rust;
 mod table;
 
 use crate::ports;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use table::Variant;
@@ -44,6 +47,11 @@ trait Adapter {
     fn has_multi_key_calls(&self) -> bool {
         true
     }
+
+    /// The open sockets, if it has a process of its own.
+    fn sockets(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// How an adapter configures its client.
@@ -53,6 +61,13 @@ struct Setup {
     key_file: PathBuf,
     datagram_bytes: Option<usize>,
     encrypts: bool,
+    deadline_ms: Option<u64>,
+}
+
+struct Cluster {
+    _process: Program,
+    first: SocketAddr,
+    setup: Setup,
 }
 
 /// A child process that is killed on drop.
@@ -71,6 +86,7 @@ impl Program {
     fn adapter(command: &mut Command, flavour: &str, setup: &Setup) -> Self {
         command.args([flavour, &setup.servers]).arg(format!("key_file={}", setup.key_file.display()));
         command.arg(format!("encrypt={}", setup.encrypts));
+        command.args(setup.deadline_ms.map(|millis| format!("deadline_ms={millis}")));
         Self::spawn(command.args(setup.datagram_bytes.map(|bytes| format!("datagram_bytes={bytes}"))))
     }
 
@@ -83,6 +99,13 @@ impl Adapter for Program {
     fn call(&mut self, request: &str) -> String {
         writeln!(self.child.stdin.as_ref().unwrap(), "{request}").unwrap();
         self.line()
+    }
+
+    fn sockets(&self) -> Option<u64> {
+        let targets = fs::read_dir(format!("/proc/{}/fd", self.child.id()))
+            .ok()?
+            .filter_map(|it| fs::read_link(it.ok()?.path()).ok());
+        Some(targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count() as u64)
     }
 }
 
@@ -102,33 +125,42 @@ fn folder(name: &str) -> PathBuf {
     folder
 }
 
-/// Runs the table on a new cluster with these flags.
-fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
+fn start(name: &str, nodes: u16, flags: &[&str]) -> Cluster {
     let encrypts = flags.contains(&ENCRYPTED);
-    let folder = folder(&format!("{name}{}", if encrypts { "-encrypted" } else { "" }));
-    let port = ports::free(NODES);
+    let folder = folder(&format!("{name}-{nodes}{}", if encrypts { "-encrypted" } else { "" }));
+    let port = ports::free(nodes);
     let key_file = folder.join("client.key");
     fs::write(&key_file, "a key for the conformance cases").unwrap();
     let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet"));
     command
-        .args(["cluster", "--nodes", &NODES.to_string(), "--port", &port.to_string(), "--dir"])
+        .args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string(), "--dir"])
         .arg(&folder);
     let mut cluster =
         Program::spawn(command.arg(format!("--set=client-key-file={}", key_file.display())).args(flags));
     while !cluster.line().ends_with("Ctrl-C stops it") {}
     let servers = folder.join("servers.txt").display().to_string();
-    let mut failures = Vec::new();
+    let setup =
+        Setup { servers, key_file, datagram_bytes: Some(SMALL_DATAGRAM_BYTES), encrypts, deadline_ms: None };
+    Cluster { _process: cluster, first: ([127, 0, 0, 1], port).into(), setup }
+}
+
+/// Runs the table on new nodes with these flags.
+fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
+    let (cluster, mut failures) = (start(name, NODES, flags), Vec::new());
     for (datagram_bytes, first_run) in [(None, 0), (Some(SMALL_DATAGRAM_BYTES), 10)] {
-        let mut adapter =
-            open(&Setup { servers: servers.clone(), key_file: key_file.clone(), datagram_bytes, encrypts });
+        let mut adapter = open(&Setup { datagram_bytes, ..cluster.setup.clone() });
         for (run, (key_bytes, is_batched)) in (first_run..).zip([(12, false), (36, false), (12, true)]) {
             // To save time, encryption takes each variant with only one of the datagram sizes.
-            if encrypts && datagram_bytes.is_some() == (run == first_run) {
+            if cluster.setup.encrypts && datagram_bytes.is_some() == (run == first_run) {
                 continue;
             }
             let failed = table::run(&mut adapter, run, Variant { key_bytes, is_batched });
             failures.extend(failed.iter().map(|line| format!("datagrams of {datagram_bytes:?}, {line}")));
         }
+    }
+    // The command line keeps nothing between its requests, and the mode makes no difference to a connection.
+    if !["command-line", "strict"].contains(&name) {
+        failures.extend(faults::run(&start(name, 1, flags), &cluster, open));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -23,6 +23,7 @@ impl<'a> Operation<'a> {
         let single = words[0].trim_end_matches("_many");
         let operations = match words[0] {
             "batch" => words[1..].split(|word| *word == ";").map(Self::new).collect(),
+            "parallel" => (0..words[1].parse().unwrap()).map(|_: usize| Self::new(&words[2..])).collect(),
             "set_many" => {
                 words[2..].chunks(2).map(|pair| Self::new(&[single, pair[0], pair[1], words[1]])).collect()
             }
@@ -93,6 +94,10 @@ fn joined(outcomes: impl IntoIterator<Item = Outcome>) -> String {
     outcomes.into_iter().map(line_of).collect::<Vec<_>>().join(" ; ")
 }
 
+fn first_of(outcomes: Vec<Outcome>) -> String {
+    line_of(outcomes.into_iter().min_by_key(Result::is_ok).unwrap())
+}
+
 fn all_done<T>(results: Vec<Result<T, ItemError>>) -> String {
     line_of(results.into_iter().try_for_each(|result| result.map(drop)).map(|()| Output::Done))
 }
@@ -130,6 +135,7 @@ macro_rules! adapter {
                 let commands: Vec<_> = operations.iter().map(Operation::command).collect();
                 match verb {
                     "batch" => $wait(self.batch(&commands)).map_or_else(error_line, joined),
+                    "parallel" => $wait(self.batch(&commands)).map_or_else(error_line, first_of),
                     "get_many" => joined($wait(self.get_many(&keys)).into_iter().map(of_get)),
                     "remove_many" => joined($wait(self.remove_many(&keys)).into_iter().map(of_remove)),
                     "set_many" => {
@@ -174,6 +180,7 @@ fn options(setup: &Setup) -> Options {
     options.keys.client = AccessKey::read_client(&setup.key_file).ok();
     options.keys.encrypts = setup.encrypts;
     options.datagram_bytes = setup.datagram_bytes;
+    options.deadline = setup.deadline_ms.map(Duration::from_millis);
     options
 }
 
@@ -181,6 +188,11 @@ pub fn blocking(setup: &Setup) -> Client {
     let client =
         Client::from_list(list(setup)).with_client_key(AccessKey::read_client(&setup.key_file).unwrap());
     let client = if setup.encrypts { client.with_encryption() } else { client };
+    // Its single calls learn the members only with routing.
+    let client = setup
+        .deadline_ms
+        .into_iter()
+        .fold(client, |client, millis| client.with_zero_hop().with_deadline(Duration::from_millis(millis)));
     setup.datagram_bytes.into_iter().fold(client, |client, bytes| client.with_datagram_bytes(bytes).unwrap())
 }
 
@@ -225,6 +237,7 @@ impl Adapter for Pipeline {
         match verb {
             "scan" => keys_line(scan_pipeline(self, &operations[0].key)),
             "set_many" => all_done(run_all(self, commands)),
+            "parallel" => first_of(run_all(self, commands)),
             _ => joined(run_all(self, commands)),
         }
     }

@@ -22,19 +22,32 @@ struct Case {
     tokens: BTreeMap<&'static str, String>,
 }
 
-/// Returns the lines that failed. `run` makes the keys unique.
+/// The name and the lines of each case.
+pub fn cases() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("cases.txt").split("\n[").skip(1).map(|text| text.split_once("]\n").expect("a name"))
+}
+
+/// Runs the cases that have no place, and returns the lines that failed. `run` makes the keys unique.
 pub fn run(adapter: &mut dyn Adapter, run: usize, variant: Variant) -> Vec<String> {
     let mut failures = Vec::new();
-    for (number, text) in include_str!("cases.txt").split("\n[").enumerate().skip(1) {
-        let mut case = Case { prefix: format!("{run}:{number}:"), variant, tokens: BTreeMap::new() };
-        let (name, lines) = text.split_once("]\n").expect("a name");
-        if name.starts_with("multi-key calls") && !adapter.has_multi_key_calls() {
+    for (number, (name, lines)) in (1..).zip(cases()) {
+        if name.contains(": ") || (name.starts_with("multi-key calls") && !adapter.has_multi_key_calls()) {
             continue;
         }
-        let outcome = lines.lines().try_for_each(|line| case.check(adapter, line));
+        let outcome = run_case(adapter, format!("{run}:{number}:"), variant, lines);
         failures.extend(outcome.err().map(|why| format!("{variant:?}, {name}: {why}")));
     }
     failures
+}
+
+pub fn run_case(
+    adapter: &mut dyn Adapter,
+    prefix: String,
+    variant: Variant,
+    lines: &'static str,
+) -> Result<(), String> {
+    let mut case = Case { prefix, variant, tokens: BTreeMap::new() };
+    lines.lines().try_for_each(|line| case.check(adapter, line))
 }
 
 impl Case {
