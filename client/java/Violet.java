@@ -206,14 +206,18 @@ public final class Violet implements AutoCloseable {
     private static final int LAG_MAX = 0xffff;
     /** Datagrams that are read before overdue timers run, so that a flood cannot block them. */
     private static final int DRAIN_MAX = 1_024;
-    /** Unanswered probes whose replies a socket still recognizes. */
+    /** Unanswered probes and hellos whose replies a socket still recognizes. */
     private static final int INQUIRIES_MAX = 256;
+    /** Nodes that a socket remembers as needing no key. */
+    private static final int OPEN_NODES_MAX = 1_024;
 
     private static final byte[] PIECES_KEY = utf8("pieces");
     private static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
     private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
     private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
     private static final int SEAL_BYTES = 49;
+    /** The kind of a hello from a client that seals with the client key. */
+    private static final byte SEALING_KIND = 1;
     private static final int COOKIE_BYTES = 16;
     /** Half the time for which a node accepts a cookie. */
     private static final long COOKIE_USED_FOR_MS = 60_000;
@@ -258,6 +262,8 @@ public final class Violet implements AutoCloseable {
     private final Secret secret;
     /** What a seal or encryption adds to a request. */
     private final int protectionBytes;
+    /** The payload of a hello; null unless the client has a key and does not encrypt. */
+    private final byte[] hello;
     private final Router router;
     private final Async async = new Async(new EventLoop());
     private final Set<Engine> engines = ConcurrentHashMap.newKeySet();
@@ -326,6 +332,11 @@ public final class Violet implements AutoCloseable {
                 "encryption needs a client key; use Options.clientKeyFile or --client-key-file", null);
         }
         secret = options.isEncrypting ? new Secret(clientKey) : null;
+        hello = clientKey == null || secret != null ? null : new Secret(clientKey).hello(SEALING_KIND);
+        if (secret != null) {
+            // Loading the cipher takes longer than a first timeout, so it must not happen during a call.
+            new Gcm(new byte[32]).encrypt(0, new byte[0], new byte[0]);
+        }
         protectionBytes = options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : SEAL_BYTES;
     }
 
@@ -1510,7 +1521,7 @@ public final class Violet implements AutoCloseable {
         private final int code;
 
         RefusedException(String server, int code) {
-            super(server + " answered: " + REFUSALS.getOrDefault(code, Status.name(code)), null);
+            super(answered(server, code), null);
             this.code = code;
         }
 
@@ -1684,6 +1695,10 @@ public final class Violet implements AutoCloseable {
         } catch (NumberFormatException notDecimal) {
             throw malformed(reply);
         }
+    }
+
+    private static String answered(String server, int code) {
+        return server + " answered: " + REFUSALS.getOrDefault(code, Status.name(code));
     }
 
     private static VioletException malformed(Reply reply) {
@@ -1956,6 +1971,8 @@ public final class Violet implements AutoCloseable {
         private final DatagramChannel socket = DatagramChannel.open();
         final ByteBuffer buffer = ByteBuffer.allocate(DATAGRAM_BYTES_MAX);
         final Map<SocketAddress, Grant> grants = new HashMap<>();
+        /** Nodes that answered a hello without asking for a key, and have refused nothing since. */
+        final Map<SocketAddress, Server> openNodes = new LinkedHashMap<>();
         final int windowBytes;
         /** Null unless the client encrypts. It then replaces the grants. */
         final Encryption encryption;
@@ -1990,12 +2007,33 @@ public final class Violet implements AutoCloseable {
             }
         }
 
+        /** Whether a request must wait for the answer to a hello, so that its key and value do not leak. */
+        boolean needsHello(Server server, long now) {
+            if (encryption != null) {
+                return !encryption.hasSession(server.address, now);
+            }
+            return clientKey != null && grant(server, now) == null && !openNodes.containsKey(server.address);
+        }
+
+        private Grant grant(Server server, long now) {
+            Grant grant = grants.get(server.address);
+            return grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS ? grant : null;
+        }
+
+        /** Makes the next request start with a hello. A read-only key keeps its cookie for reads. */
+        void onRefused(Server server, int status) {
+            openNodes.remove(server.address);
+            if (status != READ_ONLY_KEY) {
+                grants.remove(server.address);
+            }
+        }
+
         /** Sends a datagram. Without encryption, it is sealed if the server has issued a cookie. */
         void send(byte[] datagram, Server server, long now) throws IOException {
-            Grant grant = grants.get(server.address);
+            Grant grant = grant(server, now);
             if (encryption != null) {
                 datagram = encryption.protect(datagram, server.address, now);
-            } else if (grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS) {
+            } else if (grant != null) {
                 int ageMs = (int) (now - grant.receivedAtMs);
                 datagram = Wire.seal(grant.key, ++grant.counter, ageMs, grant.cookie, datagram);
             }
@@ -2012,20 +2050,18 @@ public final class Violet implements AutoCloseable {
             if (encryption != null) {
                 return encryption.accept(refusal, server.address, now);
             }
-            if (refusal.status == READ_ONLY_KEY) {
-                // The cookie stays valid for reads.
-                return false;
-            }
             Mac key = refusal.status == CLIENT_KEY_REQUIRED ? clientKey : null;
             if (refusal.value.length != COOKIE_BYTES || key == null && refusal.status != SOURCE_UNVERIFIED) {
-                grants.remove(server.address);
                 return false;
             }
-            grants.values().removeIf(old -> 2 * COOKIE_USED_FOR_MS < now - old.receivedAtMs);
-            Grant grant = grants.get(server.address);
-            // A duplicated refusal must not reset the counter.
-            if (grant == null || !Arrays.equals(grant.cookie, refusal.value)) {
-                grants.put(server.address, new Grant(refusal.value, key, now));
+            openNodes.remove(server.address);
+            grants.values().removeIf(old -> COOKIE_USED_FOR_MS <= now - old.receivedAtMs);
+            Grant old = grants.get(server.address);
+            if (old == null || !Arrays.equals(old.cookie, refusal.value)) {
+                Grant grant = new Grant(refusal.value, key, now);
+                // A duplicated refusal can bring back an earlier cookie, whose counters must not repeat.
+                grant.counter = old == null ? 0 : Math.max(0, old.counter);
+                grants.put(server.address, grant);
             }
             return true;
         }
@@ -2054,8 +2090,10 @@ public final class Violet implements AutoCloseable {
         Secret(byte[] clientKey) {
             extracted = Wire.mac(utf8("violet client encryption 1")).doFinal(clientKey);
             keyId = Arrays.copyOf(derive("key id", new byte[0]), Long.BYTES);
-            // Loading the cipher takes longer than a first timeout, so it must not happen during a call.
-            new Gcm(new byte[extracted.length]).encrypt(0, new byte[0], new byte[0]);
+        }
+
+        byte[] hello(byte kind) {
+            return Wire.payload(HELLO, null, ByteBuffer.allocate(1 + Long.BYTES).put(kind).put(keyId).array());
         }
 
         byte[] derive(String label, byte[] context) {
@@ -2134,9 +2172,8 @@ public final class Violet implements AutoCloseable {
             if (hasSession(node, now)) {
                 return current.get(node).encrypt(request, now);
             }
-            byte[] value = ByteBuffer.allocate(1 + Long.BYTES).put(CipherSession.CLIENT_KIND).put(secret.keyId).array();
             // The ID follows the tag and length of the envelope's first field.
-            return Wire.envelope(Arrays.copyOfRange(request, 2, 2 + ID_BYTES), Wire.payload(HELLO, null, value));
+            return Wire.envelope(Arrays.copyOfRange(request, 2, 2 + ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
         }
 
         /** Also ends a session that is used up. */
@@ -2178,8 +2215,12 @@ public final class Violet implements AutoCloseable {
             int code = datagram[ID_BYTES];
             CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(SEAL_MAGIC.length + 1));
             if (session != null && kind == CipherSession.REPLY_KIND) {
-                byte[] reply = session.decrypt(datagram);
-                return reply == null ? null : Wire.reply(reply, reply.length, server);
+                byte[] plaintext = session.decrypt(datagram);
+                Reply reply = plaintext == null ? null : Wire.reply(plaintext, plaintext.length, server);
+                if (reply != null) {
+                    reply.isAuthentic = true;
+                }
+                return reply;
             }
             // With the command of a request, it is no reset but a reflection.
             if (session == null || kind != CipherSession.CLIENT_KIND || code == CipherSession.COMMAND) {
@@ -2425,8 +2466,14 @@ public final class Violet implements AutoCloseable {
         long scheduleStartMs = NEVER;
         int timeouts;
         boolean isAlone;
-        /** It is a write with an attempt that timed out. */
+        /** It is a write whose own bytes were sent, not only a hello. */
+        boolean hasLeft;
+        /** The server that has yet to answer the latest copy of such a write, or null. */
+        SocketAddress awaited;
+        /** It is a write with a copy that went unanswered. */
         boolean mayHaveExecuted;
+        /** The last unauthenticated refusal from each server; null before the first. */
+        Map<SocketAddress, Integer> refusals;
         /** The server that did not answer its batch. */
         SocketAddress silentBatchServer;
         /** It was resent early because the server list changed. */
@@ -2448,6 +2495,30 @@ public final class Violet implements AutoCloseable {
 
         Server server() {
             return servers.get(turn % servers.size());
+        }
+
+        void onSent(Server server) {
+            if (command.isWrite) {
+                hasLeft = true;
+                mayHaveExecuted |= awaited != null;
+                awaited = server.address;
+            }
+        }
+
+        /** Notes that a server did not execute its copy. */
+        void onRejected(Server server) {
+            awaited = server.address.equals(awaited) ? null : awaited;
+        }
+
+        /** Whether a credible refusal shows that no copy was executed. */
+        boolean isSettledBy(int refusal) {
+            return refusal == READ_ONLY_KEY || !mayHaveExecuted && awaited == null;
+        }
+
+        /** Records a refusal. Returns the server's previous one, or 0. */
+        int swapRefusal(Server server, int refusal) {
+            refusals = refusals == null ? new HashMap<>() : refusals;
+            return Objects.requireNonNullElse(refusals.put(server.address, refusal), 0);
         }
 
         Reply result() {
@@ -2478,6 +2549,8 @@ public final class Violet implements AutoCloseable {
         boolean isItem;
         /** It is the plaintext with which an older release answers a hello. */
         boolean isFromOldNode;
+        /** It arrived in an encryption session. */
+        boolean isAuthentic;
 
         Reply(byte[] id, String server) {
             this.id = id;
@@ -2494,6 +2567,8 @@ public final class Violet implements AutoCloseable {
         Request sizeCheck;
         /** Requests that wait for the size check. */
         final List<Request> held = new ArrayList<>();
+        /** The last ignored refusal or broken stream, for the message of a timeout. */
+        String obstacle;
         /** Set if the call failed as a whole. */
         RuntimeException failure;
         /** Runs on the engine's thread; null for a blocking call. */
@@ -2855,7 +2930,7 @@ public final class Violet implements AutoCloseable {
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
             boolean isViolet = hasBatchReply || secret != null;
-            if (!isViolet && request.command.code <= REMOVE && !request.mayHaveExecuted) {
+            if (!isViolet && request.command.code <= REMOVE && !request.mayHaveExecuted && request.awaited == null) {
                 identify(request, newId());
             }
             datagrams.requeue(List.of(request), true);
@@ -2912,7 +2987,8 @@ public final class Violet implements AutoCloseable {
         private TimedOutException timedOut(String what, Call call) {
             String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
             String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
-            return new TimedOutException(what + why + stream, sendError);
+            String obstacle = call.obstacle == null ? "" : "; " + call.obstacle;
+            return new TimedOutException(what + why + stream + obstacle, sendError);
         }
 
         void onSizeChecked(Call call) {
@@ -3017,6 +3093,8 @@ public final class Violet implements AutoCloseable {
         byte[] pieced;
         int cost;
         Server server;
+        /** Where its datagrams were last sent; null if a hello went in their place. */
+        Server sentTo;
         int unanswered;
         int challenges;
         long sentAtMs;
@@ -3061,11 +3139,13 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A probe or a request for the placement. No call waits for it, and the {@link Router} repeats it if needed. */
+    /** A hello, probe or request for the placement. It has no timer: its flight or the {@link Router} repeats it. */
     private static final class Inquiry {
         final Server server;
         final int code;
         final byte[] key;
+        /** The flight that waits for this hello. */
+        ByteBuffer flightId;
         int challenges;
         long sentAtMs;
 
@@ -3281,7 +3361,15 @@ public final class Violet implements AutoCloseable {
                     return;
                 }
             }
+            flight.sentTo = channel.needsHello(server, now) ? null : server;
             try {
+                if (flight.sentTo == null) {
+                    sendHello(flight, server, now);
+                    return;
+                }
+                for (Request request : flight.requests) {
+                    request.onSent(server);
+                }
                 for (byte[] datagram : flight.datagrams) {
                     channel.send(datagram, server, now);
                 }
@@ -3297,6 +3385,20 @@ public final class Violet implements AutoCloseable {
                     engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
                 }
             }
+        }
+
+        private void sendHello(Flight flight, Server server, long now) throws IOException {
+            if (secret != null) {
+                // The channel replaces it.
+                channel.send(flight.datagrams.get(0), server, now);
+                return;
+            }
+            // With an ID of its own, no answer to it can pass for the request's result.
+            byte[] id = engine.newId();
+            Inquiry inquiry = new Inquiry(server, HELLO, null);
+            inquiry.flightId = flight.id;
+            putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
+            channel.send(Wire.envelope(id, hello), server, now);
         }
 
         void sendInquiries(long now) {
@@ -3344,7 +3446,9 @@ public final class Violet implements AutoCloseable {
             Inquiry inquiry = inquiries.remove(id);
             Flight flight = flights.get(id);
             Request request = engine.pending.get(id);
-            if (inquiry != null) {
+            if (inquiry != null && inquiry.code == HELLO) {
+                onHelloReply(flights.get(inquiry.flightId), reply, inquiry.server);
+            } else if (inquiry != null) {
                 onInquiryReply(inquiry, reply);
             } else if (REFUSALS.containsKey(reply.status)) {
                 if (flight != null) {
@@ -3358,6 +3462,25 @@ public final class Violet implements AutoCloseable {
                 onAnswer(request, reply);
             } else if (startsWith(reply.id, SPLIT_MAGIC)) {
                 onBatchReply(flight, reply);
+            }
+        }
+
+        /** The flight is null if it has ended. */
+        private void onHelloReply(Flight flight, Reply reply, Server server) {
+            boolean isOpen = !REFUSALS.containsKey(reply.status) && reply.status != Status.OVERLOAD;
+            if (isOpen) {
+                putBounded(channel.openNodes, server.address, server, OPEN_NODES_MAX);
+            }
+            boolean canSend = isOpen || channel.accept(reply, server, nowMs());
+            if (flight == null || flight.sentTo == server) {
+                return;
+            }
+            if (canSend) {
+                send(flight, server);
+            } else if (reply.status != Status.OVERLOAD) {
+                onFinalRefusal(flight, reply, server);
+            } else if (flight.sentTo == null) {
+                flight.remaining().forEach(request -> engine.onAnswer(request, reply));
             }
         }
 
@@ -3383,22 +3506,56 @@ public final class Violet implements AutoCloseable {
                 // No hello awaits this answer.
                 return;
             }
+            boolean isChallenge = channel.accept(refusal, server, nowMs());
             // Each timeout sent up to two more copies, whose refusals may all arrive now.
-            if (flight.challenges < CHALLENGES_MAX + 2 * first.timeouts && channel.accept(refusal, server, nowMs())) {
-                flight.challenges++;
-                if (flight.pieced != null) {
-                    // Each piece is refused. A new ID makes this engine ignore the other refusals.
-                    flights.remove(flight.id);
-                    pack(flight, flight.pieced, null);
-                    flights.put(flight.id, flight);
+            boolean canResend = flight.challenges < CHALLENGES_MAX + 2 * first.timeouts;
+            if (secret == null ? canResend || !isChallenge : refusal.isAuthentic) {
+                for (Request request : flight.requests) {
+                    request.onRejected(server);
                 }
-                send(flight, server);
-            } else if (secret != null && refusal.status == ENCRYPTION_REQUIRED) {
-                // These may be duplicates while the reply is on its way, so the retry schedule decides.
-                engine.sendError = new ProtocolException(server.name + " did not accept an encryption session");
-            } else {
-                flight.remaining().forEach(request -> engine.onAnswer(request, refusal));
             }
+            if (isChallenge && canResend) {
+                flight.challenges++;
+                resend(flight, server);
+            } else if (isChallenge || secret != null && refusal.status == ENCRYPTION_REQUIRED) {
+                // These may be duplicates while the reply is on its way, so the retry schedule decides.
+                String why = server.name + " did not accept " + (secret == null ? "a cookie" : "an encryption session");
+                flight.remaining().forEach(request -> request.call.obstacle = why);
+            } else {
+                onFinalRefusal(flight, refusal, server);
+            }
+        }
+
+        /**
+         * Fails the requests that cannot have executed, and leaves the others to the retry schedule. Without encryption
+         * no reply is authentic, so a write must be refused twice: if it executed, the resend gets its result.
+         */
+        private void onFinalRefusal(Flight flight, Reply refusal, Server server) {
+            boolean needsConfirmation = false;
+            for (Request request : flight.remaining()) {
+                int previous = request.swapRefusal(server, refusal.status);
+                boolean isCredible = secret == null ? previous == refusal.status : refusal.isAuthentic;
+                if (clientKey == null || !request.hasLeft || isCredible && request.isSettledBy(refusal.status)) {
+                    engine.onAnswer(request, refusal);
+                } else {
+                    request.call.obstacle = answered(server.name, refusal.status);
+                    needsConfirmation |= secret == null && previous == 0;
+                }
+            }
+            if (needsConfirmation) {
+                resend(flight, server);
+            }
+            channel.onRefused(server, refusal.status);
+        }
+
+        private void resend(Flight flight, Server server) {
+            if (flight.pieced != null) {
+                // Each piece is refused. A new batch ID makes this engine ignore the other refusals.
+                flights.remove(flight.id);
+                pack(flight, flight.pieced, null);
+                flights.put(flight.id, flight);
+            }
+            send(flight, server);
         }
 
         /** Handles a batch reply, or one part of it. The flight is null after a timeout, and for a limited read. */
@@ -3447,6 +3604,7 @@ public final class Violet implements AutoCloseable {
                         // Its only attempt was not executed.
                         request.sent = 0;
                         request.sendByMs = NEVER;
+                        request.awaited = null;
                     }
                 }
                 requeue(remaining, false);
@@ -3454,9 +3612,10 @@ public final class Violet implements AutoCloseable {
                 if (whole.status == Status.UNKNOWN_COMMAND) {
                     batchesFromMs.set(NEVER);
                 }
+                remaining.forEach(request -> request.onRejected(flight.server));
                 requeue(remaining, true);
             } else if (whole.status == Status.OVERLOAD) {
-                engine.onAnswer(remaining.get(0), whole);
+                onAnswer(remaining.get(0), whole);
             }
         }
 
@@ -3482,6 +3641,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onAnswer(Request request, Reply reply) {
+            request.awaited = null;
             if (reply.status != Status.OVERLOAD && request.datagram != null) {
                 int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
                 replyBytes = request.command.isWrite ? replyBytes : Math.max(replyBytes - replyBytes / 16, bytes);
@@ -3531,7 +3691,7 @@ public final class Violet implements AutoCloseable {
             boolean movesOn = timeouts.isAdaptive() || 0 < first.timeouts;
             boolean isUncutBatch = flight.isBatch() && flight.pieced == null;
             for (Request request : remaining) {
-                request.mayHaveExecuted = request.command.isWrite;
+                request.mayHaveExecuted |= request.awaited != null;
                 request.timeouts += timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
                 request.silentBatchServer = isUncutBatch ? flight.server.address : request.silentBatchServer;
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
@@ -3839,6 +3999,7 @@ public final class Violet implements AutoCloseable {
                     startByMs = request.sendByMs;
                 }
                 request.sent++;
+                request.onSent(stream.server);
                 request.transfer.asked.add(stream.server.address);
                 stream.send(request, startByMs);
             }
@@ -3900,9 +4061,13 @@ public final class Violet implements AutoCloseable {
                 throw new ProtocolException("it sent a plaintext result");
             }
             if (status != Status.SUCCESS) {
-                close(stream);
-                stream.requests().forEach(one -> engine.fail(one, new RefusedException(stream.server.name, status)));
-                return;
+                for (Request request : stream.requests()) {
+                    if (clientKey == null || !request.hasLeft) {
+                        engine.fail(request, new RefusedException(stream.server.name, status));
+                    }
+                }
+                // The remaining writes may have executed on another stream.
+                throw new ProtocolException(answered("it", status));
             }
             stream.phase = Phase.READY;
             streamsFromMs = 0;
@@ -3924,12 +4089,27 @@ public final class Violet implements AutoCloseable {
                 return;
             } else if (reply.status == TOO_LATE) {
                 onTooLate(stream, request);
+            } else if (clientKey != null && request.hasLeft && REFUSALS.containsKey(reply.status)) {
+                onRefusedWrite(stream, request, reply);
             } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
                 engine.onAnswer(request, reply);
             }
         }
 
+        private void onRefusedWrite(Stream stream, Request request, Reply refusal) {
+            request.onRejected(stream.server);
+            if (request.isSettledBy(refusal.status)) {
+                engine.onAnswer(request, refusal);
+                return;
+            }
+            request.call.obstacle = answered(refusal.server, refusal.status);
+            if (request.transfer.stream == stream && !engine.pause(request, RECONNECT_STEP_MS * request.pauses)) {
+                engine.timeOut(request);
+            }
+        }
+
         private void onTooLate(Stream stream, Request request) {
+            request.onRejected(stream.server);
             Transfer transfer = request.transfer;
             if (++transfer.tooLate == request.sent && !transfer.isSlow) {
                 transfer.isSlow = true;

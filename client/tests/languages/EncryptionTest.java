@@ -71,6 +71,7 @@ final class EncryptionTest {
         tests.put("a node that cannot encrypt gets only hellos", EncryptionTest::oldNodes);
         tests.put("a stream that cannot be encrypted gets no request", EncryptionTest::oldStreams);
         tests.put("endless refusals repeat no nonce", EncryptionTest::endlessRefusals);
+        tests.put("no plaintext refusal ends a write that was sent", EncryptionTest::forgedRefusals);
         if (SERVERS != null) {
             tests.put("no call shows a key or value, or exceeds the datagram limit", EncryptionTest::calls);
             tests.put("sessions are renewed", EncryptionTest::renewals);
@@ -210,6 +211,21 @@ final class EncryptionTest {
             }
             equal(message.contains("did not accept an encryption session"), true);
             equal(1 < node.checkWire(), true);
+        }
+    }
+
+    private static void forgedRefusals() throws Exception {
+        for (int code : new int[] {5, 0x32, 0x33, 0x34, 0x37, 0x39}) {
+            try (Relay node = new Relay(null); Violet violet = node.client(patient().clientKey(KEY).encrypt(true))) {
+                node.answer = sent -> {
+                    if (!isEncrypted(sent)) {
+                        return List.of(reply(sent, 0x38, COOKIE));
+                    }
+                    byte[] forged = reply(decrypt(KEY, sent), code, null);
+                    return List.of(reset(sent, 0x38), forged, forged, encryptedReply(sent, 1));
+                };
+                equal(violet.remove(PLANTED), true);
+            }
         }
     }
 
@@ -649,7 +665,7 @@ final class EncryptionTest {
     private static byte[] encryptedReply(byte[] request, int counter) {
         byte[] head = ByteBuffer.allocate(21).put(request, 0, 17).putInt(counter).put(7, (byte) 5).array();
         Violet.Gcm cipher = new Violet.Gcm(new Violet.Secret(KEY).derive("reply", unhex(session(request))));
-        return unhex(hex(head) + hex(cipher.encrypt(counter, head, reply(REQUEST, 0, null))));
+        return unhex(hex(head) + hex(cipher.encrypt(counter, head, reply(decrypt(KEY, request), 0, null))));
     }
 
     private static byte[] reset(byte[] request, int code) {

@@ -71,7 +71,7 @@ final class VioletTest {
         tests.put("replies say what they should", () -> replies(vectors));
         tests.put("damaged and foreign replies are passed over", VioletTest::foreignReplies);
         tests.put("the first retry goes to the same server", VioletTest::repeats);
-        tests.put("a refusal with a cookie is answered with a seal", VioletTest::seals);
+        tests.put("seals match the protocol, and a refused hello keeps the value back", VioletTest::seals);
         tests.put("a server that answers only retries is asked last", VioletTest::nat);
         tests.put("client keys", VioletTest::keys);
         tests.put("batches fit the datagram limit, and replies may be split", VioletTest::datagramLimit);
@@ -115,6 +115,9 @@ final class VioletTest {
         tests.put("interrupts and close end a call", VioletTest::interruptions);
         tests.put("neither cancelled calls nor blocked callbacks delay others", VioletTest::cancellation);
         tests.put("the queue of futures is bounded", VioletTest::queueLimits);
+        tests.put("an open node gets one hello, whose answer is no result", VioletTest::hellos);
+        tests.put("duplicated challenges fail nothing and repeat no counter", VioletTest::challenges);
+        tests.put("a write that may have executed is not reported as refused", VioletTest::refusedWrites);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -492,21 +495,83 @@ final class VioletTest {
         // The example in docs/reference/protocol.md.
         equal(Arrays.toString(Violet.Wire.seal(Violet.Wire.mac(key), 1, 2, cookie, bytes("request"))), Arrays.toString(
             unhex("f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374")));
-        // The status, whether the client has a key, the datagrams sent, and the message.
+        // The status, whether the client has a key, and the message.
         Object[][] cases = {
-            {0x30, false, 4, "not verified"}, {0x31, true, 4, "client key is required"},
-            {0x31, false, 1, "client key is required"}, {0x33, true, 1, "allow-clients"},
-            {0x34, true, 1, "wrong client key"},
+            {0x31, false, "client key is required"}, {0x33, true, "allow-clients"}, {0x34, true, "wrong client key"},
+            {0x38, true, "encryption is required"},
         };
         for (Object[] one : cases) {
             Violet.Options options = (Boolean) one[1] ? patient().clientKey(key) : patient();
             try (Server server = new Server(request -> List.of(reply(unsealed(request), (int) one[0], cookie, null)));
                     Violet violet = new Violet(server.address(), options)) {
-                says(fails(Violet.RefusedException.class, () -> violet.get("key")), (String) one[3]);
-                equal(server.received.size(), one[2]);
-                for (int counter = 1; counter < server.received.size(); counter++) {
-                    equal(ByteBuffer.wrap(server.received.get(counter)).getInt(8), counter);
-                }
+                says(fails(Violet.RefusedException.class, () -> violet.put("key", "value")), (String) one[2]);
+                equal(commands(server), List.of((Boolean) one[1] ? Violet.HELLO : Violet.PUT));
+            }
+        }
+    }
+
+    private static Violet.Options keyed() {
+        return patient().clientKey(bytes("0123456789abcdef"));
+    }
+
+    private static void hellos() throws Exception {
+        for (int code : new int[] {0, 5, 0x21}) {
+            Iterator<Integer> answers = List.of(3, code).iterator();
+            try (Server server = new Server(one -> Collections.nCopies(3,
+                        command(one) == Violet.HELLO ? reply(one, answers.next(), null, 1) : reply(one, "value")));
+                    Violet violet = new Violet(server.address(), keyed())) {
+                equal(text(violet.get("a")).get() + text(violet.get("b")).get(), "valuevalue");
+                equal(commands(server), List.of(Violet.HELLO, Violet.HELLO, Violet.GET, Violet.GET));
+                equal(ByteBuffer.wrap(server.received.get(0), 24, 9), ByteBuffer.wrap(unhex("01 c6517bc1f846bb9b")));
+            }
+        }
+    }
+
+    private static void challenges() throws Exception {
+        Function<byte[], List<byte[]>> script = one -> unsealed(one) != one ? List.of(reply(unsealed(one), ""))
+            : IntStream.range(0, 9).mapToObj(copy -> reply(one, 0x30, unhex("0" + copy % 2 + "*16"), null))
+                .collect(Collectors.toList());
+        try (Server server = new Server(script); Violet violet = new Violet(server.address(), PATIENT)) {
+            equal(violet.remove("a") && violet.remove("b"), true);
+            equal(server.received.stream().skip(1).map(one -> ByteBuffer.wrap(one).getInt(8))
+                .collect(Collectors.toList()), List.of(1, 2, 3, 4));
+        }
+    }
+
+    /** Writes to a node that gives these answers to the copies in turn; -1 is silence. */
+    private static void write(Violet.Options options, Integer... statuses) throws Exception {
+        Iterator<Integer> answers = List.of(statuses).iterator();
+        Function<byte[], List<byte[]>> script = one -> {
+            int status = unsealed(one) == one ? 0x31 : command(unsealed(one)) == Violet.GET ? 0 : answers.next();
+            byte[] reply = reply(unsealed(one), status, new byte[16], null);
+            // The result of an unanswered copy arrives behind the last refusal.
+            boolean isLast = statuses[0] < 0 && !answers.hasNext();
+            return status < 0 ? List.of() : isLast ? List.of(reply, reply(unsealed(one), "")) : List.of(reply);
+        };
+        try (Server server = new Server(script); Violet violet = new Violet(server.address(), options)) {
+            violet.get("a cookie");
+            violet.remove("key");
+        }
+    }
+
+    private static void refusedWrites() throws Exception {
+        write(keyed(), 0x37, 0);
+        equal(fails(Violet.RefusedException.class, () -> write(keyed(), 0x34, 0x34)).code(), 0x34);
+        write(keyed().waits(SHORT, PATIENT), -1, 0x34, 0x34);
+        fails(Violet.RefusedException.class, () -> write(keyed().waits(SHORT, PATIENT), -1, 0x37, 0x37));
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), keyed())) {
+            Future<Long> token = violet.async().set("key", filler(59_001));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                nextRequest(stream);
+            }
+            greet(server, 0x33, 0).close();
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                respond(stream, nextRequest(stream), 0x33);
+                respond(stream, nextRequest(stream), 0);
+                equal(token.get(), 5L);
+                token = violet.async().set("key", filler(59_001));
+                respond(stream, nextRequest(stream), 0x33);
+                equal(failure(Violet.RefusedException.class, token).code(), 0x33);
             }
         }
     }
