@@ -182,6 +182,10 @@ public final class Violet implements AutoCloseable {
 
     /** Unanswered requests on one stream. */
     private static final int STREAM_REQUESTS_MAX = 64;
+    /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
+    private static final int STREAM_ABANDONED_MAX = 8;
+    /** Half the time after which a node closes an idle stream. It may close one earlier. */
+    private static final long STREAM_IDLE_MS_MAX = 60_000;
     /** A streamed write executes at most once if all its attempts must start within this time. */
     private static final long START_WITHIN_MS = 5_000;
     /** The same limit for a read, and for a write that is never retried. */
@@ -2487,6 +2491,8 @@ public final class Violet implements AutoCloseable {
         Transfer transfer;
         /** Why it travels as a datagram although it exceeds the limit. */
         String streamFailure;
+        /** It is a read that returns to the streams if the value does not fit that datagram. */
+        boolean canReturnToStreams;
 
         Request(Call call, Command command) {
             this.call = call;
@@ -2660,6 +2666,10 @@ public final class Violet implements AutoCloseable {
         void close() {
             engines.remove(this);
             sockets.clean();
+        }
+
+        boolean isIdle() {
+            return calls.isEmpty() && streams.open.isEmpty();
         }
 
         void submit(Call call) {
@@ -2860,7 +2870,7 @@ public final class Violet implements AutoCloseable {
             }
             Command command = request.command;
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
-                    && request.transfer == null && request.streamFailure == null) {
+                    && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
                 escalate(request);
                 return;
             }
@@ -3819,16 +3829,16 @@ public final class Violet implements AutoCloseable {
         int tooLate;
         /** The upload takes too long for retries, so it gets one attempt with a later limit. */
         boolean isSlow;
-        /** A server has streams, but was full or lost the connection. */
+        /** A server accepted a connection, but was full or slow, or closed it. */
         boolean isWorthRetrying;
-        /** The last stream that broke was closed without a greeting, as older releases do. */
-        boolean hasMetOldNode;
+        /** It has used its one immediate reconnect, which covers a node that closes an idle stream. */
+        boolean hasReconnected;
         String failure = "no greeting arrived in time";
     }
 
     /**
      * Sends an engine's large values over TCP, with one stream per server. The requests of a stalled stream move to
-     * another server, but the stream stays open, so a late greeting or reply still counts.
+     * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
      */
     private final class Streams {
         private final Engine engine;
@@ -3840,7 +3850,9 @@ public final class Violet implements AutoCloseable {
 
         void add(Request request) {
             request.transfer = new Transfer();
-            if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX : engine.isLimited) {
+            request.streamFailure = null;
+            if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX
+                    : engine.isLimited && !request.canReturnToStreams) {
                 // If TCP was blocked last time, it probably still is. A late greeting corrects that.
                 long waitMs = streamsFromMs == 0 ? NEVER : timeouts.streamWaitMs(false);
                 request.transfer.fallBackAtMs = nowMs() + Math.min(waitMs, timeouts.fallBackMs);
@@ -3875,8 +3887,9 @@ public final class Violet implements AutoCloseable {
             }
             engine.isStalled = hasNames;
             Transfer transfer = request.transfer;
-            if (transfer.isWorthRetrying && (0 < request.sent || nowMs() < transfer.fallBackAtMs)
-                    && engine.pause(request, RECONNECT_STEP_MS * request.pauses)) {
+            long leftMs = 0 < request.sent ? NEVER : transfer.fallBackAtMs - nowMs();
+            if (transfer.isWorthRetrying && 0 < leftMs
+                    && engine.pause(request, Math.min(leftMs, RECONNECT_STEP_MS * request.pauses))) {
                 return;
             }
             if (request.sent == 0) {
@@ -3891,7 +3904,7 @@ public final class Violet implements AutoCloseable {
             for (int turn = request.turn; turn < request.turn + request.servers.size(); turn++) {
                 Server server = request.servers.get(turn % request.servers.size());
                 Stream stream = open.get(server.address);
-                if (stream != null && stream.isExpired(nowMs())) {
+                if (stream != null && stream.isIdle() && expiryMs(stream) <= nowMs()) {
                     close(stream);
                     stream = null;
                 }
@@ -3915,7 +3928,7 @@ public final class Violet implements AutoCloseable {
         private void attach(Request request, Stream stream) {
             detach(request);
             if (stream.isIdle()) {
-                stream.waitingSinceMs = nowMs();
+                stream.waitingSinceMs = stream.awaitsInput() ? stream.waitingSinceMs : nowMs();
                 watch(stream);
             }
             request.transfer.stream = stream;
@@ -3934,14 +3947,14 @@ public final class Violet implements AutoCloseable {
         private void fallBack(Request request) {
             detach(request);
             request.streamFailure = "no TCP stream could be opened (" + request.transfer.failure + ")";
-            boolean cannotEncrypt = secret != null && request.transfer.hasMetOldNode;
+            request.canReturnToStreams =
+                (request.transfer.isWorthRetrying || 0 < request.pauses) && request.transfer.fallBackAtMs != NEVER;
             request.transfer = null;
             int bytes = request.command.valueBytes();
             if (ITEM_VALUE_BYTES_MAX < bytes) {
                 String why = "the value has " + bytes + " bytes; more than " + ITEM_VALUE_BYTES_MAX
                     + " need a stream, but " + request.streamFailure;
-                engine.fail(request,
-                    cannotEncrypt ? new RefusedException(CANNOT_ENCRYPT, why) : new VioletException(why, null));
+                engine.fail(request, new VioletException(why, null));
                 return;
             }
             streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
@@ -3952,18 +3965,24 @@ public final class Violet implements AutoCloseable {
         void transmit() {
             for (Stream stream : new ArrayList<>(open.values())) {
                 try {
-                    // An abandoned upload must not resume during some later call.
-                    if (stream.isExpired(nowMs()) || stream.isIdle() && stream.isUploading()) {
-                        close(stream);
-                    } else if (stream.phase != Phase.CONNECTING) {
+                    if (stream.phase != Phase.CONNECTING) {
                         write(stream);
                     }
+                    engine.wakeAt(expiryMs(stream));
                 } catch (IOException error) {
                     onBroken(stream, error);
                     // Its requests may have moved to a stream that this loop has passed.
                     engine.wakeAt(0);
                 }
             }
+        }
+
+        /** When a stream is closed, either as unused or for lack of progress. */
+        private long expiryMs(Stream stream) {
+            if (stream.isIdle() && !stream.awaitsInput()) {
+                return Math.min(stream.waitingSinceMs + STREAM_IDLE_MS_MAX, stream.greetedAtMs + Stream.AGE_MS_MAX);
+            }
+            return stream.waitingSinceMs + Math.max(timeouts.outageMs, Timeouts.PATIENCE_MS);
         }
 
         private void write(Stream stream) throws IOException {
@@ -3973,8 +3992,7 @@ public final class Violet implements AutoCloseable {
                 if (0 < stream.flush() && wasBlocked) {
                     onProgress(stream);
                 }
-                if (stream.isBlocked || stream.phase != Phase.READY || stream.unsent.isEmpty()
-                        || STREAM_REQUESTS_MAX <= stream.sent.size()) {
+                if (stream.isBlocked || stream.phase != Phase.READY || stream.unsent.isEmpty() || stream.isFull()) {
                     return;
                 }
                 begin(stream, first(stream.unsent));
@@ -4033,11 +4051,10 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onProgress(Stream stream) {
-            stream.progressAtMs = nowMs();
-            stream.waitingSinceMs = stream.progressAtMs;
+            stream.waitingSinceMs = nowMs();
             stream.isStalled = false;
             if (stream.phase == Phase.READY) {
-                engine.progressAtMs = stream.progressAtMs;
+                engine.progressAtMs = stream.waitingSinceMs;
             }
             watch(stream);
         }
@@ -4085,7 +4102,10 @@ public final class Violet implements AutoCloseable {
             Request request = engine.pending.get(engine.requestId(reply));
             if (stream.phase == Phase.PROVING) {
                 onHandshakeEnd(stream, reply.status);
-            } else if (request == null || request.transfer == null) {
+                return;
+            }
+            stream.unanswered--;
+            if (request == null || request.transfer == null) {
                 return;
             } else if (reply.status == TOO_LATE) {
                 onTooLate(stream, request);
@@ -4123,29 +4143,41 @@ public final class Violet implements AutoCloseable {
 
         private void onBroken(Stream stream, IOException error) {
             close(stream);
-            if (stream.phase == Phase.CONNECTING) {
+            // Java shows ECONNRESET only as text.
+            boolean wasAccepted = stream.phase != Phase.CONNECTING || String.valueOf(error).contains("reset");
+            if (!wasAccepted) {
                 router.suspect(stream.server);
             }
-            boolean isOld = stream.phase == Phase.GREETING && !(error instanceof ProtocolException);
-            String why = isOld ? "closed without a greeting; the node may need a newer release" : error.getMessage();
+            boolean wasClosed = wasAccepted && !(error instanceof ProtocolException);
             for (Request request : stream.requests()) {
                 detach(request);
-                request.transfer.failure = stream.server.name + ": " + why;
-                request.transfer.hasMetOldNode = isOld;
-                request.transfer.isWorthRetrying |= stream.greetedAtMs != NEVER;
+                Transfer transfer = request.transfer;
+                transfer.failure = stream.server.name + ": " + (wasClosed ? Stream.CLOSED : error.getMessage());
+                request.call.obstacle = transfer.failure;
+                transfer.isWorthRetrying |= wasClosed || stream.isStalled || stream.greetedAtMs != NEVER;
+                if (wasClosed && stream.phase == Phase.READY && !transfer.hasReconnected && !transfer.isSlow) {
+                    transfer.hasReconnected = true;
+                    transfer.tried.remove(stream.server.address);
+                } else if (wasClosed && transfer.fallBackAtMs != NEVER) {
+                    transfer.fallBackAtMs = Math.min(transfer.fallBackAtMs, nowMs() + timeouts.streamWaitMs(false));
+                }
                 dispatch(request);
             }
         }
 
         void onTimer(long now) {
             for (Stream stream : new ArrayList<>(open.values())) {
-                if (!stream.isIdle() && stream.dueMs <= now) {
+                boolean isExpired = expiryMs(stream) <= now;
+                if (!stream.isIdle() && (stream.dueMs <= now || isExpired)) {
                     onStall(stream, now);
                 }
-                if (stream.phase != Phase.READY) {
+                if (isExpired) {
+                    onBroken(stream, new ProtocolException("the stream made no progress"));
+                } else if (stream.phase != Phase.READY) {
                     for (Request request : stream.requests()) {
                         long fallBackAtMs = request.sent == 0 ? request.transfer.fallBackAtMs : NEVER;
                         if (fallBackAtMs <= now) {
+                            request.transfer.isWorthRetrying |= stream.phase != Phase.CONNECTING;
                             fallBack(request);
                         } else {
                             engine.wakeAt(fallBackAtMs);
@@ -4161,9 +4193,8 @@ public final class Violet implements AutoCloseable {
             engine.isStalled = hasNames;
             router.suspect(stream.server);
             watch(stream);
-            boolean isDead = stream.waitingSinceMs + timeouts.outageMs <= now;
             for (Request request : stream.requests()) {
-                if (isDead) {
+                if (Math.max(stream.waitingSinceMs, request.call.startMs) + timeouts.outageMs <= now) {
                     engine.fail(request, new TimedOutException("no reply on the stream to " + stream.server.name, null));
                 } else if (now < request.sendByMs) {
                     moveOn(request);
@@ -4236,8 +4267,7 @@ public final class Violet implements AutoCloseable {
         private static final int REPLY_BYTES_MAX = ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
         /** The JDK copies through a direct buffer of the size of each read or write, and keeps it per thread. */
         private static final int CHUNK_BYTES = 128 << 10;
-        /** Half the time after which a node closes an idle stream. */
-        private static final long REUSED_FOR_MS = 5_000;
+        private static final String CLOSED = "the connection was closed";
         /** Far below the 49 days after which a request's start limit would overflow. */
         private static final long AGE_MS_MAX = 86_400_000;
 
@@ -4249,9 +4279,10 @@ public final class Violet implements AutoCloseable {
         Phase phase = Phase.CONNECTING;
         long valueBytesMax;
         long greetedAtMs = NEVER;
-        long progressAtMs = nowMs();
-        /** Since when it has had requests but no progress. */
-        long waitingSinceMs;
+        /** Its last progress, or when it was reused after being idle. */
+        long waitingSinceMs = nowMs();
+        /** Replies still to come, including those that no call awaits any more. */
+        int unanswered;
         /** When it counts as stalled. */
         long dueMs;
         boolean isStalled;
@@ -4282,12 +4313,12 @@ public final class Violet implements AutoCloseable {
             return unsent.isEmpty() && sent.isEmpty();
         }
 
-        boolean isExpired(long now) {
-            return isIdle() && (REUSED_FOR_MS <= now - progressAtMs || greetedAtMs <= now - AGE_MS_MAX);
+        boolean awaitsInput() {
+            return phase != Phase.READY || 0 < unanswered;
         }
 
-        boolean isUploading() {
-            return phase == Phase.READY && output.hasRemaining();
+        boolean isFull() {
+            return STREAM_REQUESTS_MAX <= unanswered || STREAM_ABANDONED_MAX <= unanswered - sent.size();
         }
 
         List<Request> requests() {
@@ -4321,7 +4352,7 @@ public final class Violet implements AutoCloseable {
         int fill() throws IOException {
             int bytes = socket.read(nextChunk(input));
             if (bytes < 0) {
-                throw new IOException("it closed the stream");
+                throw new IOException(CLOSED);
             }
             return bytes;
         }
@@ -4378,6 +4409,7 @@ public final class Violet implements AutoCloseable {
         void send(Request request, long startByMs) {
             unsent.remove(request);
             sent.add(request);
+            unanswered++;
             int length = ID_BYTES + Integer.BYTES + request.command.field.length;
             ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
             frame.put(request.id.array()).putInt((int) (startByMs - greetedAtMs)).put(request.command.field);
@@ -4398,7 +4430,7 @@ public final class Violet implements AutoCloseable {
 
     /** Drives one engine for all asynchronous calls. Its thread starts on demand, and never runs user code. */
     private final class EventLoop implements Runnable {
-        /** The thread ends after this long without calls, so an unclosed client can be garbage collected. */
+        /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
         private static final long IDLE_MS_MAX = 5_000;
 
         // This object's monitor guards all fields.
@@ -4489,9 +4521,9 @@ public final class Violet implements AutoCloseable {
             try {
                 long stopAtMs = NEVER;
                 while (takeCalls(stopAtMs)) {
-                    stopAtMs = engine.calls.isEmpty() ? stopAtMs : NEVER;
+                    stopAtMs = engine.isIdle() ? stopAtMs : NEVER;
                     engine.advance();
-                    stopAtMs = engine.calls.isEmpty() ? Math.min(stopAtMs, nowMs() + IDLE_MS_MAX) : NEVER;
+                    stopAtMs = engine.isIdle() ? Math.min(stopAtMs, nowMs() + IDLE_MS_MAX) : NEVER;
                     // The engine's own polling may have consumed a wakeup.
                     engine.await(hasWork() ? 0 : stopAtMs);
                 }

@@ -184,7 +184,7 @@ final class EncryptionTest {
         byte[] keyless = GREETING.clone();
         keyless[4] = 0;
         byte[] conflict = unhex(hex(GREETING) + "11000000" + "00".repeat(16) + "40");
-        for (byte[] greeting : List.of(new byte[0], keyless, conflict)) {
+        for (byte[] greeting : List.of(keyless, conflict)) {
             try (Relay node = new Relay(null);
                     Violet violet = node.client(patient().clientKey(KEY).encrypt(true).datagramBytes(512))) {
                 // A plaintext result breaks the stream, and the next one then finds no key.

@@ -118,6 +118,9 @@ final class VioletTest {
         tests.put("an open node gets one hello, whose answer is no result", VioletTest::hellos);
         tests.put("duplicated challenges fail nothing and repeat no counter", VioletTest::challenges);
         tests.put("a write that may have executed is not reported as refused", VioletTest::refusedWrites);
+        tests.put("a close before the greeting is retried", VioletTest::earlyCloses);
+        tests.put("a stream outlives cancelled calls, whose backlog is bounded", VioletTest::abandonedRequests);
+        tests.put("a closed stream is reopened to the same server", VioletTest::reconnects);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -1371,11 +1374,72 @@ final class VioletTest {
         }
     }
 
+    private static void earlyCloses() throws Exception {
+        try (Server server = new Server(one -> List.of(reply(one, 7, null, null)));
+                Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(512))) {
+            Future<Optional<Violet.Item>> item = violet.async().getItem("key");
+            // The pauses outlast the wait for a stream, so the read tries a datagram in between.
+            for (int count = 0; count < 4; count++) {
+                server.listener.accept().close();
+            }
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                respond(stream, nextRequest(stream), 0);
+                equal(item.get().get().token(), 5L);
+            }
+        }
+    }
+
+    private static void abandonedRequests() throws Exception {
+        try (Server server = new Server(VioletTest::storing); Violet violet = new Violet(server.address(), PATIENT)) {
+            Future<?> cancelled = violet.async().setMany(fillers(8, 59_001), PATIENT);
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                ByteBuffer late = nextRequest(stream);
+                for (int count = 1; count < 8; count++) {
+                    nextRequest(stream);
+                }
+                cancelled.cancel(false);
+                Future<Long> token = violet.async().set("key", filler(59_001));
+                violet.async().remove("a round trip").thenCompose(done -> violet.async().remove("another")).get();
+                equal(stream.getInputStream().available(), 0);
+                respond(stream, late, 2);
+                respond(stream, nextRequest(stream), 0);
+                equal(token.get(), 5L);
+            }
+        }
+    }
+
+    private static void reconnects() throws Exception {
+        ExecutorService pool = Executors.newCachedThreadPool();
+        Function<byte[], List<byte[]>> tooLong = request -> List.of(reply(request, 7, null, null));
+        try (Server one = new Server(tooLong); Server two = new Server(tooLong);
+                Violet violet = new Violet(List.of(one.address(), two.address()), PATIENT)) {
+            AtomicInteger asked = new AtomicInteger();
+            List.of(one, two).forEach(server -> pool.submit(() -> {
+                ByteBuffer request;
+                try (Socket closed = greet(server, 0, 1 << 20)) {
+                    asked.incrementAndGet();
+                    request = nextRequest(closed);
+                }
+                try (Socket stream = greet(server, 0, 1 << 20)) {
+                    nextRequest(stream);
+                    respond(stream, request, 0);
+                }
+                return null;
+            }));
+            equal(List.of(violet.getItem("key").get().token(), asked.get()), List.of(5L, 1));
+        } finally {
+            pool.shutdown();
+        }
+    }
+
     private static void noStreams() throws Exception {
         try (Server server = new Server(VioletTest::storing);
                 Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
             Future<?> large = violet.async().setMany(Map.of("a", "", "b", new byte[59_001]), PATIENT);
-            server.listener.accept().close();
+            try (Socket foreign = server.listener.accept()) {
+                foreign.getInputStream().readNBytes(4);
+                foreign.getOutputStream().write(new byte[25]);
+            }
             says(failure(Violet.VioletException.class, large), "need a stream");
             equal(server.received.size(), 0);
             // Now no greeting comes.
