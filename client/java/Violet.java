@@ -53,12 +53,14 @@ import java.util.OptionalLong;
 import java.util.Set;
 import java.util.SplittableRandom;
 import java.util.TreeMap;
-import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BiFunction;
 import java.util.function.Consumer;
@@ -180,6 +182,10 @@ public final class Violet implements AutoCloseable {
     /** How long a server gets one-datagram batches after pieces timed out. */
     private static final long LOSSY_FOR_MS = 10_000;
 
+    /** Idle engines that are kept, each with a UDP socket. Each running call allows one more, which avoids churn. */
+    private static final int IDLE_ENGINES_MAX = 8;
+    /** I/O threads for the large values of blocking calls. Each has one stream per node, as has that of the futures. */
+    private static final int STREAM_LOOPS_MAX = 2;
     /** Unanswered requests on one stream. */
     private static final int STREAM_REQUESTS_MAX = 64;
     /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
@@ -270,9 +276,13 @@ public final class Violet implements AutoCloseable {
     private final byte[] hello;
     private final Router router;
     private final Async async = new Async(new EventLoop());
-    private final Set<Engine> engines = ConcurrentHashMap.newKeySet();
+    private final EventLoop[] streamLoops = new EventLoop[STREAM_LOOPS_MAX];
+    /** Not private, for tests. */
+    final Set<Engine> engines = ConcurrentHashMap.newKeySet();
     /** Each blocking call takes an engine and puts it back, so threads do not wait for each other. */
     private final ConcurrentLinkedDeque<Engine> idle = new ConcurrentLinkedDeque<>();
+    /** Idle engines minus borrowed ones. */
+    private final AtomicInteger spareEngines = new AtomicInteger();
     /** A batch was answered, so the servers are Violet nodes. */
     private volatile boolean hasBatchReply;
     /** When item commands may be batched again. */
@@ -328,6 +338,7 @@ public final class Violet implements AutoCloseable {
         resolver = options.resolver;
         timeouts = new Timeouts(options.waitsMs, options.deadlineMs);
         router = new Router(options.isRouting);
+        Arrays.setAll(streamLoops, index -> new EventLoop());
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
         clientKey = options.clientKey;
@@ -1819,7 +1830,7 @@ public final class Violet implements AutoCloseable {
         return servers.stream().map(server -> server.address).collect(Collectors.toSet());
     }
 
-    /** Runs a blocking call on the caller's thread. */
+    /** Runs a blocking call on the caller's thread, and then what needs a stream on an I/O thread. */
     private Results run(List<? extends Operation<?>> operations) {
         Call call = new Call(operations);
         if (operations.isEmpty()) {
@@ -1841,16 +1852,17 @@ public final class Violet implements AutoCloseable {
         } catch (IOException error) {
             throw new VioletException("cannot wait for replies: " + error.getMessage(), error);
         } finally {
-            if (isReusable) {
-                idle.push(engine);
-            } else {
-                engine.close();
-            }
-            if (isClosed) {
-                close();
-            }
+            returnEngine(engine, isReusable);
+        }
+        if (call.hasDeferred) {
+            leastBusyLoop().finish(call);
         }
         return new Results(operations, call);
+    }
+
+    /** The first among equals, so that consecutive calls reuse its streams. */
+    private EventLoop leastBusyLoop() {
+        return Collections.min(Arrays.asList(streamLoops), Comparator.comparingInt(loop -> loop.callers.get()));
     }
 
     private void checkRunning() {
@@ -1869,14 +1881,42 @@ public final class Violet implements AutoCloseable {
     private Engine borrowEngine() {
         Engine engine = idle.poll();
         if (engine == null) {
-            try {
-                engine = new Engine();
-            } catch (IOException error) {
-                throw new VioletException("cannot open a socket: " + error.getMessage(), error);
-            }
-            engines.add(engine);
+            engine = openEngine(false);
+            spareEngines.incrementAndGet();
         }
+        spareEngines.addAndGet(-2);
         return engine;
+    }
+
+    private void returnEngine(Engine engine, boolean isReusable) {
+        if (isReusable) {
+            idle.push(engine);
+        } else {
+            engine.close();
+        }
+        int spare = spareEngines.addAndGet(isReusable ? 2 : 1);
+        while (IDLE_ENGINES_MAX < spare) {
+            Engine oldest = idle.pollLast();
+            if (oldest == null) {
+                break;
+            }
+            spareEngines.decrementAndGet();
+            oldest.close();
+            spare = spareEngines.get();
+        }
+        if (isClosed) {
+            close();
+        }
+    }
+
+    private Engine openEngine(boolean isShared) {
+        try {
+            Engine engine = new Engine(isShared);
+            engines.add(engine);
+            return engine;
+        } catch (IOException error) {
+            throw new VioletException("cannot open a socket: " + error.getMessage(), error);
+        }
     }
 
     private static boolean startsWith(byte[] bytes, byte[] prefix) {
@@ -2487,6 +2527,10 @@ public final class Violet implements AutoCloseable {
         /** The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts. */
         ByteBuffer batchId;
 
+        /** It is a read whose value was too long for datagrams. */
+        boolean needsStream;
+        /** The engine of its blocking call has left it to an I/O thread. No copy of it was executed. */
+        boolean isDeferred;
         /** Null unless it travels over TCP. */
         Transfer transfer;
         /** Why it travels as a datagram although it exceeds the limit. */
@@ -2577,19 +2621,40 @@ public final class Violet implements AutoCloseable {
         String obstacle;
         /** Set if the call failed as a whole. */
         RuntimeException failure;
-        /** Runs on the engine's thread; null for a blocking call. */
+        /** Runs on the I/O thread; null on the caller's own engine. */
         Runnable onDone;
+        /** The queues that order its requests. Futures share them, but blocking calls do not wait for each other. */
+        Map<ByteBuffer, KeyQueue> keys;
+        int longestValueBytes;
+        boolean hasDeferred;
 
         Call(List<? extends Operation<?>> operations) {
-            int longest = ITEM_VALUE_BYTES_MAX;
             for (Operation<?> operation : operations) {
-                requests.add(new Request(this, operation.command));
-                if (longest < operation.command.valueBytes()) {
-                    longest = operation.command.valueBytes();
-                    sizeCheck = new Request(this, operation.command);
+                add(operation.command);
+            }
+        }
+
+        Request add(Command command) {
+            if (longestValueBytes < command.valueBytes()) {
+                longestValueBytes = command.valueBytes();
+                sizeCheck = ITEM_VALUE_BYTES_MAX < longestValueBytes ? new Request(this, command) : null;
+            }
+            requests.add(new Request(this, command));
+            return requests.get(unfinished++);
+        }
+
+        /** Moves the deferred requests to a new call, whose results then appear in this one. */
+        Call takeDeferred() {
+            Call rest = new Call(List.of());
+            rest.keys = new HashMap<>();
+            for (int place = 0; place < requests.size(); place++) {
+                Request request = requests.get(place);
+                if (request.isDeferred) {
+                    requests.set(place, rest.add(request.command));
+                    requests.get(place).needsStream = request.needsStream;
                 }
             }
-            unfinished = requests.size();
+            return rest;
         }
     }
 
@@ -2611,7 +2676,7 @@ public final class Violet implements AutoCloseable {
 
     /**
      * Runs calls on non-blocking sockets. One thread drives it at a time, by alternating {@link #advance} and
-     * {@link #await}: the caller of a blocking method, or the {@link EventLoop}.
+     * {@link #await}: the caller of a blocking method, or an {@link EventLoop}.
      *
      * <p>A request waits for earlier ones on its key, then for admission, and then belongs to {@link Datagrams} or
      * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
@@ -2623,6 +2688,8 @@ public final class Violet implements AutoCloseable {
         final Mac mac = clientKey == null ? null : Wire.mac(clientKey);
         final Datagrams datagrams;
         final Streams streams = new Streams(this);
+        /** An I/O thread drives it. Only such an engine opens streams, because they need attention between calls. */
+        private final boolean isShared;
         /** Oldest first, which is also the order of their deadlines. */
         final Set<Call> calls = new LinkedHashSet<>();
         /** Requests with an ID and no answer. */
@@ -2653,7 +2720,8 @@ public final class Violet implements AutoCloseable {
         private String overloadedServer;
         IOException sendError;
 
-        Engine() throws IOException {
+        Engine(boolean isShared) throws IOException {
+            this.isShared = isShared;
             try {
                 datagrams = new Datagrams(this);
             } catch (IOException error) {
@@ -2673,6 +2741,15 @@ public final class Violet implements AutoCloseable {
         }
 
         void submit(Call call) {
+            int valueBytesMax = isLimited ? PIECED_VALUE_BYTES_MAX : ITEM_VALUE_BYTES_MAX;
+            if (!isShared && valueBytesMax < call.longestValueBytes) {
+                // Deferring all of it lets its datagrams and streams overlap.
+                call.requests.forEach(request -> request.isDeferred = true);
+                call.hasDeferred = true;
+                call.unfinished = 0;
+                return;
+            }
+            call.keys = call.keys == null ? keys : call.keys;
             if (calls.isEmpty()) {
                 overloadedServer = null;
                 sendError = null;
@@ -2685,10 +2762,10 @@ public final class Violet implements AutoCloseable {
                 ready.add(call.sizeCheck);
             }
             for (Request request : call.requests) {
-                KeyQueue queue = keys.get(request.command.key);
+                KeyQueue queue = call.keys.get(request.command.key);
                 if (queue == null) {
                     queue = new KeyQueue();
-                    keys.put(request.command.key, queue);
+                    call.keys.put(request.command.key, queue);
                 }
                 if (queue.blocked.isEmpty() && queue.tryStart(request)) {
                     makeReady(request);
@@ -2825,11 +2902,27 @@ public final class Violet implements AutoCloseable {
                 // Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
                 request.streamFailure = "a node rejected its pieces";
                 datagrams.requeue(List.of(request), true);
-            } else if (ITEM_VALUE_BYTES_MAX < command.valueBytes() || needsFragments && streamsFromMs <= nowMs()) {
-                streams.add(request);
+            } else if (request.needsStream || ITEM_VALUE_BYTES_MAX < command.valueBytes()
+                    || needsFragments && streamsFromMs <= nowMs()) {
+                stream(request);
             } else {
                 request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
                 datagrams.add(request);
+            }
+        }
+
+        /** Puts a request on a stream, or defers it together with those that must follow it. */
+        private void stream(Request request) {
+            if (isShared) {
+                streams.add(request);
+                return;
+            }
+            List<Request> deferred = new ArrayList<>(keys.get(request.command.key).blocked);
+            deferred.add(request);
+            request.call.hasDeferred = true;
+            for (Request one : deferred) {
+                one.isDeferred = true;
+                release(one);
             }
         }
 
@@ -2893,7 +2986,8 @@ public final class Violet implements AutoCloseable {
                 request.command = new ItemCommand(Verb.GET).build(key);
                 datagrams.requeue(List.of(request), true);
             } else {
-                streams.add(request);
+                request.needsStream = true;
+                stream(request);
             }
         }
 
@@ -2968,7 +3062,7 @@ public final class Violet implements AutoCloseable {
                 long outageAtMs = Math.max(call.startMs, progressAtMs) + timeouts.outageMs;
                 Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
                 if (endMs <= now) {
-                    expired.put(call, timedOut("no reply within the deadline of " + deadlineMs + " ms", call));
+                    expired.put(call, missedDeadline(call));
                 } else if (now < outageAtMs) {
                     wakeAt(Math.min(endMs, outageAtMs));
                     break;
@@ -2994,6 +3088,10 @@ public final class Violet implements AutoCloseable {
             fail(request, timedOut("no reply from " + asked + " after " + times + size, request.call));
         }
 
+        private TimedOutException missedDeadline(Call call) {
+            return timedOut("no reply within the deadline of " + deadlineMs + " ms", call);
+        }
+
         private TimedOutException timedOut(String what, Call call) {
             String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
             String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
@@ -3009,18 +3107,18 @@ public final class Violet implements AutoCloseable {
 
         void fail(Request request, VioletException error) {
             if (request == request.call.sizeCheck) {
-                abort(request.call, error);
+                request.call.failure = error;
+                end(request.call, null);
             } else {
                 request.error = error;
                 release(request);
             }
         }
 
-        /** Fails a call as a whole, unless it has finished. */
-        void abort(Call call, RuntimeException failure) {
+        /** Ends a call whose caller waits no longer, unless it has finished. */
+        void abandon(Call call) {
             if (calls.contains(call)) {
-                call.failure = failure;
-                end(call, null);
+                end(call, missedDeadline(call));
             }
         }
 
@@ -3055,7 +3153,8 @@ public final class Violet implements AutoCloseable {
         /** Forgets a finished request, and unblocks those that waited for it. */
         private void release(Request request) {
             forget(request);
-            KeyQueue queue = keys.get(request.command.key);
+            Call call = request.call;
+            KeyQueue queue = call.keys.get(request.command.key);
             if (!queue.blocked.remove(request)) {
                 queue.running--;
             }
@@ -3065,9 +3164,8 @@ public final class Violet implements AutoCloseable {
                 makeReady(next);
             }
             if (queue.running == 0) {
-                keys.remove(request.command.key);
+                call.keys.remove(request.command.key);
             }
-            Call call = request.call;
             if (--call.unfinished == 0) {
                 calls.remove(call);
                 if (call.onDone != null) {
@@ -4428,12 +4526,17 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** Drives one engine for all asynchronous calls. Its thread starts on demand, and never runs user code. */
+    /**
+     * Drives one engine for all futures, or for the streams of many blocking calls. Its thread starts on demand, and
+     * never runs user code.
+     */
     private final class EventLoop implements Runnable {
         /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
         private static final long IDLE_MS_MAX = 5_000;
 
-        // This object's monitor guards all fields.
+        /** The blocking calls that wait for it. */
+        final AtomicInteger callers = new AtomicInteger();
+        // This object's monitor guards the rest.
         private final List<Call> submitted = new ArrayList<>();
         private final List<Call> cancelled = new ArrayList<>();
         /** Null while no thread runs. */
@@ -4466,19 +4569,46 @@ public final class Violet implements AutoCloseable {
             return future;
         }
 
+        /** Runs the deferred requests of a blocking call, within what is left of its deadline. */
+        void finish(Call call) {
+            Call rest = call.takeDeferred();
+            CountDownLatch done = new CountDownLatch(1);
+            rest.onDone = done::countDown;
+            callers.incrementAndGet();
+            try {
+                post(rest);
+                if (!done.await(deadlineMs - (nowMs() - call.startMs), TimeUnit.MILLISECONDS)) {
+                    cancel(rest);
+                    done.await();
+                }
+                call.failure = rest.failure;
+            } catch (InterruptedException interrupted) {
+                cancel(rest);
+                Thread.currentThread().interrupt();
+                throw new InterruptedCallException();
+            } finally {
+                callers.decrementAndGet();
+            }
+        }
+
         private synchronized void enqueue(Call call, long bytes) {
+            boolean isFull = Async.QUEUED_OPERATIONS_MAX - queuedOperations < call.requests.size()
+                || Async.QUEUED_BYTES_MAX - queuedBytes < bytes;
+            if (!isClosed && 0 < queuedOperations && isFull) {
+                throw new QueueFullException(queuedOperations, queuedBytes);
+            }
+            post(call);
+            queuedOperations += call.requests.size();
+            queuedBytes += bytes;
+        }
+
+        private synchronized void post(Call call) {
             if (isClosed) {
                 throw closed();
-            }
-            if (0 < queuedOperations && (Async.QUEUED_OPERATIONS_MAX - queuedOperations < call.requests.size()
-                    || Async.QUEUED_BYTES_MAX - queuedBytes < bytes)) {
-                throw new QueueFullException(queuedOperations, queuedBytes);
             }
             if (engine == null) {
                 start();
             }
-            queuedOperations += call.requests.size();
-            queuedBytes += bytes;
             call.startMs = nowMs();
             submitted.add(call);
             engine.selector.wakeup();
@@ -4487,7 +4617,7 @@ public final class Violet implements AutoCloseable {
         private void start() {
             Thread thread = new Thread(this, "violet-io");
             thread.setDaemon(true);
-            engine = borrowEngine();
+            engine = openEngine(true);
             try {
                 thread.start();
             } catch (OutOfMemoryError noThread) {
@@ -4551,7 +4681,7 @@ public final class Violet implements AutoCloseable {
             }
             submitted.clear();
             for (Call call : cancelled) {
-                engine.abort(call, new CancellationException());
+                engine.abandon(call);
             }
             cancelled.clear();
             return true;

@@ -12,6 +12,7 @@ import java.util.OptionalLong;
 import java.util.StringJoiner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Phaser;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
@@ -62,6 +63,8 @@ final class Adapter {
     private String answer(String line) {
         String[] words = line.split(" ");
         switch (words[0]) {
+            case "parallel":
+                return parallel(Integer.parseInt(words[1]), line.split(" ", 3)[2]);
             case "scan":
                 return scan(unhex(words[1]));
             case "get_many":
@@ -80,6 +83,26 @@ final class Adapter {
             default:
                 return single(words).alone.get();
         }
+    }
+
+    /** Each copy has a thread, which in the async flavour only waits for its future. */
+    private String parallel(int copies, String request) {
+        String[] replies = new String[copies];
+        Thread[] threads = new Thread[copies];
+        Phaser start = new Phaser(copies);
+        Arrays.setAll(threads, copy -> new Thread(() -> {
+            start.arriveAndAwaitAdvance();
+            replies[copy] = orError(() -> answer(request));
+        }));
+        Arrays.stream(threads).forEach(Thread::start);
+        try {
+            for (Thread thread : threads) {
+                thread.join();
+            }
+        } catch (InterruptedException unexpected) {
+            throw new AssertionError(unexpected);
+        }
+        return Arrays.stream(replies).filter(reply -> reply.startsWith("error ")).findFirst().orElse(replies[0]);
     }
 
     private <T> T call(Supplier<T> blocking, Supplier<CompletableFuture<T>> future) {

@@ -6,6 +6,7 @@ import java.net.DatagramSocket;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.net.SocketAddress;
 import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
@@ -121,6 +122,8 @@ final class VioletTest {
         tests.put("a close before the greeting is retried", VioletTest::earlyCloses);
         tests.put("a stream outlives cancelled calls, whose backlog is bounded", VioletTest::abandonedRequests);
         tests.put("a closed stream is reopened to the same server", VioletTest::reconnects);
+        tests.put("a burst of threads shares streams and leaves few sockets", VioletTest::bursts);
+        tests.put("a stream outlives an interrupted call", VioletTest::interruptedStream);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -263,6 +266,7 @@ final class VioletTest {
         /** The same port for TCP. A test accepts its streams itself. */
         ServerSocket listener;
         final List<byte[]> received = Collections.synchronizedList(new ArrayList<>());
+        final List<SocketAddress> senders = Collections.synchronizedList(new ArrayList<>());
         /** The script for probes and placement requests, which are not recorded. */
         volatile Function<byte[], List<byte[]>> onInquiry = request -> List.of();
 
@@ -288,6 +292,7 @@ final class VioletTest {
                     byte[] request = Arrays.copyOf(packet.getData(), packet.getLength());
                     boolean isInquiry = Set.of(Violet.IS_ALIVE, Violet.GET_PLACEMENT).contains(command(unsealed(request)));
                     if (!isInquiry) {
+                        senders.add(packet.getSocketAddress());
                         received.add(request);
                     }
                     for (byte[] reply : (isInquiry ? onInquiry : script).apply(request)) {
@@ -1558,6 +1563,57 @@ final class VioletTest {
             gate.release();
             equal(server.received.stream().map(VioletTest::command).collect(Collectors.toList()),
                 List.of(Violet.REMOVE, Violet.GET, Violet.GET));
+        }
+    }
+
+    private static void bursts() throws Exception {
+        ExecutorService pool = Executors.newCachedThreadPool();
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            AtomicInteger streams = new AtomicInteger();
+            pool.submit(() -> {
+                while (true) {
+                    Socket stream = greet(server, 0, 1 << 20);
+                    streams.incrementAndGet();
+                    pool.submit(() -> {
+                        try (stream) {
+                            while (true) {
+                                respond(stream, nextRequest(stream), 0);
+                            }
+                        }
+                    });
+                }
+            });
+            List<Future<Long>> tokens = new ArrayList<>();
+            numbers(40).forEach(key -> tokens.add(pool.submit(() -> violet.getItem(key).get().token())));
+            // All calls are running when they learn that they need a stream.
+            eventually(() -> server.received.size() == 40);
+            for (int place = 0; place < 40; place++) {
+                byte[] reply = reply(server.received.get(place), 7, null, null);
+                server.socket.send(new DatagramPacket(reply, reply.length, server.senders.get(place)));
+            }
+            for (Future<Long> token : tokens) {
+                equal(token.get(), 5L);
+            }
+            equal(List.of(streams.get() <= 2, violet.engines.size() <= 8 + 2), List.of(true, true));
+        } finally {
+            pool.shutdown();
+        }
+    }
+
+    private static void interruptedStream() throws Exception {
+        ExecutorService caller = Executors.newSingleThreadExecutor();
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            Future<?> interrupted = caller.submit(() -> violet.set("key", filler(1 << 20)));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                eventually(() -> 0 < stream.getInputStream().available());
+                interrupted.cancel(true);
+                Future<Long> token = caller.submit(() -> violet.set("key", filler(59_001)));
+                respond(stream, nextRequest(stream), 2);
+                respond(stream, nextRequest(stream), 0);
+                equal(token.get(), 5L);
+            }
+        } finally {
+            caller.shutdown();
         }
     }
 
