@@ -1269,7 +1269,7 @@ public final class Violet implements AutoCloseable {
             return this;
         }
 
-        /** Whether requests go straight to their key's coordinator, even if it is not listed. On by default. */
+        /** Whether requests go straight to their key's coordinator, and fail over to unlisted members. On by default. */
         public Options routing(boolean isOn) {
             isRouting = isOn;
             return this;
@@ -2790,12 +2790,14 @@ public final class Violet implements AutoCloseable {
             if (listed != servers) {
                 onNewServers();
             }
-            if (!calls.isEmpty()) {
+            boolean isDiscovering = now < router.discoveryEndMs;
+            if (isDiscovering ? isShared : !calls.isEmpty()) {
                 datagrams.sendInquiries(now);
-                if (isStalled) {
-                    refresh(now);
-                    wakeAt(now + REFRESH_POLL_INTERVAL_MS);
-                }
+                wakeAt(isDiscovering ? now + Router.TICK_MS : NEVER);
+            }
+            if (isStalled && !calls.isEmpty()) {
+                refresh(now);
+                wakeAt(now + REFRESH_POLL_INTERVAL_MS);
             }
             do {
                 admit();
@@ -2956,7 +2958,10 @@ public final class Violet implements AutoCloseable {
             progressAtMs = nowMs();
             overloadedServer = null;
             isStalled = false;
-            router.onAnswer();
+            if (router.onAnswer() && (isShared || 1 < engines.size() || 1 < request.call.requests.size())) {
+                // A burst may end before the members are known, and no later call may read its sockets in time.
+                (async.loop.engine == this ? async.loop : streamLoops[0]).discover();
+            }
             if (request.transfer != null) {
                 // The duration of a transfer does not show whether its server is near.
                 router.distances.startProbing();
@@ -4540,7 +4545,7 @@ public final class Violet implements AutoCloseable {
         private final List<Call> submitted = new ArrayList<>();
         private final List<Call> cancelled = new ArrayList<>();
         /** Null while no thread runs. */
-        private Engine engine;
+        private volatile Engine engine;
         private int queuedOperations;
         private long queuedBytes;
 
@@ -4612,6 +4617,19 @@ public final class Violet implements AutoCloseable {
             call.startMs = nowMs();
             submitted.add(call);
             engine.selector.wakeup();
+        }
+
+        /** Fetches the placement and probes its members in the background. */
+        synchronized void discover() {
+            try {
+                if (engine == null) {
+                    start();
+                }
+                router.discoveryEndMs = nowMs() + Router.DISCOVERY_MS;
+                engine.selector.wakeup();
+            } catch (VioletException noThread) {
+                // Later calls send the inquiries instead.
+            }
         }
 
         private void start() {
@@ -5000,8 +5018,10 @@ public final class Violet implements AutoCloseable {
         /** A short-lived client would not recover the cost of fetching the placement. */
         private static final int ANSWERS_BEFORE_ROUTING = 64;
         private static final long TICK_MS = 100;
+        /** Enough to fetch the placement and probe its members, with one retry. */
+        private static final long DISCOVERY_MS = 3_000;
         private static final int PROBES_PER_TICK_MAX = 16;
-        /** Between probes of a listed server, and before a lost placement request is repeated. */
+        /** Between probes of a candidate, and before a lost placement request is repeated. */
         private static final long INTERVAL_MS_MIN = 1_000;
         /** Between refreshes of the placement, and between probes of a member that never answers. */
         private static final long INTERVAL_MS_MAX = 30_000;
@@ -5013,6 +5033,10 @@ public final class Violet implements AutoCloseable {
         private volatile Placement placement;
         /** The placement's members that may be contacted. */
         private volatile Set<SocketAddress> usable = Set.of();
+        /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
+        private volatile List<Server> learned = List.of();
+        /** Until then only I/O threads send inquiries, and they do so even without calls. */
+        volatile long discoveryEndMs;
         private volatile long tickAtMs;
         // This object's monitor guards the rest.
         private final Placement.Download download = new Placement.Download();
@@ -5023,10 +5047,18 @@ public final class Violet implements AutoCloseable {
             this.isRouting = isRouting;
         }
 
-        /** The listed servers by distance and at random among equals, then the suspects, the longest silent last. */
+        /**
+         * The candidates by distance, then the suspects, the longest silent last. Among equals, listed servers precede
+         * learned members, and each group starts at random.
+         */
         List<Server> turns() {
             List<Server> turns = new ArrayList<>(servers);
             Collections.shuffle(turns, ThreadLocalRandom.current());
+            List<Server> members = learned;
+            int start = members.isEmpty() ? 0 : ThreadLocalRandom.current().nextInt(members.size());
+            for (int place = start; place < start + members.size(); place++) {
+                turns.add(members.get(place % members.size()));
+            }
             if (!suspects.isEmpty()) {
                 // Other threads may change the suspects while this one sorts.
                 Map<Server, Integer> ranks = new IdentityHashMap<>(turns.size());
@@ -5042,7 +5074,7 @@ public final class Violet implements AutoCloseable {
             return turns;
         }
 
-        /** Puts the key's best reachable replica in front. Retries therefore always go to listed servers. */
+        /** Puts the key's best reachable replica in front. */
         List<Server> route(Command command, List<Server> turns) {
             Placement table = placement;
             byte[] key = command.key.array();
@@ -5051,6 +5083,10 @@ public final class Violet implements AutoCloseable {
             }
             List<Server> replicas = table.liveReplicas(key);
             replicas.removeIf(replica -> !usable.contains(replica.address) || isSuspect(replica));
+            if (!timeouts.isAdaptive()) {
+                // Explicit waits might all be spent on an unlisted member.
+                replicas.removeIf(this::isLearned);
+            }
             if (replicas.isEmpty()) {
                 return turns;
             }
@@ -5068,6 +5104,15 @@ public final class Violet implements AutoCloseable {
             return route;
         }
 
+        private boolean isLearned(Server server) {
+            for (Server member : learned) {
+                if (member.address.equals(server.address)) {
+                    return true;
+                }
+            }
+            return false;
+        }
+
         boolean isSuspect(Server server) {
             return suspects.containsKey(server.address);
         }
@@ -5083,10 +5128,13 @@ public final class Violet implements AutoCloseable {
             suspects.remove(server.address);
         }
 
-        void onAnswer() {
+        /** Returns true once, when the first placement is due. */
+        boolean onAnswer() {
             if (answers.get() < ANSWERS_BEFORE_ROUTING && answers.incrementAndGet() == ANSWERS_BEFORE_ROUTING) {
                 tickAtMs = 0;
+                return isRouting;
             }
+            return false;
         }
 
         /** The inquiries that are due, which the caller must send. */
@@ -5098,13 +5146,14 @@ public final class Violet implements AutoCloseable {
             tickAtMs = now + TICK_MS;
             List<Inquiry> due = new ArrayList<>();
             Set<SocketAddress> listed = addresses(servers);
-            boolean hasChoice = 1 < listed.size() || 1 < usable.size();
+            boolean hasChoice = 1 < listed.size() || !listed.containsAll(usable);
             for (Suspect suspect : suspects.values()) {
                 boolean isListed = listed.contains(suspect.server.address);
                 if (!isListed && !usable.contains(suspect.server.address)) {
                     suspects.remove(suspect.server.address);
                 } else if (hasChoice && suspect.probeAtMs <= now && due.size() < PROBES_PER_TICK_MAX) {
-                    suspect.probeAtMs = now + backoffMs(isListed ? 0 : suspect.missedProbes);
+                    boolean isCandidate = isListed || isLearned(suspect.server);
+                    suspect.probeAtMs = now + backoffMs(isCandidate ? 0 : suspect.missedProbes);
                     suspect.missedProbes++;
                     due.add(new Inquiry(suspect.server, IS_ALIVE, null));
                 }
@@ -5132,6 +5181,7 @@ public final class Violet implements AutoCloseable {
         synchronized void onReply(Inquiry inquiry, Reply reply) {
             if (inquiry.code == IS_ALIVE) {
                 if (reply.status != Status.OVERLOAD) {
+                    learn(inquiry.server);
                     trust(inquiry.server);
                 }
             } else if (download.add(reply.value)) {
@@ -5145,24 +5195,30 @@ public final class Violet implements AutoCloseable {
             }
         }
 
+        private void learn(Server member) {
+            if (usable.contains(member.address) && !isLearned(member) && !addresses(servers).contains(member.address)) {
+                List<Server> members = new ArrayList<>(learned);
+                members.add(member);
+                learned = members;
+            }
+        }
+
         private void install(Placement table) {
             Set<SocketAddress> listed = addresses(servers);
             // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
-            if (table == null || Collections.disjoint(listed, addresses(table.liveMembers()))) {
+            if (table == null || Collections.disjoint(addresses(turns()), table.addresses)) {
                 placement = null;
                 usable = Set.of();
+                learned = List.of();
                 return;
             }
-            Set<SocketAddress> members = new HashSet<>();
+            learned = learned.stream().filter(one -> table.addresses.contains(one.address))
+                .filter(one -> !listed.contains(one.address)).collect(Collectors.toList());
+            Set<SocketAddress> members = new HashSet<>(addresses(learned));
             for (Server member : table.liveMembers()) {
-                if (listed.contains(member.address)) {
-                    members.add(member.address);
-                } else if (timeouts.isAdaptive()) {
-                    // Explicit waits might all be spent on an unlisted member. Otherwise it must first answer a probe.
-                    members.add(member.address);
-                    if (!usable.contains(member.address)) {
-                        suspects.put(member.address, new Suspect(member, 0));
-                    }
+                if (members.add(member.address) && !listed.contains(member.address)) {
+                    // It must first answer a probe.
+                    suspects.putIfAbsent(member.address, new Suspect(member, 0));
                 }
             }
             usable = members;
@@ -5182,6 +5238,8 @@ public final class Violet implements AutoCloseable {
         private final int replicas;
         /** Null for those that are down. */
         private final Server[] members;
+        /** Of all members. */
+        private final Set<SocketAddress> addresses = new HashSet<>();
         private final char[] indices;
 
         private Placement(ByteBuffer table) throws IOException {
@@ -5194,6 +5252,7 @@ public final class Violet implements AutoCloseable {
                 InetAddress host = InetAddress.getByAddress(take(table, 16));
                 int port = table.getChar();
                 require(port != 0 && !host.isAnyLocalAddress() && !host.isMulticastAddress());
+                addresses.add(new InetSocketAddress(host, port));
                 if (table.get() == 1) {
                     members[index] = new Server(Servers.joined(host, port), new InetSocketAddress(host, port));
                 }

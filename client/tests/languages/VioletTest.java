@@ -124,6 +124,7 @@ final class VioletTest {
         tests.put("a closed stream is reopened to the same server", VioletTest::reconnects);
         tests.put("a burst of threads shares streams and leaves few sockets", VioletTest::bursts);
         tests.put("a stream outlives an interrupted call", VioletTest::interruptedStream);
+        tests.put("learned members replace a listed server that has left", VioletTest::learnedMembers);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -1099,6 +1100,26 @@ final class VioletTest {
             eventually(() -> text(violet.get("key")).get().equals("member"));
             member.socket.close();
             equal(text(violet.get("key")).get(), "listed");
+        }
+    }
+
+    private static void learnedMembers() throws Exception {
+        try (Server listed = new Server(VioletTest::storingBatches);
+                Server member = new Server(one -> List.of(reply(one, 0, unhex("00 0161"), null)));
+                Violet violet = new Violet(listed.address())) {
+            List<Integer> inquiries = new CopyOnWriteArrayList<>();
+            listed.onInquiry = one -> List.of(reply(one, 0, placement(member, listed), null));
+            member.onInquiry = one -> {
+                inquiries.add(command(one));
+                return List.of(reply(one, 0, placement(member), null));
+            };
+            // One call is enough to learn the members.
+            violet.removeMany(numbers(64));
+            eventually(() -> inquiries.contains(Violet.IS_ALIVE));
+            eventually(() -> violet.remove("key") && !member.received.isEmpty());
+            listed.socket.close();
+            eventually(() -> violet.scan("").iterator().hasNext() && inquiries.contains(Violet.GET_PLACEMENT));
+            numbers(20).forEach(prefix -> equal(violet.scan(prefix).iterator().hasNext(), true));
         }
     }
 
