@@ -285,6 +285,8 @@ public final class Violet implements AutoCloseable {
     private final AtomicInteger spareEngines = new AtomicInteger();
     /** A batch was answered, so the servers are Violet nodes. */
     private volatile boolean hasBatchReply;
+    /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
+    private volatile boolean hasItems;
     /** When item commands may be batched again. */
     private volatile long itemBatchesFromMs;
     /** When batches may be sent in pieces again. */
@@ -1610,6 +1612,10 @@ public final class Violet implements AutoCloseable {
 
         private Status() {}
 
+        static boolean lacksItems(int code) {
+            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED || code == MALFORMED;
+        }
+
         static String name(int code) {
             if (code == MALFORMED) {
                 return "malformed";
@@ -2485,6 +2491,8 @@ public final class Violet implements AutoCloseable {
         final Call call;
         /** A plain GET becomes an item command if the value is too long for it. */
         Command command;
+        /** The plain GET that an item command replaced from the start, or null. */
+        Command plainGet;
         ByteBuffer id;
         /** Its position among the writes of its session. */
         long writeNumber;
@@ -2880,6 +2888,11 @@ public final class Violet implements AutoCloseable {
             ready.remove(request);
             request.isAdmitted = true;
             admitted++;
+            if (request.command.code == GET && hasItems && request.call.requests.size() == 1
+                    && itemBatchesFromMs <= request.call.startMs) {
+                request.plainGet = request.command;
+                request.command = new ItemCommand(Verb.GET).build(request.command.key.array());
+            }
             Command command = request.command;
             request.servers = router.route(command, turns);
             if (command.isWrite && request != request.call.sizeCheck) {
@@ -2967,6 +2980,16 @@ public final class Violet implements AutoCloseable {
                 router.distances.startProbing();
             }
             Command command = request.command;
+            if (command.code == ITEM && Status.lacksItems(reply.status)) {
+                hasItems = false;
+                if (request.plainGet != null && request.transfer == null) {
+                    restart(request, request.plainGet);
+                    datagrams.requeue(List.of(request), true);
+                    return;
+                }
+            } else if (command.code == ITEM && !hasItems && reply.status <= Status.NO_SUCH_KEY) {
+                hasItems = true;
+            }
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
                     && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
                 escalate(request);
@@ -2979,21 +3002,27 @@ public final class Violet implements AutoCloseable {
 
         /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
         private void escalate(Request request) {
+            if (request.command.code == GET) {
+                restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
+                datagrams.requeue(List.of(request), true);
+            } else {
+                restart(request, request.command);
+                request.needsStream = true;
+                stream(request);
+            }
+        }
+
+        /** Gives a read this command, a new ID and a new retry schedule. */
+        private void restart(Request request, Command command) {
             withdraw(request);
-            byte[] key = request.command.key.array();
+            request.command = command;
+            request.plainGet = null;
             request.servers = router.route(request.command, router.turns());
             request.turn = 0;
             request.sent = 0;
             request.timeouts = 0;
             request.scheduleStartMs = NEVER;
             identify(request, newId());
-            if (request.command.code == GET) {
-                request.command = new ItemCommand(Verb.GET).build(key);
-                datagrams.requeue(List.of(request), true);
-            } else {
-                request.needsStream = true;
-                stream(request);
-            }
         }
 
         private void onOverload(Request request, Reply reply) {

@@ -125,6 +125,7 @@ final class VioletTest {
         tests.put("a burst of threads shares streams and leaves few sockets", VioletTest::bursts);
         tests.put("a stream outlives an interrupted call", VioletTest::interruptedStream);
         tests.put("learned members replace a listed server that has left", VioletTest::learnedMembers);
+        tests.put("a get starts as an item command while nodes understand those", VioletTest::itemGets);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -853,6 +854,19 @@ final class VioletTest {
 
     private static List<Object> parts(Violet.Item item) {
         return List.of(new String(item.value(), StandardCharsets.UTF_8), item.flags(), item.token(), item.ttl());
+    }
+
+    private static void itemGets() throws Exception {
+        Iterator<Integer> statuses = List.of(0, 0, 0, 5, 0, 0).iterator();
+        try (Server server = new Server(one -> List.of(reply(one, statuses.next(), new byte[21], null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            violet.get("key");
+            violet.set("key", filler(1));
+            for (int length : new int[] {1, 21, 21}) {
+                equal(violet.get("key").get().length, length);
+            }
+            equal(commands(server), List.of(2, 0x2b, 0x2b, 0x2b, 2, 2));
+        }
     }
 
     private static void itemOverload() throws Exception {
@@ -1797,6 +1811,7 @@ final class VioletTest {
         violet.putWithContext("cart", new byte[0], new byte[0]);
         Violet.Siblings both = violet.getSiblings("cart");
         equal(Set.of(both.values().get(0).length, both.values().get(1).length), Set.of(0, 5));
+        equal(violet.get("cart").get().length, both.values().get(0).length);
         violet.putWithContext("cart", bytes("merged"), both.context());
         List<byte[]> merged = violet.getSiblings("cart").values();
         equal(List.of(merged.size(), new String(merged.get(0), StandardCharsets.UTF_8)), List.of(1, "merged"));
