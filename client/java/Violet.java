@@ -177,6 +177,8 @@ public final class Violet implements AutoCloseable {
     private static final int PIECED_BATCH_BYTES_MAX = 32 << 10;
     /** The longest value of an item that uses pieces instead of a stream. */
     private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
+    /** The shortest silence within a reply that suggests a lost piece. */
+    private static final long PIECE_GAP_MS_MIN = 10;
     /** How long to avoid pieces after a server rejected them. */
     private static final long PIECES_RETRY_INTERVAL_MS = 30_000;
     /** How long a server gets one-datagram batches after pieces timed out. */
@@ -231,7 +233,7 @@ public final class Violet implements AutoCloseable {
     private static final int COOKIE_BYTES = 16;
     /** Half the time for which a node accepts a cookie. */
     private static final long COOKIE_USED_FOR_MS = 60_000;
-    /** Immediate resends of one attempt: with a new cookie, or after a batch of one omitted its reply. */
+    /** Immediate resends of one attempt: with a new cookie, or after a lone reply was omitted or lost a piece. */
     private static final int CHALLENGES_MAX = 3;
     private static final int CLIENT_KEY_BYTES_MIN = 16;
     private static final int CLIENT_KEY_BYTES_MAX = 4_096;
@@ -264,7 +266,8 @@ public final class Violet implements AutoCloseable {
     private final Resolver resolver;
     /** When the next round of lookups may start; never while one is running. */
     private final AtomicLong refreshFromMs = new AtomicLong();
-    private final Timeouts timeouts;
+    /** Not private, for tests. */
+    final Timeouts timeouts;
     private final long deadlineMs;
     private final int datagramBytes;
     private final byte[] clientKey;
@@ -2518,6 +2521,8 @@ public final class Violet implements AutoCloseable {
         long scheduleStartMs = NEVER;
         int timeouts;
         boolean isAlone;
+        /** It has been in a batch that timed out, so its duration says nothing about lone requests. */
+        boolean wasInLostBatch;
         /** It is a write whose own bytes were sent, not only a hello. */
         boolean hasLeft;
         /** The server that has yet to answer the latest copy of such a write, or null. */
@@ -2953,7 +2958,11 @@ public final class Violet implements AutoCloseable {
         /** The ID that a reply answers. A read has the limited form only when alone, because batches reject it. */
         ByteBuffer requestId(Reply reply) {
             boolean isLimitedRead = reply.id.length == ID_BYTES && startsWith(reply.id, READ_MAGIC);
-            return isLimitedRead ? ByteBuffer.wrap(reply.id.clone()).putLong(0, idPrefix) : ByteBuffer.wrap(reply.id);
+            return isLimitedRead ? unlimitedId(reply.id) : ByteBuffer.wrap(reply.id);
+        }
+
+        ByteBuffer unlimitedId(byte[] id) {
+            return ByteBuffer.wrap(id.clone()).putLong(0, idPrefix);
         }
 
         private void identify(Request request, byte[] id) {
@@ -3241,6 +3250,8 @@ public final class Violet implements AutoCloseable {
         int challenges;
         long sentAtMs;
         long dueMs;
+        /** When a lone read with an incomplete reply asks again. */
+        long repairAtMs = NEVER;
 
         Flight(List<Request> requests) {
             this.requests = requests;
@@ -3496,6 +3507,7 @@ public final class Violet implements AutoCloseable {
             }
             long now = nowMs();
             flight.sentAtMs = now;
+            flight.repairAtMs = NEVER;
             flight.dueMs = timeouts.dueMs(flight, now, router.distances.waitMsMin(flight.hasWrite()));
             engine.wakeAt(flight.dueMs);
             for (Request request : flight.requests) {
@@ -3602,8 +3614,26 @@ public final class Violet implements AutoCloseable {
                     batchesFromMs.accumulateAndGet(nowMs() + FEATURE_RETRY_INTERVAL_MS, Math::max);
                 }
                 onAnswer(request, reply);
-            } else if (startsWith(reply.id, SPLIT_MAGIC)) {
-                onBatchReply(flight, reply);
+            } else if (reply.id.length == ID_BYTES && startsWith(reply.id, SPLIT_MAGIC)) {
+                Request read = flight == null ? engine.pending.get(engine.unlimitedId(reply.id)) : null;
+                if (read == null) {
+                    onBatchReply(flight, reply);
+                } else {
+                    onReadPiece(read, reply);
+                }
+            }
+        }
+
+        private void onReadPiece(Request read, Reply piece) {
+            for (byte[] entry : pieces.entries(piece.value, read.id).values()) {
+                onEntry(Wire.reply(entry, entry.length, piece.server));
+            }
+            Flight flight = read.flight;
+            if (flight != null && !flight.isBatch()) {
+                // The pieces leave together. The time so far allows for a slow link.
+                long now = nowMs();
+                flight.repairAtMs = now + Math.max(PIECE_GAP_MS_MIN, now - flight.sentAtMs);
+                engine.wakeAt(flight.repairAtMs);
             }
         }
 
@@ -3700,7 +3730,7 @@ public final class Violet implements AutoCloseable {
             send(flight, server);
         }
 
-        /** Handles a batch reply, or one part of it. The flight is null after a timeout, and for a limited read. */
+        /** Handles a batch reply, or one part of it. The flight is null after a timeout. */
         private void onBatchReply(Flight flight, Reply whole) {
             if (whole.status != Status.SUCCESS || whole.value.length == 0) {
                 if (flight != null) {
@@ -3710,7 +3740,7 @@ public final class Violet implements AutoCloseable {
             }
             List<Request> omitted = new ArrayList<>();
             boolean hasProgress = false;
-            for (Map.Entry<Integer, byte[]> entry : pieces.entries(whole.value).entrySet()) {
+            for (Map.Entry<Integer, byte[]> entry : pieces.entries(whole.value, null).entrySet()) {
                 hasProgress |= onEntry(Wire.reply(entry.getValue(), entry.getValue().length, whole.server));
                 int place = entry.getKey();
                 if (flight != null && place < flight.requests.size()) {
@@ -3726,7 +3756,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** A node waits only 1 s for the replies of a batch. A lone request asks again within the same timeout. */
+        /** Repeats a lone request within its timeout: its reply lost a piece, or missed the 1 s limit of a batch. */
         private void askAgain(Flight flight) {
             if (flight.challenges < CHALLENGES_MAX) {
                 long dueMs = flight.dueMs;
@@ -3801,16 +3831,20 @@ public final class Violet implements AutoCloseable {
             if (last.sent == 1) {
                 roundTrip.onSample(nowMs() - flight.sentAtMs);
                 router.trust(flight.server);
-            } else if (0 < last.timeouts) {
-                roundTrip.onAmbiguousSample(nowMs() - last.scheduleStartMs);
+            } else if (0 < last.timeouts && (flight.isBatch() || !last.wasInLostBatch)) {
+                roundTrip.onAmbiguousSample(nowMs() - last.scheduleStartMs, nowMs() - flight.sentAtMs);
             }
         }
 
         void onTimer(long now) {
             Deque<Flight> expired = new ArrayDeque<>();
-            for (Flight flight : flights.values()) {
+            for (Flight flight : new ArrayList<>(flights.values())) {
                 if (now < flight.dueMs) {
-                    engine.wakeAt(flight.dueMs);
+                    if (flight.repairAtMs <= now) {
+                        flight.repairAtMs = NEVER;
+                        askAgain(flight);
+                    }
+                    engine.wakeAt(Math.min(flight.dueMs, flight.repairAtMs));
                 } else {
                     expired.push(flight);
                 }
@@ -3835,6 +3869,7 @@ public final class Violet implements AutoCloseable {
             for (Request request : remaining) {
                 request.mayHaveExecuted |= request.awaited != null;
                 request.timeouts += timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
+                request.wasInLostBatch |= flight.isBatch();
                 request.silentBatchServer = isUncutBatch ? flight.server.address : request.silentBatchServer;
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
             }
@@ -3900,8 +3935,8 @@ public final class Violet implements AutoCloseable {
         private static final int IS_PIECE = 0x80;
         private static final int HEAD_BYTES = 8;
 
-        /** By checksum and length. */
-        private final Map<Long, Partial> partials = new LinkedHashMap<>();
+        /** By length, and by checksum or the ID of a lone read. */
+        private final Map<List<?>, Partial> partials = new LinkedHashMap<>();
 
         private static final class Partial {
             final byte[] bytes;
@@ -3912,14 +3947,19 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** The complete replies by the places of their requests. Omitted ones are empty; 0xff starts padding. */
-        Map<Integer, byte[]> entries(byte[] value) {
+        /**
+         * The complete replies by the places of their requests. Omitted ones are empty; 0xff starts padding.
+         *
+         * <p>A remaining TTL gives each reply another checksum. So the pieces of a lone read, whose ID is not null,
+         * overwrite those of its earlier attempts until they form a valid reply.
+         */
+        Map<Integer, byte[]> entries(byte[] value, ByteBuffer readId) {
             Map<Integer, byte[]> entries = new LinkedHashMap<>();
             ByteBuffer rest = littleEndian(value);
             while (3 <= rest.remaining() && value[rest.position()] != (byte) 0xff) {
                 int place = rest.get() & 0xff;
                 byte[] bytes = take(rest, Math.min(rest.getShort() & 0xffff, rest.remaining()));
-                byte[] whole = place < IS_PIECE ? bytes : add(littleEndian(bytes));
+                byte[] whole = place < IS_PIECE ? bytes : add(littleEndian(bytes), readId);
                 if (whole != null) {
                     entries.put(place % IS_PIECE, whole);
                 }
@@ -3928,7 +3968,7 @@ public final class Violet implements AutoCloseable {
         }
 
         /** Returns the entry that this piece completes, or null. The entry's own checksum detects a wrong join. */
-        private byte[] add(ByteBuffer piece) {
+        private byte[] add(ByteBuffer piece, ByteBuffer readId) {
             if (piece.remaining() < HEAD_BYTES) {
                 return null;
             }
@@ -3938,14 +3978,16 @@ public final class Violet implements AutoCloseable {
             if (length < offset + piece.remaining()) {
                 return null;
             }
-            long key = checksum << 16 | length;
+            List<?> key = List.of(length, readId == null ? checksum : readId);
             if (!partials.containsKey(key)) {
                 putBounded(partials, key, new Partial(length), PARTIALS_MAX);
             }
             Partial partial = partials.get(key);
             partial.received.set(offset, offset + piece.remaining());
             piece.get(partial.bytes, offset, piece.remaining());
-            return partial.received.nextClearBit(0) < length ? null : partials.remove(key).bytes;
+            boolean isComplete = length <= partial.received.nextClearBit(0)
+                && (readId == null || Wire.reply(partial.bytes, length, "") != null);
+            return isComplete ? partials.remove(key).bytes : null;
         }
     }
 
@@ -4778,7 +4820,11 @@ public final class Violet implements AutoCloseable {
         }
 
         /** The reply may belong to any attempt. Waiting a little longer next time yields a true sample. */
-        synchronized void onAmbiguousSample(long elapsedMs) {
+        synchronized void onAmbiguousSample(long elapsedMs, long sinceRetryMs) {
+            if (0 <= smoothedMs && sinceRetryMs <= Math.min(2 * (smoothedMs + 1), timeoutMs / 8)) {
+                // The retry was answered promptly, which suggests loss. Longer waits would leave fewer attempts.
+                return;
+            }
             long raisedMs = Math.min(elapsedMs + elapsedMs / 8, 2 * timeoutMs);
             timeoutMs = Math.min(Math.max(timeoutMs, raisedMs), TIMEOUT_MS_MAX);
         }

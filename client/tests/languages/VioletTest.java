@@ -126,6 +126,8 @@ final class VioletTest {
         tests.put("a stream outlives an interrupted call", VioletTest::interruptedStream);
         tests.put("learned members replace a listed server that has left", VioletTest::learnedMembers);
         tests.put("a get starts as an item command while nodes understand those", VioletTest::itemGets);
+        tests.put("lost pieces are requested again, and joined despite a changed TTL", VioletTest::lostReplyPieces);
+        tests.put("a lost batch does not lengthen the timeout of lone requests", VioletTest::lostBatches);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -635,6 +637,14 @@ final class VioletTest {
         }
     }
 
+    private static void lostBatches() throws Exception {
+        try (Server server = new Server(one -> batched(one).isEmpty() ? List.of(reply(one, "")) : List.of());
+                Violet violet = new Violet(server.address())) {
+            violet.getMany("a", "b");
+            equal(violet.timeouts.roundTrips.get(Violet.Workload.READ).timeoutMs, 150L);
+        }
+    }
+
     private static void replyWindow() throws Exception {
         try (Server server = new Server(request -> List.of());
                 Violet violet = new Violet(server.address(), SHORT, SHORT, SHORT)) {
@@ -1035,8 +1045,14 @@ final class VioletTest {
         equal(schedule(500, 9_000), Collections.nCopies(4, 166L));
         equal(schedule(1), Collections.nCopies(4, 5L));
         Violet.RoundTrip distant = new Violet.RoundTrip(150);
-        distant.onAmbiguousSample(200);
+        distant.onAmbiguousSample(200, 50);
         equal(distant.timeoutMs, 225L);
+        Violet.RoundTrip lossy = new Violet.RoundTrip(150);
+        lossy.onSample(1);
+        lossy.onAmbiguousSample(101, 1);
+        equal(lossy.timeoutMs, 50L);
+        lossy.onAmbiguousSample(80, 30);
+        equal(lossy.timeoutMs, 90L);
     }
 
     private static void failover() throws Exception {
@@ -1164,11 +1180,11 @@ final class VioletTest {
     private static void pieces() {
         Violet.Pieces pieces = new Violet.Pieces();
         for (byte[] part : List.of(piece(0, 1), piece(0, 1), piece(0, 2), piece(-1, 0), unhex("81 0100 00"))) {
-            equal(pieces.entries(part), Map.of());
+            equal(pieces.entries(part, null), Map.of());
         }
-        equal(Arrays.toString(pieces.entries(piece(0, 0)).get(1)), "[0, 1]");
-        IntStream.range(0, Violet.Pieces.PARTIALS_MAX).forEach(checksum -> pieces.entries(piece(checksum, 0)));
-        equal(List.of(pieces.entries(piece(0, 1)).size(), pieces.entries(piece(-1, 1)).size()), List.of(1, 0));
+        equal(Arrays.toString(pieces.entries(piece(0, 0), null).get(1)), "[0, 1]");
+        IntStream.range(0, Violet.Pieces.PARTIALS_MAX).forEach(checksum -> pieces.entries(piece(checksum, 0), null));
+        equal(List.of(pieces.entries(piece(0, 1), null).size(), pieces.entries(piece(-1, 1), null).size()), List.of(1, 0));
     }
 
     private static List<byte[]> storing(byte[] request) {
@@ -1296,6 +1312,27 @@ final class VioletTest {
                 Violet violet = new Violet(server.address(), new Violet.Options().datagramBytes(1_232))) {
             violet.setMany(fillers(4, 400), PATIENT);
             equal(commands(server).subList(0, 4), List.of(0x2e, 0x2e, 0x29, 0x29));
+        }
+    }
+
+    private static void lostReplyPieces() throws Exception {
+        AtomicInteger attempts = new AtomicInteger();
+        Function<byte[], List<byte[]>> script = request -> {
+            int attempt = attempts.incrementAndGet();
+            byte[] whole = reply(request, 0, buffer(360).putLong(5).putLong(attempt).position(20).put(pattern(340))
+                .array(), null);
+            byte[] batch = ByteBuffer.wrap(request.clone()).position(4).put(bytes("Btch")).array();
+            // Each attempt loses one of the two middle pieces.
+            return IntStream.of(0, 100 + attempt % 2 * 100, 300).mapToObj(offset -> {
+                int length = Math.min(100, whole.length - offset);
+                ByteBuffer piece = buffer(11 + length).put((byte) 0x80).putShort((short) (8 + length)).putInt(attempt);
+                piece.putShort((short) whole.length).putShort((short) offset).put(whole, offset, length);
+                return reply(batch, 0, piece.array(), null);
+            }).collect(Collectors.toList());
+        };
+        try (Server server = new Server(script);
+                Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
+            equal(Arrays.equals(violet.getItem("key").get().value(), pattern(340)), true);
         }
     }
 
