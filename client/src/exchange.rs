@@ -317,7 +317,7 @@ impl Exchange {
 
     /// Joins the pieces of the reply, if the ID is that of a limited read.
     pub(crate) fn joining_pieces(self) -> Self {
-        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
+        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::of_one_read()), ..self }
     }
 
     /// Prepares an encoded request that changes nothing.

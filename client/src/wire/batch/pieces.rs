@@ -117,6 +117,7 @@ fn push_head(place: usize, length: usize, out: &mut Vec<u8>) {
 pub struct Reassembly {
     /// Oldest first.
     partials: Vec<Partial>,
+    is_of_one_read: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -128,6 +129,12 @@ struct Partial {
 }
 
 impl Reassembly {
+    /// For the attempts of a single read. A remaining TTL gives each of their replies another checksum, so pieces overwrite
+    /// those of earlier attempts until the checksum fits.
+    pub(crate) fn of_one_read() -> Self {
+        Self { partials: Vec::new(), is_of_one_read: true }
+    }
+
     /// Like [`replies`], but a reply that was cut appears with the piece that completes it.
     pub fn replies<'a>(&mut self, value: &'a [u8]) -> impl Iterator<Item = (usize, Option<Cow<'a, [u8]>>)> {
         replies(value).filter_map(|(place, reply)| match place.checked_sub(IS_PIECE) {
@@ -142,7 +149,9 @@ impl Reassembly {
         let (offset, bytes) = rest.split_first_chunk()?;
         let [length, offset] = [length, offset].map(|field| usize::from(u16::from_le_bytes(*field)));
         let (checksum, range) = (u32::from_le_bytes(*checksum), offset..offset + bytes.len());
-        let is_it = |partial: &Partial| partial.checksum == checksum && partial.bytes.len() == length;
+        let is_it = |partial: &Partial| {
+            (self.is_of_one_read || partial.checksum == checksum) && partial.bytes.len() == length
+        };
         let index = self.partials.iter().rposition(is_it).unwrap_or_else(|| {
             self.partials.drain(..self.partials.len().saturating_sub(PARTIALS_MAX - 1));
             self.partials.push(Partial { checksum, bytes: vec![0; length], received: Vec::new() });
@@ -156,8 +165,7 @@ impl Reassembly {
         }
         let end =
             received.iter().try_fold(0, |end, next| (next.start <= end).then_some(end.max(next.end)))?;
-        let whole = (end == length).then(|| self.partials.remove(index).bytes)?;
-        (crc32fast::hash(&whole) == checksum).then_some(whole)
+        (end == length && crc32fast::hash(whole) == checksum).then(|| self.partials.remove(index).bytes)
     }
 }
 
@@ -206,6 +214,19 @@ mod tests {
         assert_eq!(joined([&first[0], &first[0], &second[1], &second[0]]), [[2; 600]]);
         second[1][50] ^= 1;
         assert!(joined(&second).is_empty());
+    }
+
+    #[test]
+    fn attempts_of_one_read_combine_where_they_are_equal() {
+        let attempt = |ttl: u8, byte: u8| [vec![ttl], vec![byte; 1_200]].concat();
+        for (byte, expected) in [(7, Some(attempt(1, 7))), (8, None)] {
+            let [first, second] =
+                [attempt(2, 7), attempt(1, byte)].map(|reply| parts_of(&[reply], Overflow::Cut));
+            let (mut reassembly, arrived) =
+                (Reassembly::of_one_read(), [&first[0], &first[1], &second[0], &second[2]]);
+            let whole = arrived.into_iter().find_map(|part| reassembly.replies(part).next()?.1);
+            assert_eq!(whole.map(Cow::into_owned), expected);
+        }
     }
 
     #[test]
