@@ -25,7 +25,7 @@ use super::history::{Action, OpId, Seen};
 use super::host::{DiskState, Host, Plan, Preemption};
 use super::network::{Place, quiet};
 use super::world::World;
-use crate::config::{Config, Durability};
+use crate::config::{Config, Durability, Setting};
 use crate::ids::Site;
 use crate::limits::Limits;
 use crate::log::Geometry;
@@ -304,7 +304,8 @@ impl Script {
         for word in words {
             let (name, value) = word.split_once('=').ok_or("expected name=value")?;
             if let Some((node, name)) = name.strip_prefix('n').and_then(|name| name.split_once(':')) {
-                own.push((node.parse().map_err(|_| "no such node")?, name, value));
+                let node = node.parse().ok().filter(|node| *node < skews.len()).ok_or("no such node")?;
+                own.push((node, name, value));
                 continue;
             }
             match name {
@@ -356,6 +357,9 @@ impl Script {
             let nanos = time_of(by)?.as_nanos() as i64;
             *skews.get_mut(number).ok_or("no such node")? =
                 if value.starts_with('-') { -nanos } else { nanos };
+        }
+        for name in settings.keys().chain(own.iter().map(|(_, name, _)| name)) {
+            Setting::named(name).map_err(|error| error.to_string())?;
         }
         let has_backups = settings.get("backups").is_some_and(|backups| *backups != "0");
         if has_backups {
@@ -435,10 +439,16 @@ impl Script {
     fn rest(&mut self) -> Output {
         let world = self.world()?;
         let begun = world.now;
-        while !convergence::restless(world).is_empty() && world.now.since(begun) < REST_MAX {
+        let restless = |world: &World| {
+            let loading = (0..world.hosts.len()).filter(|node| world.hosts[*node].is_loading());
+            Vec::from_iter(
+                loading.map(|node| format!("n{node} replays its log")).chain(convergence::restless(world)),
+            )
+        };
+        while !restless(world).is_empty() && world.now.since(begun) < REST_MAX {
             world.run_for(Duration::from_millis(50));
         }
-        Ok(convergence::restless(world))
+        Ok(restless(world))
     }
 
     fn take_snapshots(&mut self, time: &str) -> Output {
