@@ -1,11 +1,12 @@
 //! `bench --goals`: Violet's speed goals, against Redis, Valkey, memcached and etcd.
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
-//! those to a verdict, and [`report`] formats it. [`storage`] measures the rows that depend on the disk,
+//! those to a verdict, [`noise`] repeats disturbed rows, and [`report`] formats them. [`storage`] measures the rows that depend on the disk,
 //! [`scale`] those of large clusters, [`strict`] those of strict mode, [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
 //! See "Speed goals" in `docs/benchmarks.md`.
 
 mod clients;
+mod noise;
 mod outcome;
 mod report;
 mod rows;
@@ -27,7 +28,7 @@ use self::runner::Runner;
 use crate::machine::Ticks;
 use crate::report::Preamble;
 
-/// Runs the selected rows. Returns `false` if one failed; a missed goal is not a failure.
+/// Runs the selected rows. Returns `false` if one failed; a missed or undecided goal is not a failure.
 ///
 /// # Errors
 /// If the arguments are invalid or the results cannot be written.
@@ -42,8 +43,11 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
     let (preamble, peers) = (Preamble::new(runner.seed, &[]), Peer::ALL.map(Peer::describe));
     eprintln!("{}", peers.join("; "));
     let outcomes = rows.into_iter().map(|row| {
-        let before = Ticks::now();
-        runner.measure(row).with_steal(Ticks::steal_share(before, Ticks::now()))
+        noise::measure_until_quiet(|| {
+            let before = Ticks::now();
+            let outcome = runner.measure(row);
+            noise::Run { outcome, steal_share: Ticks::steal_share(before, Ticks::now()) }
+        })
     });
     let rows = outcomes.inspect(|outcome| eprintln!("{}", report::progress_line(outcome))).collect();
     let record = Record {

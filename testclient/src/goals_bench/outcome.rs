@@ -18,9 +18,6 @@ use super::sample::{
 use crate::client_loads::ClientLoad;
 use crate::load::IdKind;
 
-/// A row is marked if the hypervisor took more than this share of the CPU time.
-const STEAL_SHARE_MAX: f64 = 0.05;
-
 /// The samples of a row, and a note on its setup.
 pub type Measured = Result<(Vec<Sample>, String)>;
 
@@ -30,6 +27,8 @@ pub struct Summary {
     pub median: f64,
     pub min: f64,
     pub max: f64,
+    /// The interquartile range, relative to the median.
+    pub spread: f64,
 }
 
 impl Summary {
@@ -37,7 +36,14 @@ impl Summary {
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut sorted: Vec<f64> = figures.into_iter().filter(|figure| figure.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
-        Some(Self { median: Estimate::of(&sorted)?.median, min: *sorted.first()?, max: *sorted.last()? })
+        let (median, last) = (Estimate::of(&sorted)?.median, sorted.len() - 1);
+        let quantile = |share: f64| {
+            let at = share * last as f64;
+            let (below, above) = (sorted[at.floor() as usize], sorted[at.ceil() as usize]);
+            below + (above - below) * at.fract()
+        };
+        let spread = if median == 0.0 { 0.0 } else { (quantile(0.75) - quantile(0.25)) / median.abs() };
+        Some(Self { median, min: sorted[0], max: sorted[last], spread })
     }
 }
 
@@ -49,6 +55,8 @@ pub enum Verdict {
     Missed,
     /// The row has no goal.
     Measured,
+    /// Every run had a high steal time or spread.
+    Undecided,
     /// A peer or a privilege is missing.
     Skipped,
     /// A server failed, a reply was wrong, a datagram was fragmented, or a steady row had a second without service.
@@ -77,13 +85,6 @@ pub struct Outcome {
 impl Outcome {
     pub fn unmeasured(row: Row, verdict: Verdict, reason: &anyhow::Error) -> Self {
         Self { verdict, notes: vec![format!("{reason:#}")], ..Self::of(row, Vec::new()) }
-    }
-
-    /// Notes a high steal time, which lowers rates and raises latencies.
-    pub fn with_steal(mut self, share: Option<f64>) -> Self {
-        let high = share.filter(|share| STEAL_SHARE_MAX < *share);
-        self.notes.extend(high.map(|share| format!("busy host: steal {:.0} %", share * 100.0)));
-        self
     }
 
     /// An error from [`skip`] skips the row; any other fails it.
@@ -283,15 +284,6 @@ mod tests {
     fn check(row: &str, samples: &[Sample], median: Option<f64>, verdict: Verdict) {
         let outcome = Outcome::of(select(&[row.to_owned()]).unwrap()[0], samples.to_vec());
         assert_eq!((outcome.figure.map(|figure| figure.median), outcome.verdict), (median, verdict));
-    }
-
-    #[test]
-    fn only_a_row_with_high_steal_time_is_marked() {
-        let row = select(&["n1-d16".to_owned()]).unwrap()[0];
-        let samples = [rates(VIOLET, &[6.0]), rates("redis", &[3.0]), rates("valkey", &[2.0])].concat();
-        let notes = |share| Outcome::of(row, samples.clone()).with_steal(share).notes;
-        assert_eq!(notes(Some(0.31)), ["busy host: steal 31 %"]);
-        assert!(notes(Some(STEAL_SHARE_MAX)).is_empty() && notes(None).is_empty());
     }
 
     #[test]

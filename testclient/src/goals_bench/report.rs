@@ -66,7 +66,7 @@ fn summary(outcome: &Outcome) -> [String; 6] {
 
 fn with_range(summary: Option<Summary>, digits: usize) -> String {
     match summary {
-        Some(Summary { median, min, max }) if min < max => {
+        Some(Summary { median, min, max, .. }) if min < max => {
             format!("{median:.digits$} ({min:.digits$}..{max:.digits$})")
         }
         Some(Summary { median, .. }) => format!("{median:.digits$}"),
