@@ -20,6 +20,7 @@ import argparse
 import binascii
 import collections
 import contextlib
+import datetime
 import enum
 import errno
 import functools
@@ -290,9 +291,12 @@ _LIST_BYTES_MAX = 4 << 20
 
 Text = Union[str, bytes, bytearray, memoryview]
 Address = Tuple[str, int]
+Ttl = Union[None, float, datetime.timedelta]
 Answer = TypeVar("Answer")
 Pairs = Union[Mapping[Any, Text], Iterable[Tuple[Text, Text]]]
 _AnyCall = TypeVar("_AnyCall", bound="_Call")
+# The default of an argument for which None means something else.
+_OMITTED: Any = object()
 
 
 class Status(enum.IntEnum):
@@ -474,34 +478,34 @@ class Op(Generic[Answer]):
         return _item_op(_Verb.GET, _found_item, key)
 
     @staticmethod
-    def set(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[int]":
+    def set(key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> "Op[int]":
         return _item_op(_Verb.SET, _new_token, key, value, ttl=ttl, flags=flags)
 
     @staticmethod
-    def add(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[Optional[int]]":
+    def add(key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> "Op[Optional[int]]":
         return _item_op(_Verb.ADD, _token_if_added, key, value, ttl=ttl, flags=flags)
 
     @staticmethod
-    def replace(key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[Optional[int]]":
+    def replace(key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> "Op[Optional[int]]":
         return _item_op(_Verb.REPLACE, _token_if_replaced, key, value, ttl=ttl, flags=flags)
 
     @staticmethod
-    def cas(key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0) -> "Op[CasResult]":
+    def cas(key: Text, value: Text, token: int, *, ttl: Ttl = None, flags: int = 0) -> "Op[CasResult]":
         return _item_op(_Verb.SET, _cas_result, key, value, ttl=ttl, flags=flags, token=_token(token))
 
     @staticmethod
-    def touch(key: Text, ttl: Optional[float]) -> "Op[bool]":
+    def touch(key: Text, ttl: Ttl) -> "Op[bool]":
         return _item_op(_Verb.TOUCH, _was_there, key, ttl=ttl)
 
     @staticmethod
     def increment(
-        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> "Op[Optional[int]]":
         return _item_op(_Verb.INCREMENT, _number, key, ttl=ttl, delta=delta, initial=initial)
 
     @staticmethod
     def decrement(
-        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> "Op[Optional[int]]":
         return _item_op(_Verb.DECREMENT, _number, key, ttl=ttl, delta=delta, initial=initial)
 
@@ -513,8 +517,8 @@ class Op(Generic[Answer]):
         return _item_op(_Verb.REMOVE, _was_there, key)
 
     @staticmethod
-    def remove_item(key: Text, token: Optional[int] = None) -> "Op[bool]":
-        return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None else _token(token))
+    def remove_item(key: Text, token: int = _OMITTED) -> "Op[bool]":
+        return _remove_item_op(key, token)
 
     @staticmethod
     def put(key: Text, value: Text) -> "Op[None]":
@@ -682,7 +686,7 @@ class Client(_BaseClient):
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 250 bytes, and a value up to 1 MiB.
 
     `get`, `put`, `remove` and their `_many` forms work on any server with keys of up to 32 bytes and values of up to
-    10,000. Longer ones and the item methods need record format 2. A `ttl` is in seconds, and None means no
+    10,000. Longer ones and the item methods need record format 2. A `ttl` is seconds or a timedelta, and None means no
     expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
     fail on a key that `put_with_context` wrote.
 
@@ -709,7 +713,7 @@ class Client(_BaseClient):
         """
         return self._run(_ReadCall, _keys(keys)).results()
 
-    def set_many(self, values: Pairs, *, ttl: Optional[float] = None, flags: int = 0) -> List[int]:
+    def set_many(self, values: Pairs, *, ttl: Ttl = None, flags: int = 0) -> List[int]:
         """Stores many items: a dict, or pairs of a key and its value. Returns their tokens."""
         return self._ask_many(Op.set(key, value, ttl=ttl, flags=flags) for key, value in _pairs(values))
 
@@ -749,38 +753,41 @@ class Client(_BaseClient):
         """Returns a value with its flags, token and remaining TTL, or None if the key does not exist."""
         return self._ask(Op.get_item(key))
 
-    def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
+    def set(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> int:
         """Stores an item and returns its token."""
         return self._ask(Op.set(key, value, ttl=ttl, flags=flags))
 
-    def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+    def add(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> Optional[int]:
         """Stores an item unless the key exists. Returns its token, or None if nothing was stored."""
         return self._ask(Op.add(key, value, ttl=ttl, flags=flags))
 
-    def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+    def replace(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> Optional[int]:
         """Stores an item if the key exists. Returns its token, or None if nothing was stored."""
         return self._ask(Op.replace(key, value, ttl=ttl, flags=flags))
 
-    def cas(self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0) -> CasResult:
+    def cas(self, key: Text, value: Text, token: int, *, ttl: Ttl = None, flags: int = 0) -> CasResult:
         """Stores an item if the key still has this token. The result tells a changed key from a missing one."""
         return self._ask(Op.cas(key, value, token, ttl=ttl, flags=flags))
 
     def compare_and_set(
-        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+        self, key: Text, value: Text, token: int, *, ttl: Ttl = None, flags: int = 0
     ) -> Optional[int]:
         """Stores an item if the key still has this token. Returns the new token, or None if nothing was stored."""
         return self.cas(key, value, token, ttl=ttl, flags=flags).token
 
-    def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
-        """Removes an item; with a token, only if it still has that token. Returns whether it was removed."""
-        return self._ask(Op.remove_item(key, token))
+    def remove_item(self, key: Text, token: int = _OMITTED) -> bool:
+        """Removes an item; with a token, only if it still has that token. Returns whether it was removed.
 
-    def touch(self, key: Text, ttl: Optional[float]) -> bool:
+        A token of None, which a failed `add` returns, is deprecated: it warns, and removes unconditionally.
+        """
+        return self._ask(_remove_item_op(key, token))
+
+    def touch(self, key: Text, ttl: Ttl) -> bool:
         """Gives an item a new TTL and keeps its token. Returns whether it exists."""
         return self._ask(Op.touch(key, ttl))
 
     def increment(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> Optional[int]:
         """Adds to a decimal number, modulo 2**64, and returns the result.
 
@@ -792,7 +799,7 @@ class Client(_BaseClient):
         return self._ask(Op.increment(key, delta, initial=initial, ttl=ttl))
 
     def decrement(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> Optional[int]:
         """As `increment`, but subtracts, and stops at 0."""
         return self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
@@ -864,7 +871,7 @@ class AsyncClient(_BaseClient):
     async def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
         return (await self._run(_ReadCall, _keys(keys))).results()
 
-    async def set_many(self, values: Pairs, *, ttl: Optional[float] = None, flags: int = 0) -> List[int]:
+    async def set_many(self, values: Pairs, *, ttl: Ttl = None, flags: int = 0) -> List[int]:
         return await self._ask_many(Op.set(key, value, ttl=ttl, flags=flags) for key, value in _pairs(values))
 
     async def put_many(self, values: Pairs) -> None:
@@ -892,38 +899,38 @@ class AsyncClient(_BaseClient):
     async def get_item(self, key: Text) -> Optional[Item]:
         return await self._ask(Op.get_item(key))
 
-    async def set(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> int:
+    async def set(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> int:
         return await self._ask(Op.set(key, value, ttl=ttl, flags=flags))
 
-    async def add(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+    async def add(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> Optional[int]:
         return await self._ask(Op.add(key, value, ttl=ttl, flags=flags))
 
-    async def replace(self, key: Text, value: Text, *, ttl: Optional[float] = None, flags: int = 0) -> Optional[int]:
+    async def replace(self, key: Text, value: Text, *, ttl: Ttl = None, flags: int = 0) -> Optional[int]:
         return await self._ask(Op.replace(key, value, ttl=ttl, flags=flags))
 
     async def cas(
-        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+        self, key: Text, value: Text, token: int, *, ttl: Ttl = None, flags: int = 0
     ) -> CasResult:
         return await self._ask(Op.cas(key, value, token, ttl=ttl, flags=flags))
 
     async def compare_and_set(
-        self, key: Text, value: Text, token: int, *, ttl: Optional[float] = None, flags: int = 0
+        self, key: Text, value: Text, token: int, *, ttl: Ttl = None, flags: int = 0
     ) -> Optional[int]:
         return (await self.cas(key, value, token, ttl=ttl, flags=flags)).token
 
-    async def remove_item(self, key: Text, token: Optional[int] = None) -> bool:
-        return await self._ask(Op.remove_item(key, token))
+    async def remove_item(self, key: Text, token: int = _OMITTED) -> bool:
+        return await self._ask(_remove_item_op(key, token))
 
-    async def touch(self, key: Text, ttl: Optional[float]) -> bool:
+    async def touch(self, key: Text, ttl: Ttl) -> bool:
         return await self._ask(Op.touch(key, ttl))
 
     async def increment(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> Optional[int]:
         return await self._ask(Op.increment(key, delta, initial=initial, ttl=ttl))
 
     async def decrement(
-        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Optional[float] = None
+        self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> Optional[int]:
         return await self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
 
@@ -3044,26 +3051,46 @@ def _item_op(
     key: Text,
     value: Text = b"",
     *,
-    ttl: Optional[float] = None,
+    ttl: Ttl = None,
     flags: int = 0,
     token: int = 0,
     delta: int = 0,
     initial: Optional[int] = None,
 ) -> Op[Answer]:
     key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, LARGE_VALUE_BYTES_MAX)
-    if ttl is not None and not 0 < ttl <= _TTL_MAX:
-        raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
     head = _ITEM_REQUEST.pack(
         verb,
         (0 if initial is None else _HAS_INITIAL) | (0 if ttl is None else _HAS_TTL),
         len(key),
         _unsigned("flags", flags, 32),
-        0 if ttl is None else math.ceil(ttl * 1000),
+        0 if ttl is None else _ttl_ms(ttl),
         token,
         _unsigned("delta", delta, 64),
         0 if initial is None else _unsigned("initial", initial, 64),
     )
     return Op(_ITEM, key, head + key + value, conclude)
+
+
+def _ttl_ms(ttl: Union[float, datetime.timedelta]) -> int:
+    seconds = ttl.total_seconds() if isinstance(ttl, datetime.timedelta) else ttl
+    try:
+        if 0 < seconds <= _TTL_MAX:
+            return math.ceil(seconds * 1000)
+    except TypeError:
+        raise TypeError("ttl is a number of seconds, a timedelta or None, not %s" % type(ttl).__name__) from None
+    raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
+
+
+def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
+    if token is None:
+        # Python hides a DeprecationWarning by default, and this call may be releasing another owner's lock.
+        warnings.warn(
+            "remove_item(key, None) is deprecated: it removes the item whoever owns it. "
+            "Check the result of add() first, or omit the token to remove unconditionally",
+            FutureWarning,
+            stacklevel=3,
+        )
+    return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None or token is _OMITTED else _token(token))
 
 
 @functools.lru_cache(maxsize=None)
