@@ -243,10 +243,14 @@ _ENCRYPTION_BYTES = 65
 _TAG_BYTES = 16
 # The byte after the magic number: an encrypted request under a client key, or its reset; and an encrypted reply.
 _CLIENT_KIND, _REPLY_KIND = b"\x03", b"\x05"
+# The kind of a hello from a client that seals with a client key.
+_SEALING_KIND = b"\x01"
 _COUNTER_MAX = 0xFFFF_FFFF
 _COOKIE_BYTES = 16
 # Seconds for which a cookie is used: half the time for which a node accepts it.
 _COOKIE_USED_FOR = 60.0
+# The recent cookies that a channel recognises, so that a late duplicate does not restart one's counter.
+_SEEN_COOKIES_MAX = 256
 # Immediate resends of one attempt: with a new cookie, or after a batch of one omitted its reply.
 _CHALLENGES_MAX = 3
 _CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX = 16, 4_096
@@ -559,6 +563,8 @@ class _BaseClient:
         self._datagram_bytes = int(datagram_bytes or 0)
         self._client_key = _client_key(client_key_file, client_key)
         self._secret = _Secret(self._client_key) if encrypt else None
+        # The addresses that answered a hello without asking for a key.
+        self._open_nodes: Set[Any] = set()
         self._hosts = _find_hosts(servers)
         # A lookup replaces this list, and never changes it in place.
         self._servers = _in_one_family(_servers_of(self._hosts))
@@ -605,7 +611,7 @@ class _BaseClient:
             except IndexError:
                 if self._secret is not None:
                     return _EncryptedChannel(self._servers[0].family, self._secret)
-                return _Channel(self._servers[0].family, self._client_key)
+                return _Channel(self._servers[0].family, self._client_key, self._open_nodes)
             if channel.process == _process() and channel.family == self._servers[0].family:
                 return channel
             # A forked process must not read its parent's replies, or repeat its IDs and counters.
@@ -628,6 +634,12 @@ class _BaseClient:
 
     def _members(self) -> List["_Server"]:
         return self._router.members() if self._router else []
+
+    def _is_refusal_final(self, server: "_Server") -> bool:
+        """Whether a server's refusal stands. That of an unlisted member does only if no listed server answers."""
+        if self._router is None or server in self._servers:
+            return True
+        return all(listed.address in self._silent for listed in self._servers)
 
     def _nearer_member(self, listed: List["_Server"]) -> List["_Server"]:
         """One of the nearest members, if all these servers are far."""
@@ -1119,12 +1131,15 @@ class _Channel:
     # The most that `send` adds to a datagram.
     overhead_bytes = _SEAL_BYTES
 
-    def __init__(self, family: int, client_key: Optional[bytes]) -> None:
+    def __init__(self, family: int, client_key: Optional[bytes], open_nodes: Set[Any]) -> None:
         self.process = _process()
         self.family = family
         self.session = _Session()
-        self.client_key = client_key
+        self.client_key, self.open_nodes = client_key, open_nodes
+        # The payload of a hello; empty without a key.
+        self.hello = b"" if client_key is None else _payload(_HELLO, None, _SEALING_KIND + _key_id(client_key))
         self.grants: Dict[Any, _Grant] = {}
+        self.seen_cookies: Deque[bytes] = collections.deque(maxlen=_SEEN_COOKIES_MAX)
         # The stream that the last call left idle.
         self.stream: Optional[_Stream] = None
         # Requests that no call waits for. Whichever call has this channel reads their replies.
@@ -1159,6 +1174,23 @@ class _Channel:
             raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
         self.socket.sendto(self.encode(datagram, server, now), server.address)
 
+    def current(self, address: Any, now: float) -> Optional["_Grant"]:
+        grant = self.grants.get(address)
+        return grant if grant is not None and now - grant.received_at < _COOKIE_USED_FOR else None
+
+    def needs_hello(self, address: Any, now: float) -> bool:
+        """Whether a client with a key must hold its requests back, because the node might refuse plaintext."""
+        grant = self.grants.get(address)
+        if grant is not None and now - grant.received_at < _COOKIE_USED_FOR and grant.counter < _COUNTER_MAX:
+            return False
+        self.grants.pop(address, None)
+        return address not in self.open_nodes
+
+    def forget(self, address: Any) -> None:
+        """Starts over with a node that has refused this client."""
+        self.grants.pop(address, None)
+        self.open_nodes.discard(address)
+
     def encode(self, datagram: bytes, server: _Server, now: float) -> bytes:
         grant = self.grants.get(server.address)
         if grant is not None and now - grant.received_at < _COOKIE_USED_FOR:
@@ -1177,16 +1209,14 @@ class _Channel:
 
     def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
         """Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend."""
-        if refusal.status == _READ_ONLY:
-            return False
         key = self.client_key if refusal.status == _CLIENT_KEY_REQUIRED else None
         cookie = refusal.value or b""
         if len(cookie) != _COOKIE_BYTES or (key is None and refusal.status != _SOURCE_UNVERIFIED):
-            self.grants.pop(server.address, None)
             return False
-        grant = self.grants.get(server.address)
+        self.open_nodes.discard(server.address)
         # A duplicated refusal must not reset the counter.
-        if grant is None or grant.cookie != cookie:
+        if self.current(server.address, now) is None or cookie not in self.seen_cookies:
+            self.seen_cookies.append(cookie)
             self.grants[server.address] = _Grant(cookie, key, now)
         return True
 
@@ -1205,8 +1235,8 @@ class _EncryptedChannel(_Channel):
     overhead_bytes = _ENCRYPTION_BYTES
 
     def __init__(self, family: int, secret: "_Secret") -> None:
-        super().__init__(family, None)
-        self.secret = secret
+        super().__init__(family, None, set())
+        self.secret, self.hello = secret, _payload(_HELLO, None, _CLIENT_KIND + secret.key_id)
         # By session ID, oldest first: the last two sessions of each node, whose replies are accepted.
         self.sessions: Dict[bytes, _EncryptedSession] = {}
 
@@ -1214,11 +1244,14 @@ class _EncryptedChannel(_Channel):
         session = self.grants.get(address)
         return session if isinstance(session, _EncryptedSession) and session.is_usable(now) else None
 
+    def forget(self, address: Any) -> None:
+        """Keeps the session, which only a reset ends."""
+
     def encode(self, datagram: bytes, server: _Server, now: float) -> bytes:
         session = self.current(server.address, now)
         if session is None:
-            # The hello has the request's ID, so its refusal makes the call resend the request.
-            return _envelope(datagram[2 : 2 + _ID_BYTES], _payload(_HELLO, None, _CLIENT_KIND + self.secret.key_id))
+            # The hello has the request's ID, so its refusal answers a probe or restarts a download.
+            return _envelope(datagram[2 : 2 + _ID_BYTES], self.hello)
         return session.encrypt(datagram, now)
 
     def decode(self, datagram: bytes, sender: Any) -> Optional["_Reply"]:
@@ -1227,7 +1260,8 @@ class _EncryptedChannel(_Channel):
             kind, session, code = datagram[7:8], self.sessions.get(datagram[8:16]), datagram[16:17]
             if session is not None and kind == _REPLY_KIND:
                 plaintext = session.decrypt(datagram)
-                return None if plaintext is None else _decode_reply(plaintext, _sender_name(sender))
+                reply = None if plaintext is None else _decode_reply(plaintext, _sender_name(sender))
+                return _AuthenticRefusal(*reply) if reply is not None and reply.status in _REFUSALS else reply
             # The code 0x2a marks a reflected request. Any other marks a reset, which a refusal may follow.
             if session is None or kind != _CLIENT_KIND or code in (b"", b"\x2a"):
                 return None
@@ -1307,6 +1341,10 @@ class _Reply(NamedTuple):
     server: str = ""
 
 
+class _AuthenticRefusal(_Reply):
+    """A refusal that arrived encrypted."""
+
+
 class _Request:
     """A request for one key. It keeps its ID in and out of batches, so that it is executed once."""
 
@@ -1328,6 +1366,8 @@ class _Request:
     is_alone = False
     # It is a write with an attempt that timed out.
     may_have_executed = False
+    # An earlier flight carried its bytes and was not refused, so a refusal now does not tell its outcome.
+    is_in_doubt = False
     # The server that did not answer its last batch.
     silent_batch_server: Optional[_Server] = None
     batch_timeouts = 0
@@ -1370,6 +1410,14 @@ class _Request:
 class _Flight:
     """One attempt: a datagram, or its pieces, awaiting replies. It is retried as a batch if it has several requests."""
 
+    # The servers that got a hello in its place, and the last one that got its own bytes.
+    held_for: Tuple[_Server, ...] = ()
+    left_to: Optional[_Server] = None
+    # A copy before the last one may have been executed.
+    is_in_doubt = False
+    # The code and sender of a plaintext refusal, which counts if a resend draws it again.
+    refusal: Optional[Tuple[int, _Server]] = None
+
     def __init__(self, id: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
         self.id, self.requests, self.server, self.wait = id, requests, server, wait
         self.datagrams: List[bytes] = []
@@ -1391,6 +1439,11 @@ class _Call:
 
     Both clients drive it alike: `advance`, wait for the sockets, `poll`, and at last `end`.
     """
+
+    # The server and first sending time of each unanswered hello, by ID. This table is replaced, not changed in place.
+    hellos: Mapping[bytes, Tuple[_Server, float]] = {}
+    # The last refusal, for the message of a timeout.
+    last_refusal: Optional[Refused] = None
 
     def __init__(self, client: _BaseClient, channel: _Channel, requests: List[_Request]) -> None:
         self.client, self.channel, self.requests = client, channel, requests
@@ -1758,9 +1811,15 @@ class _Call:
         flight.sent_at = now = time.monotonic()
         self.timer = min(self.timer, now + flight.wait)
         try:
-            if now <= flight.send_by:
-                for datagram in flight.datagrams:
-                    self.channel.send(datagram, server, now)
+            if flight.send_by < now:
+                return
+            if self.channel.hello and self.channel.needs_hello(server.address, now):
+                return self.send_hello(flight, server, now)
+            if flight.left_to is not None and flight.left_to != server:
+                flight.is_in_doubt = True
+            for datagram in flight.datagrams:
+                self.channel.send(datagram, server, now)
+                flight.left_to = server
         except OSError as error:
             if _is_interrupt(error):
                 raise
@@ -1772,6 +1831,24 @@ class _Call:
             else:
                 why = "cannot send %d bytes to %s: %s" % (len(flight.datagrams[0]), server, error.strerror)
                 self.finish(flight.requests[0], VioletError(why))
+
+    def send_hello(self, flight: _Flight, server: _Server, now: float) -> None:
+        """Sends a hello in place of a flight. Those to one server share an ID, so that a late answer counts."""
+        id = next((id for id, (asked, _) in self.hellos.items() if asked == server), None)
+        if id is None:
+            id = os.urandom(_ID_BYTES)
+            self.hellos = {**self.hellos, id: (server, now)}
+        flight.held_for += (server,)
+        self.channel.send(_envelope(id, self.channel.hello), server, now)
+
+    def resend(self, flight: _Flight, server: _Server) -> None:
+        """Repeats a refused flight within the same attempt."""
+        if flight.pieced:
+            # Each piece is refused. A new ID makes this call ignore the other refusals.
+            del self.flights[flight.id]
+            self.pack(flight, flight.pieced)
+            self.flights[flight.id] = flight
+        self.send(flight, server)
 
     def receive(self, timeout: float) -> bool:
         """Handles one datagram. Returns False if none arrived in time."""
@@ -1816,7 +1893,10 @@ class _Call:
                 self.client._silent.pop(address, None)
 
     def on_background_reply(self, reply: _Reply) -> bool:
-        """Handles the reply to a probe, or a page of the placement. Returns False for any other."""
+        """Handles the reply to a hello or a probe, or a page of the placement. Returns False for any other."""
+        if reply.id in self.hellos:
+            self.on_hello_reply(reply)
+            return True
         router, download = self.client._router, self.channel.download
         if router is not None and download is not None and download.id == reply.id:
             router.on_page(self, download, reply)
@@ -1828,26 +1908,67 @@ class _Call:
             self.client._silent.pop(server.address, None)
         return server is not None
 
+    def on_hello_reply(self, reply: _Reply) -> None:
+        (server, asked_at), now = self.hellos[reply.id], time.monotonic()
+        self.hellos = {id: hello for id, hello in self.hellos.items() if id != reply.id}
+        self.unresponsive.discard(server.address)
+        is_refused = reply.status in _REFUSALS and not self.channel.accept(reply, server, now)
+        if reply.status not in _REFUSALS and reply.status != Status.OVERLOAD:
+            self.channel.open_nodes.add(server.address)
+        # On a slow path, a premature timeout would turn the refusal of a write into an unknown outcome.
+        wait_min = min(1.5 * (now - asked_at), _RTT_TIMEOUT_MAX, self.client._deadline * _SLOW_ATTEMPT_SHARE)
+        for flight in [flight for flight in self.flights.values() if server in flight.held_for]:
+            flight.held_for = tuple(other for other in flight.held_for if other != server)
+            if is_refused:
+                self.on_final_refusal(flight, reply, server)
+            elif reply.status == Status.OVERLOAD:
+                for request in self.remaining(flight):
+                    self.on_overload(request, reply)
+            else:
+                flight.wait = max(flight.wait, wait_min)
+                self.send(flight, server)
+
     def on_refusal(self, flight: _Flight, refusal: _Reply, sender: Any) -> None:
         # The refusal may be for an earlier attempt, and a host with several addresses may reply from another one.
-        server = next((server for server in self.client._servers if server.address == sender), flight.server)
-        if flight.challenges < _CHALLENGES_MAX and self.channel.accept(refusal, server, time.monotonic()):
+        known = self.client._servers + self.client._members()
+        server = next((server for server in known if server.address == sender), flight.server)
+        if not self.channel.accept(refusal, server, time.monotonic()):
+            return self.on_final_refusal(flight, refusal, server)
+        if self.client._secret is not None and flight.left_to is not None:
+            # Anyone can forge a reset.
+            flight.is_in_doubt = True
+        if flight.challenges < _CHALLENGES_MAX:
             flight.challenges += 1
-            if flight.pieced:
-                # Each piece is refused. A new ID makes this call ignore the other refusals.
-                del self.flights[flight.id]
-                self.pack(flight, flight.pieced)
-                self.flights[flight.id] = flight
-            self.send(flight, server)
-        elif refusal.status == _ENCRYPTION_REQUIRED and self.client._secret is not None:
-            # Duplicates of a challenge must not fail the request. Its timer is still running.
-            return
-        elif self.client._router is not None and server not in self.servers:
-            # Only the refusal of a listed server is final.
-            self.unresponsive.add(server.address)
-            self.on_flight_timeout(flight, time.monotonic())
+            self.resend(flight, server)
         else:
-            for request in self.remaining(flight):
+            # Duplicates of a challenge must not fail the request. Its timer is still running.
+            self.last_refusal = Refused(refusal.server, refusal.status)
+
+    def on_final_refusal(self, flight: _Flight, refusal: _Reply, server: _Server) -> None:
+        """Ends the requests that a refusal settles. Writes that may have been executed wait for their timer."""
+        encrypts, requests = self.client._secret is not None, self.remaining(flight)
+        if encrypts and refusal.status == _ENCRYPTION_REQUIRED:
+            return
+        has_write = any(request.is_write for request in requests)
+        if has_write and self.channel.hello and not encrypts and flight.left_to and flight.refusal is None:
+            flight.refusal = (refusal.status, server)
+            self.resend(flight, server)
+            # Its answer may be lost, and other requests must not leave in the meantime.
+            self.channel.open_nodes.discard(server.address)
+            return
+        if refusal.status != _READ_ONLY:
+            self.channel.forget(server.address)
+        is_credible = isinstance(refusal, _AuthenticRefusal) or flight.refusal == (refusal.status, server)
+        is_unexecuted = flight.left_to is None or (is_credible and flight.left_to == server and not flight.is_in_doubt)
+        is_conclusive = not self.channel.hello or (is_credible and refusal.status == _READ_ONLY)
+        self.last_refusal = Refused(refusal.server, refusal.status)
+        if not self.client._is_refusal_final(server):
+            if is_unexecuted:
+                flight.left_to = None
+            self.unresponsive.add(server.address)
+            return self.on_flight_timeout(flight, time.monotonic())
+        for request in requests:
+            if is_conclusive or not request.is_write or (is_unexecuted and not request.is_in_doubt):
                 self.finish(request, refusal)
 
     def on_single_reply(self, request: _Request, reply: _Reply) -> None:
@@ -1908,6 +2029,8 @@ class _Call:
             if request.sent == 1:
                 # Its only attempt was not executed.
                 request.sent, request.send_by = 0, math.inf
+        if not flight.is_in_doubt:
+            flight.left_to = None
         self.requeue(requests, is_alone=False)
 
     def on_entries(
@@ -1938,6 +2061,7 @@ class _Call:
         elif flight.challenges < _CHALLENGES_MAX:
             # A node waits only 1 s for the replies of a batch. A lone request asks again within the same timeout.
             flight.challenges += 1
+            flight.is_in_doubt = True
             flight.requests[0].sent += 1
             flight.wait -= time.monotonic() - flight.sent_at
             self.send(flight, flight.server)
@@ -2027,6 +2151,8 @@ class _Call:
         """Takes a request out of its flight. The last one ends the flight."""
         flight, request.flight = request.flight, None
         if flight is not None:
+            if flight.left_to is not None and request.answer is None:
+                request.is_in_doubt = True
             flight.unanswered -= 1
             if flight.unanswered == 0:
                 del self.flights[flight.id]
@@ -2044,10 +2170,10 @@ class _Call:
         if isinstance(answer, _Reply):
             value_bytes = 0 if request.is_streamed else len(answer.value or b"")
             self.on_progress(value_bytes, len(request.datagram) + _REPLY_OVERHEAD_BYTES + value_bytes)
+        request.answer, request.datagram = answer, b""
         self.detach(request)
         self.paused.pop(request, None)
         del self.pending[request.id]
-        request.answer, request.datagram = answer, b""
         self.unfinished -= 1
         while self.unacknowledged and self.unacknowledged[0].answer is not None:
             self.unacknowledged.popleft()
@@ -2057,6 +2183,8 @@ class _Call:
     def cause(self) -> str:
         """What may explain a timeout, as the end of its message."""
         cause = self.streams.failure if self.streams is not None and self.streams.failure else self.send_error
+        if not cause and self.last_refusal is not None:
+            return " (the outcome is unknown; %s)" % self.last_refusal
         return " (%s)" % cause if cause else ""
 
     def timed_out(self, request: _Request) -> TimedOut:
@@ -3358,7 +3486,7 @@ def _seal(key: Optional[bytes], counter: int, age_ms: int, cookie: bytes, reques
 
 
 class _Secret:
-    """Derives keys from the client key with HKDF-SHA-256."""
+    """The client key, and the cipher for the keys that derive from it."""
 
     def __init__(self, client_key: Optional[bytes]) -> None:
         if client_key is None:
@@ -3370,11 +3498,16 @@ class _Secret:
             advice = "pip install cryptography, or install violet-client[encryption]"
             raise ImportError("encryption needs the cryptography package; " + advice) from error
         self.aes_gcm, self.invalid_tag = AESGCM, InvalidTag
-        self.extracted = hmac.digest(b"violet client encryption 1", client_key, "sha256")
-        self.key_id = self.derive(b"key id")[:8]
+        self.client_key, self.key_id = client_key, _key_id(client_key)
 
-    def derive(self, info: bytes) -> bytes:
-        return hmac.digest(self.extracted, info + b"\x01", "sha256")
+
+def _derive(client_key: bytes, info: bytes) -> bytes:
+    """32 bytes of HKDF-SHA-256."""
+    return hmac.digest(hmac.digest(b"violet client encryption 1", client_key, "sha256"), info + b"\x01", "sha256")
+
+
+def _key_id(client_key: bytes) -> bytes:
+    return _derive(client_key, b"key id")[:8]
 
 
 # Its length differs in a forked process even if that has the PID of an ancestor, by reuse or in a new namespace.
@@ -3392,7 +3525,7 @@ class _Cipher:
 
     def __init__(self, secret: _Secret, info: bytes) -> None:
         self.process = _process()
-        self.aes_gcm, self.invalid_tag = secret.aes_gcm(secret.derive(info)), secret.invalid_tag
+        self.aes_gcm, self.invalid_tag = secret.aes_gcm(_derive(secret.client_key, info)), secret.invalid_tag
 
     def is_inherited(self) -> bool:
         return self.process != _process()

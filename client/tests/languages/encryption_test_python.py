@@ -180,7 +180,24 @@ class Datagrams(Case):
     def test_duplicated_refusals_neither_restart_the_session_nor_fail_the_call(self):
         self.network.nodes[1] = lambda datagram: encrypting(datagram) * 10
         self.assertEqual(self.client.get("k"), b"v")
-        self.assertEqual(self.transcript(), "h000")
+        self.assertEqual(self.transcript(), "h0")
+
+    def test_plaintext_ends_no_write_that_has_left(self) -> None:
+        for code in (5, *range(0x30, 0x3A)):
+            self.answer_once(lambda sent, code=code: [sent[:16] + b"\x38", *[reply(decrypt(sent), code)] * 3])
+            self.assertEqual(self.client.set("k", "v"), 7)
+        self.network.nodes[1] = lambda sent: [reply(sent, 0x34) if is_hello(sent) else sent[:16] + b"\x38"]
+        self.assertRaisesRegex(violet.TimedOut, "wrong client key", self.client.set, "k", "v")
+        self.assert_refused(0x34, "wrong client key", self.client.set, "k", "v")
+
+    def test_an_encrypted_refusal_ends_a_write_unless_an_attempt_was_unanswered(self) -> None:
+        self.client.get("k")
+        for code, lost, error in [(0x33, 0, violet.Refused), (0x33, 1, violet.TimedOut), (0x37, 1, violet.Refused)]:
+            self.network.sent.clear()
+            self.network.nodes[1] = lambda sent, code=code, lost=lost: (
+                [encrypt(sent, reply(decrypt(sent), code, bytes(16)))] if self.network.sent[lost:] else []
+            )
+            self.assertRaises(error, self.client.set, "k", "v")
 
     def test_a_reset_with_a_cookie_is_retried_at_once_under_new_keys(self):
         self.answer_once(lambda datagram: [datagram[:16] + b"\x38" + challenge(decrypt(datagram))] * 2)
@@ -206,7 +223,8 @@ class Datagrams(Case):
     def test_a_write_keeps_its_id_after_an_overload(self):
         self.answer_once(lambda datagram: [encrypt(datagram, reply(decrypt(datagram), 3))])
         self.client.put("k", "v")
-        self.assertEqual([id_of(decrypt(sent)) for sent in self.network.sent[1:]], [id_of(self.network.sent[0])] * 2)
+        _, first, second = self.network.sent
+        self.assertEqual(id_of(decrypt(first)), id_of(decrypt(second)))
 
     def test_an_interrupted_call_repeats_no_nonce(self):
         self.answer_once(mock.Mock(side_effect=KeyboardInterrupt))

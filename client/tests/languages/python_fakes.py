@@ -11,7 +11,7 @@ import zlib
 from typing import NamedTuple
 from unittest import mock
 
-from test_violet import Server, batch_reply, batched, id_of, reply, violet
+from test_violet import Server, batch_reply, batched, id_of, reply, unsealed, violet
 
 # An item reply with the token 7.
 STORED = struct.pack("<QQI", 7, 0, 0)
@@ -80,7 +80,7 @@ class Network:
         return [sent.port for sent in self.sent if sent.command == command]
 
     def sendto(self, datagram, address):
-        self.sent.append(Sent(self.now, address[1], fields(datagram)[1], datagram))
+        self.sent.append(Sent(self.now, address[1], fields(unsealed(datagram))[1], datagram))
         for index, answer in enumerate(self.nodes.get(address[1], lambda _: [])(datagram)):
             heapq.heappush(self.replies, (self.now + self.rtt, len(self.sent), index, answer, address))
 

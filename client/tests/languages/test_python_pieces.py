@@ -3,7 +3,7 @@
 import unittest
 
 from python_fakes import Joiner, Network, fields, succeed, without_pieces
-from test_violet import KEY, PATIENT, Server, batch_reply, reply, unsealed, violet
+from test_violet import PATIENT, Server, batch_reply, reply, unsealed, violet
 
 PUT, BATCH, ITEM, PIECE = 1, 0x29, 0x2B, 0x2E
 # Three pieces.
@@ -52,8 +52,8 @@ class Pieces(unittest.TestCase):
 
     def test_refused_pieces_are_resent_once(self):
         node = Joiner()
-        server = Server(lambda one: [reply(one, 0x31, bytes(16))] if unsealed(one) == one else node(unsealed(one)))
-        with server, violet.Client([server.address], PATIENT, client_key=KEY) as client:
+        server = Server(lambda one: [reply(one, 0x30, bytes(16))] if unsealed(one) == one else node(unsealed(one)))
+        with server, violet.Client([server.address], PATIENT) as client:
             client._servers = [one._replace(is_loopback=False) for one in client._servers]
             self.assertEqual(client.set("k", VALUE), 7)
         self.assertEqual(len(server.received), 2 * 3)

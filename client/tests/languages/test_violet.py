@@ -270,18 +270,15 @@ class Scripted(unittest.TestCase):
         example = "f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374"
         self.assertEqual(violet._seal(KEY, 1, 2, b"\x03" * 16, b"request"), unhex(example))
 
-    def test_refusals_are_answered_three_times_at_most_and_name_their_cause(self) -> None:
-        for status, key, count, cause in [
-            (0x30, None, 4, "not verified"),
-            (0x31, KEY, 4, "client key is required"),
-            (0x31, None, 1, "client key is required"),
-            (0x33, KEY, 1, "allow-clients"),
-            (0x34, KEY, 1, "wrong client key"),
+    def test_final_refusals_name_their_cause(self) -> None:
+        for status, key, cause in [
+            (0x31, None, "client key is required"),
+            (0x33, KEY, "allow-clients"),
+            (0x34, KEY, "wrong client key"),
         ]:
             with Server(lambda request: [reply(unsealed(request), status, bytes(16))]) as server:
                 self.assertRaisesRegex(violet.Refused, cause, self.client(server, client_key=key).get, "key")
-                seals = [struct.unpack_from(">BI", datagram, 7) for datagram in server.received[1:]]
-                self.assertEqual(seals, [(key is not None, counter) for counter in range(1, count)])
+                self.assertEqual(len(server.received), 1)
 
     def test_a_cookie_is_dropped_when_it_is_old_or_unsupported(self) -> None:
         with Server(verifying) as server:
