@@ -618,13 +618,19 @@ class _BaseClient:
             channel.close()
 
     def _turns(self) -> List["_Server"]:
-        """The servers by distance, from a random one on among equals, and the silent ones last."""
+        """The servers by distance, from a random one on among equals, and the silent ones last.
+
+        Unlisted members take over while all listed servers are silent. Otherwise `_with_learned` adds them to a retry.
+        """
         servers = self._servers
         start = int(random.random() * len(servers))
         servers = servers[start:] + servers[:start]
         if self._silent or self._distances.far:
             now = time.monotonic()
             answering = [server for server in servers if self._silent.get(server.address, 0.0) <= now]
+            if not answering:
+                answering = [member for member in self._with_learned([]) if member.address not in self._silent]
+                servers = self._with_learned(servers)
             # Otherwise the server after a silent one would get its share too.
             random.shuffle(answering)
             if self._distances.far:
@@ -633,7 +639,13 @@ class _BaseClient:
         return servers
 
     def _members(self) -> List["_Server"]:
-        return self._router.members() if self._router else []
+        return self._router.members if self._router else []
+
+    def _with_learned(self, servers: Sequence["_Server"]) -> List["_Server"]:
+        """These servers, and then the other members that have ever answered this client, with the silent ones last."""
+        excluded = {server.address for server in servers}.union(self._router.unproven if self._router else ())
+        learned = [member for member in self._members() if member.address not in excluded]
+        return [*servers, *sorted(learned, key=lambda member: (member.address in self._silent, random.random()))]
 
     def _is_refusal_final(self, server: "_Server") -> bool:
         """Whether a server's refusal stands. That of an unlisted member does only if no listed server answers."""
@@ -656,6 +668,9 @@ class _BaseClient:
 
     def _suspect(self, server: "_Server", now: float) -> None:
         """Asks a server last: until it answers a probe or, with explicit waits, for a while."""
+        if self._router and self._router.unproven and server.address not in self._silent:
+            # The members are needed now, and their answers to the last probes may be in another call's socket.
+            self._probe_from = -math.inf
         self._silent[server.address] = math.inf if self._is_adaptive else now + _SILENT_FOR
 
     def _refresh(self, now: float) -> None:
@@ -1674,6 +1689,8 @@ class _Call:
         has_room = bool(self.queue) and self.has_room()
         self.start(first)
         first.servers = first.servers or self.turns(first.route)
+        if first.turn:
+            first.servers = self.client._with_learned(first.servers)
         if self.unresponsive:
             for turn in range(first.turn, first.turn + len(first.servers)):
                 if first.servers[turn % len(first.servers)].address not in self.unresponsive:
@@ -1906,6 +1923,8 @@ class _Call:
         server = self.channel.probes.pop(reply.id, None)
         if server is not None and reply.status != Status.OVERLOAD:
             self.client._silent.pop(server.address, None)
+            if router is not None:
+                router.unproven.discard(server.address)
         return server is not None
 
     def on_hello_reply(self, reply: _Reply) -> None:
@@ -2073,6 +2092,7 @@ class _Call:
         self.overloaded_server = reply.server
         wait_ms = _UNNAMED_WAIT_MS if reply.overload_wait_ms is None else reply.overload_wait_ms
         pause = min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
+        request.servers = self.client._with_learned(request.servers)
         if self.client._is_adaptive and request.pauses + 1 < len(request.servers):
             # The next server has not asked for a pause, and must be reached before the deadline.
             pause = min(pause, self.client._deadline * _ATTEMPT_SHARE)
@@ -2225,6 +2245,8 @@ class _ReadCall(_Call):
     """
 
     def __init__(self, client: _BaseClient, channel: _Channel, keys: List[bytes]) -> None:
+        if client._router is not None:
+            client._router.requests += len(keys)
         super().__init__(client, channel, [])
         self.keys, self.unfinished = keys, len(keys)
         self.values: List[Optional[bytes]] = [None] * len(keys)
@@ -2585,7 +2607,7 @@ class _Streams:
         if not self.has_work() or not all(stream.is_stalled for stream in self.open):
             return
         self.tried.update(stream.server.address for stream in self.open)
-        for server in self.client._turns():
+        for server in self.client._with_learned(self.client._turns()):
             if server.address not in self.tried and len(self.open) < _STREAMS_MAX:
                 self.tried.add(server.address)
                 try:
@@ -2769,19 +2791,25 @@ class _Placement:
         self.indices: Tuple[int, ...] = struct.unpack("<%dH" % (self.replicas << self.partitions_log2), table[end:])
         if count <= max(self.indices):
             raise ValueError("no such member")
-        known = {server.address: server for server in listed}
         # None for a member that is down, or that the client's sockets cannot address.
-        self.members: List[Optional[_Server]] = []
-        for ip, port, is_alive in struct.iter_unpack("<16sHB", table[8:end]):
-            member = _member(ipaddress.IPv6Address(ip), port, listed[0].family) if is_alive else None
-            self.members.append(None if member is None else known.get(member.address, member))
+        self.members = [member if is_alive else None for member, is_alive in _member_list(table, listed)]
         self.is_fully_replicated = count <= self.replicas
-        # Behind NAT or a load balancer no member is listed, and their addresses may be those of strangers.
-        self.is_reachable = any(member.address in known for member in self.members if member)
 
     def replicas_of(self, key_hash: int) -> Tuple[int, ...]:
         start = (key_hash >> 64 - self.partitions_log2) * self.replicas
         return self.indices[start : start + self.replicas]
+
+
+def _member_list(table: bytes, listed: List[_Server]) -> List[Tuple[Optional[_Server], bool]]:
+    """The members at the start of a placement, and whether each is alive. Raises as `_Placement` does."""
+    layout, count = struct.unpack_from("<B3xH", table)
+    if layout != 1:
+        raise ValueError("unknown layout")
+    known, members = {server.address: server for server in listed}, []
+    for ip, port, is_alive in struct.iter_unpack("<16sH?", _slice(table, 8, 19 * count)):
+        member = _member(ipaddress.IPv6Address(ip), port, listed[0].family)
+        members.append((None if member is None else known.get(member.address, member), is_alive))
+    return members
 
 
 def _member(ip: ipaddress.IPv6Address, port: int, family: int) -> Optional[_Server]:
@@ -2798,6 +2826,7 @@ class _Download:
     def __init__(self, server: _Server) -> None:
         self.server = server
         self.id = self.version = self.table = b""
+        self.has_members = False
         self.challenges = 0
 
     def request_page(self, call: _Call) -> None:
@@ -2942,10 +2971,9 @@ class _Router:
         self.fetch_from = -math.inf
         self.hashes: Dict[bytes, int] = {}
         self.uses: Dict[bytes, int] = {}
-
-    def members(self) -> List[_Server]:
-        placement = self.placement
-        return [member for member in placement.members if member] if placement else []
+        # The cluster's members, and the addresses of the unlisted ones that have never answered a probe.
+        self.members: List[_Server] = []
+        self.unproven: Set[Any] = set()
 
     def route(self, call: _Call) -> None:
         """Gives the queued requests of a new call their routes, and puts those with the same route together."""
@@ -3013,23 +3041,36 @@ class _Router:
         if reply.status != Status.SUCCESS or len(page) <= 16:
             return
         version, table_bytes, offset = struct.unpack_from("<8sII", page)
-        if offset != len(download.table) or download.version not in (b"", version):
+        if offset != len(download.table) or download.version not in (b"", version) or _PLACEMENT_BYTES_MAX < table_bytes:
             return
         download.version, download.table = version, download.table + page[16:]
-        if len(download.table) < table_bytes <= _PLACEMENT_BYTES_MAX:
+        if not download.has_members:
+            # Failover needs only the first pages, and the call may end before the others arrive.
+            with contextlib.suppress(ValueError, struct.error):
+                self.learn(_member_list(download.table, call.servers), call.client)
+                download.has_members = True
+        if len(download.table) < table_bytes:
             return download.request_page(call)
         self.fetch_from = now + _PLACEMENT_INTERVAL
         with contextlib.suppress(ValueError, struct.error):
-            self.adopt(_Placement(download.table, call.servers), call.client)
+            self.placement = _Placement(download.table, call.servers) if 1 < len(self.members) else None
 
-    def adopt(self, placement: _Placement, client: _BaseClient) -> None:
-        is_useful = placement.is_reachable and 1 < len(placement.members)
+    def learn(self, reported: List[Tuple[Optional[_Server], bool]], client: _BaseClient) -> None:
         listed = {server.address for server in client._servers}
-        old = {member.address for member in self.members()} - listed
-        new = {member.address for member in placement.members if member and is_useful} - listed
+        old = {member.address for member in self.members} - listed
+        proven = listed | (old - self.unproven)
+        # A member that is down may be back before the next placement, as in a rolling restart.
+        members = [member for member, is_alive in reported if member and (is_alive or member.address in proven)]
+        if proven.isdisjoint(member.address for member in members):
+            # Behind NAT or a load balancer no member is listed, and their addresses may be those of strangers.
+            members = []
+        new = {member.address for member in members} - listed
         # A member that is not listed gets no request until it has answered a probe.
-        client._silent.update(dict.fromkeys(new - old, math.inf))
-        self.placement = placement if is_useful else None
+        client._silent.update(dict.fromkeys(new - proven, math.inf))
+        self.unproven = new - proven
+        self.members = members
+        if new != old:
+            self.placement, client._probe_from = None, -math.inf
         for address in old - new:
             client._silent.pop(address, None)
 

@@ -162,6 +162,30 @@ class Routing(unittest.TestCase):
             self.assertEqual(client.get(b"\0"), b"v")
             self.assertEqual(set(network.ports(violet._GET)), {1, 2})
 
+    def test_a_learned_member_replaces_a_listed_node_that_has_died_or_left(self) -> None:
+        def calls() -> None:
+            self.assertEqual([client.get("k" * 40), client.get_many(["a", "b"])], [b"v", [b"v"] * 2])
+            client.put_many(dict.fromkeys(KEYS, "v"))
+
+        for members in [(1, 2), (3, 2)]:
+            network = Network(self, {1: member_of(1, 2), 2: member_of(*members)})
+            client = self.warm_client()
+            del network.nodes[1]
+            calls()
+            for _ in range(5):
+                start = network.now = network.now + violet._PLACEMENT_INTERVAL
+                calls()
+                self.assertLess(network.now - start, 0.05)
+            self.assertIn(2, network.ports(violet._GET_PLACEMENT))
+
+    def test_bulk_reads_learn_the_members(self) -> None:
+        network = Network(self, {1: member_of(1, 2), 2: succeed})
+        client = violet.Client(ONE, deadline=0.5)
+        for _ in range(3):
+            client.get_many(KEYS)
+        del network.nodes[1]
+        self.assertEqual(client.get("k"), b"v")
+
     def test_unreachable_members_get_no_requests(self):
         network = Network(self, {1: member_of(1, 2)})
         self.warm_client()
