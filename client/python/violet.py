@@ -209,6 +209,8 @@ _ONE_BYTE = [bytes([number]) for number in range(0x80)]
 _PIECE = struct.Struct("<IHH")
 # Incomplete entries that a call keeps. The oldest is dropped, and its request is retried.
 _PARTIALS_MAX = 64
+# The shortest gap after a piece of a reply that counts as the loss of the others, in seconds.
+_PIECE_GAP_MIN = 0.01
 # Seconds without batches after a server answered only single requests. It may just have been starting.
 _BATCH_RETRY_INTERVAL = 10.0
 # Checksum and length of the whole batch, index and count.
@@ -251,7 +253,7 @@ _COOKIE_BYTES = 16
 _COOKIE_USED_FOR = 60.0
 # The recent cookies that a channel recognises, so that a late duplicate does not restart one's counter.
 _SEEN_COOKIES_MAX = 256
-# Immediate resends of one attempt: with a new cookie, or after a batch of one omitted its reply.
+# Immediate resends of one attempt: with a new cookie, or after its reply was omitted or lost a piece.
 _CHALLENGES_MAX = 3
 _CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX = 16, 4_096
 _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED = 0x30, 0x31
@@ -318,6 +320,7 @@ class Status(enum.IntEnum):
 
 
 _STATUSES = {int(status): status for status in Status}
+_HIT_OR_MISS = (Status.SUCCESS, Status.NO_SUCH_KEY)
 
 
 class _Verb(enum.IntEnum):
@@ -331,6 +334,10 @@ class _Verb(enum.IntEnum):
     TOUCH = 7
     INCREMENT = 8
     DECREMENT = 9
+
+
+# Looking up a member of an enum is slow before Python 3.12.
+_GET_VERB = int(_Verb.GET)
 
 
 class Item(NamedTuple):
@@ -575,6 +582,8 @@ class _BaseClient:
         self._batches_from = -math.inf
         # The same for item commands in batches, for pieces, and for streams where a datagram would do.
         self._item_batches_from = self._pieces_from = self._streams_from = -math.inf
+        # The cluster has answered an item command, so `get` starts with one, which can return a longer value.
+        self._has_items = False
         # Until when an address gets one-datagram batches. A timeout replaces this table, and never changes it in place.
         self._lossy: Dict[Any, float] = {}
         self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
@@ -722,7 +731,7 @@ class Client(_BaseClient):
 
     def get(self, key: Text) -> Optional[bytes]:
         """Returns the value of a key, None when there is no such key."""
-        return self._ask(Op.get(key))
+        return self._ask(_item_get_op(key) if self._has_items else Op.get(key))
 
     def put(self, key: Text, value: Text) -> None:
         """Stores a value under a key, in place of what is there."""
@@ -887,7 +896,7 @@ class AsyncClient(_BaseClient):
     """
 
     async def get(self, key: Text) -> Optional[bytes]:
-        return await self._ask(Op.get(key))
+        return await self._ask(_item_get_op(key) if self._has_items else Op.get(key))
 
     async def put(self, key: Text, value: Text) -> None:
         await self._ask(Op.put(key, value))
@@ -1400,11 +1409,13 @@ class _Request:
     has_fallen_back = False
     # It was resent early because the server list changed.
     was_redirected = False
+    # It is a read that has changed its command or transport.
+    was_restarted = False
 
     def __init__(self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[[_Reply], Any]) -> None:
         self.command, self.key, self.value, self.conclude = command, key, value, conclude
         if command == _ITEM and value:
-            self.is_write = value[0] != _Verb.GET
+            self.is_write = value[0] != _GET_VERB
         else:
             self.is_write = command not in (_GET, _GET_SIBLINGS, _SCAN)
 
@@ -1432,6 +1443,8 @@ class _Flight:
     is_in_doubt = False
     # The code and sender of a plaintext refusal, which counts if a resend draws it again.
     refusal: Optional[Tuple[int, _Server]] = None
+    # When the missing pieces of its reply count as lost.
+    pieces_due_at = math.inf
 
     def __init__(self, id: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
         self.id, self.requests, self.server, self.wait = id, requests, server, wait
@@ -2011,10 +2024,17 @@ class _Call:
         # A page of a scan takes several round trips between members.
         if request.command != _SCAN:
             self.measure(request)
-        if reply.status == Status.INVALID_VALUE and not request.is_write and request.command in (_GET, _ITEM):
-            self.escalate(request)
-        else:
-            self.finish(request, reply)
+        if reply.status in _HIT_OR_MISS:
+            if request.command == _ITEM:
+                self.client._has_items = True
+        elif reply.status == Status.INVALID_VALUE and not request.is_write and request.command in (_GET, _ITEM):
+            return self.escalate(request)
+        elif reply.status in (Status.UNKNOWN_COMMAND, NOT_ACTIVATED) and request.command == _ITEM:
+            self.client._has_items = False
+            if request.conclude is _item_value and len(request.key) <= KEY_BYTES_MAX and not request.was_restarted:
+                request.command, request.value, request.conclude = _GET, None, _value
+                return self.restart(request)
+        self.finish(request, reply)
 
     def escalate(self, request: _Request) -> None:
         """Repeats a read whose value was too long: a plain GET as an item command, and that on a stream."""
@@ -2022,8 +2042,12 @@ class _Call:
             request.command, request.conclude = _ITEM, _item_value
             request.value = _item_get_head(len(request.key)) + request.key
         else:
-            request.is_streamed = True
-        self.answered_at = time.monotonic()
+            request.is_streamed = self.client._has_items = True
+        self.restart(request)
+
+    def restart(self, request: _Request) -> None:
+        """Sends a read again in its new form."""
+        self.answered_at, request.was_restarted = time.monotonic(), True
         request.sent = request.timeouts = request.batch_timeouts = 0
         # Without a flight, it is already queued or paused.
         if request.flight is not None:
@@ -2040,6 +2064,15 @@ class _Call:
         # A part may hold nothing but a piece.
         if entries or whole.status != Status.SUCCESS or not whole.value:
             self.on_entries(flight, whole, entries, self.unfinished)
+        else:
+            self.on_reply_piece(_READ_MAGIC + whole.id[len(_SPLIT_MAGIC) :])
+
+    def on_reply_piece(self, read_id: bytes) -> None:
+        """Pieces leave a node together, so a lone read waits only one more round trip for the next."""
+        flight, now = self.flights.get(read_id), time.monotonic()
+        if flight is not None and flight.challenges < _CHALLENGES_MAX:
+            flight.pieces_due_at = now + max(now - flight.sent_at, _PIECE_GAP_MIN)
+            self.timer = min(self.timer, flight.pieces_due_at)
 
     def on_pieces_rejected(self, flight: _Flight) -> None:
         self.client._pieces_from = time.monotonic() + _PIECES_RETRY_INTERVAL
@@ -2115,6 +2148,9 @@ class _Call:
             if not keeps_id and request.command in (_PUT, _GET, _REMOVE):
                 self.identify(request, os.urandom(_ID_BYTES) if request.is_write else self.read_id())
             self.requeue([request], is_alone=True)
+        for flight in [flight for flight in self.flights.values() if flight.pieces_due_at <= now]:
+            flight.challenges, flight.pieces_due_at = flight.challenges + 1, math.inf
+            self.send(flight, flight.server)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
         if expired:
             self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
@@ -2128,7 +2164,7 @@ class _Call:
                 if not flight.is_batch:
                     flight.requests[0].batch_id = flight.id
             self.on_flight_timeout(flight, now)
-        ends = [flight.sent_at + flight.wait for flight in self.flights.values()]
+        ends = [min(flight.sent_at + flight.wait, flight.pieces_due_at) for flight in self.flights.values()]
         self.timer = min([*ends, *self.paused.values()], default=math.inf)
 
     def on_flight_timeout(self, flight: _Flight, now: float) -> None:
@@ -3265,6 +3301,11 @@ def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
 @functools.lru_cache(maxsize=None)
 def _item_get_head(key_bytes: int) -> bytes:
     return _ITEM_REQUEST.pack(_Verb.GET, 0, key_bytes, 0, 0, 0, 0, 0)
+
+
+def _item_get_op(text: Text) -> Op[Optional[bytes]]:
+    key = _key(text, ITEM_KEY_BYTES_MAX)
+    return Op(_ITEM, key, _item_get_head(len(key)) + key, _item_value)
 
 
 def _unsigned(name: str, number: int, bits: int) -> int:

@@ -244,6 +244,24 @@ class Commands(unittest.TestCase):
         self.assertEqual(violet.Client(ONE, datagram_bytes=600).get("k"), value)
         self.assertEqual([id_of(sent.datagram)[:8] for sent in network.sent], [b"\xf5VRead\x02\x58"] * 2)
 
+    def test_get_starts_with_an_item_command_while_the_cluster_has_them(self) -> None:
+        network, client = Network(self, {}), violet.Client(ONE)
+        for code in (5, violet.NOT_ACTIVATED):
+            network.nodes[1], network.sent = succeed, []
+            self.assertEqual([client.set("k", "v"), client.get("k")], [7, b"v"])
+            network.nodes[1] = lambda one, code=code: [reply(one, code)] if fields(one)[1] == 0x2B else succeed(one)
+            self.assertEqual([client.get("k"), client.get("k")], [b"v"] * 2)
+            self.assertEqual([sent.command for sent in network.sent], [violet._ITEM] * 3 + [violet._GET] * 2)
+
+    def test_a_lost_piece_of_a_reply_costs_no_timeout(self) -> None:
+        def script(request: bytes) -> list[bytes]:
+            whole, batch = reply(request, value=bytes(800)), request.replace(b"VRead", b"VBtch")
+            return [batch_reply(batch, [(0x80, piece(whole, *cuts.pop()))])]
+
+        cuts, network = [(0, 500), (500, 1_000)], Network(self, {1: script})
+        self.assertEqual(violet.Client(ONE, datagram_bytes=600).get("k"), bytes(800))
+        self.assertLess(network.now, 0.02)
+
     def test_excess_incomplete_entries_evict_the_oldest(self):
         pieces, entries = {}, [bytes([number, 0]) for number in range(violet._PARTIALS_MAX + 1)]
         for entry in entries:
