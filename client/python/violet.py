@@ -119,6 +119,8 @@ _RESEND_AGE_MAX = 7.6
 _REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST = 1.0, 0.05
 # How often a waiting call checks for new addresses and for `close`.
 _POLL_INTERVAL = 0.05
+# How often a thread that waits for sockets checks what other threads have done with its streams.
+_SHARED_POLL_INTERVAL = 0.005
 
 # The shortest first timeout. A node relays its reply only to a second copy that comes at least 80 ms after the first.
 _FIRST_WAIT_MIN = 0.09
@@ -130,8 +132,10 @@ _ATTEMPT_SHARE, _SLOW_ATTEMPT_SHARE = 0.18, 0.4
 _BATCH_ATTEMPTS_MAX = 3
 # Seconds between rounds of probes to silent servers, and the probes in a round.
 _PROBE_INTERVAL, _PROBES_MAX = 1.0, 16
-# Concurrent calls of an AsyncClient in one event loop. Each needs a socket; further ones wait.
-_ASYNC_CALLS_MAX = 64
+# Running calls of an AsyncClient in one event loop. Each needs a timer and a client session; further ones wait.
+_ASYNC_CALLS_MAX = 128
+# The UDP sockets that a client keeps between calls, and the further channels that keep only their cookies and sessions.
+_IDLE_SOCKETS_MAX, _PARKED_CHANNELS_MAX = 8, 256
 
 # Seconds up to which an RTT is local. It allows for the scheduling delays of busy hosts.
 _LOCAL_RTT_MAX = 0.01
@@ -168,10 +172,16 @@ _TOO_LATE = 0x44
 # Seconds within which all attempts of a streamed write must start, or the only attempt of a slow upload.
 _START_WITHIN, _SLOW_START_WITHIN = 5.0, 120.0
 # Seconds for which a stream is reused after its last reply, and after its greeting: `start_by_ms` has 32 bits.
-_STREAM_IDLE_MAX, _STREAM_AGE_MAX = 5.0, 86_400.0
+_STREAM_IDLE_MAX, _STREAM_AGE_MAX = 60.0, 86_400.0
+# Seconds without progress after which a stream is replaced. A node answers a request within 3 s.
+_STREAM_SILENCE_MAX = 3.5
+# A stream is also replaced if it owes more replies than this that no call waits for.
+_ABANDONED_REPLIES_MAX = 16
+# Once every stream has so many calls, a client opens another, up to the limits per node and in all.
+_CALLS_PER_STREAM, _NODE_STREAMS_MAX, _POOL_STREAMS_MAX = 4, 4, 8
 # Seconds without a greeting before values fall back to datagrams, which covers one lost SYN; and for how long they do.
 _STREAM_OPEN_WAIT, _STREAM_RETRY_INTERVAL = 1.5, 10.0
-# A stream takes no further request while so many, or so many bytes, are unanswered.
+# A stream takes no further request while so many, or so many bytes for each of its first calls, are unanswered.
 _STREAM_REQUESTS_MAX, _STREAM_WINDOW_BYTES = 64, 256 << 10
 # The streams of one call, and the attempts of one request on them.
 _STREAMS_MAX, _STREAM_ATTEMPTS_MAX = 8, 10
@@ -414,7 +424,7 @@ class Closed(VioletError, ValueError):
 
 
 class NoStream(VioletError):
-    """A value needs a stream, which the nodes do not offer. Nothing was changed."""
+    """Never raised, and kept for programs that catch it. A call that gets no stream raises TimedOut."""
 
 
 class Refused(VioletError):
@@ -593,8 +603,11 @@ class _BaseClient:
         self._per_thread = threading.local()
         # Addresses of servers that did not reply, and until when they are asked after the others.
         self._silent: Dict[Any, float] = {}
-        # Each call takes a channel and puts it back. No lock is needed, so none can be left held by a fork.
+        # A blocking call or an engine takes a channel and puts it back. That needs no lock, which a fork could copy.
         self._idle: List[_Channel] = []
+        self._parked: Deque[_Channel] = collections.deque(maxlen=_PARKED_CHANNELS_MAX)
+        # By process, because a forked one must use neither the streams nor the lock of its parent.
+        self._pools: Dict[Tuple[int, int], _StreamPool] = {}
         self._is_closed = False
 
     @property
@@ -604,6 +617,7 @@ class _BaseClient:
 
     def _close(self) -> None:
         self._is_closed = True
+        self._stream_pool().close()
         while True:
             try:
                 idle = self._idle.pop()
@@ -618,13 +632,47 @@ class _BaseClient:
             try:
                 channel = self._idle.pop()
             except IndexError:
-                if self._secret is not None:
-                    return _EncryptedChannel(self._servers[0].family, self._secret)
-                return _Channel(self._servers[0].family, self._client_key, self._open_nodes)
-            if channel.process == _process() and channel.family == self._servers[0].family:
+                return self._open_channel()
+            if channel.is_usable(self._servers[0].family):
                 return channel
-            # A forked process must not read its parent's replies, or repeat its IDs and counters.
             channel.close()
+            self._close_inherited_streams()
+
+    def _open_channel(self) -> "_Channel":
+        family = self._servers[0].family
+        with contextlib.suppress(IndexError):
+            channel = self._parked.pop()
+            if channel.is_usable(family):
+                channel.open()
+                return channel
+        if self._secret is not None:
+            return _EncryptedChannel(family, self._secret)
+        return _Channel(family, self._client_key, self._open_nodes)
+
+    def _put_channel(self, channel: "_Channel") -> None:
+        self._idle.append(channel)
+        if self._is_closed:
+            self._close()
+        elif _IDLE_SOCKETS_MAX < len(self._idle):
+            with contextlib.suppress(IndexError):
+                oldest = self._idle.pop(0)
+                oldest.close()
+                if oldest.download is not None and self._router is not None:
+                    oldest.download, self._router.fetch_from = None, -math.inf
+                self._parked.append(oldest)
+
+    def _stream_pool(self) -> "_StreamPool":
+        pool = self._pools.get(_process())
+        if pool is None:
+            self._close_inherited_streams()
+            pool = self._pools.setdefault(_process(), _StreamPool())
+        return pool
+
+    def _close_inherited_streams(self) -> None:
+        for process, pool in self._pools.copy().items():
+            if process != _process() and self._pools.pop(process, None) is not None:
+                for stream in pool.streams:
+                    stream.socket.close()
 
     def _turns(self) -> List["_Server"]:
         """The servers by distance, from a random one on among equals, and the silent ones last.
@@ -882,10 +930,11 @@ class Client(_BaseClient):
                 if call.streams is None:
                     call.receive(timeout)
                 else:
-                    _wait(call.interests(), timeout)
+                    call.streams.block(timeout)
                     call.poll()
         finally:
             call.end()
+            self._put_channel(call.channel)
         return call
 
 
@@ -998,86 +1047,179 @@ class AsyncClient(_BaseClient):
         # Importing it takes longer than all the rest of this module, which blocking programs should not pay for.
         import asyncio
 
-        loop, queued_at = asyncio.get_running_loop(), time.monotonic()
-        slots = getattr(self._per_thread, "slots", None)
-        if slots is None or slots.loop is not loop:
-            slots = self._per_thread.slots = _Slots(loop)
-        async with slots:
-            call = kind(self, self._take_channel(), work)
+        loop = asyncio.get_running_loop()
+        engine: Optional[_Engine] = getattr(self._per_thread, "engine", None)
+        if engine is None or engine.loop is not loop or not engine.channel.is_usable(self._servers[0].family):
+            engine = self._per_thread.engine = _Engine(self._take_channel(), loop)
+        engine.users += 1
+        try:
+            return await engine.run(kind, self, work)
+        finally:
+            engine.users -= 1
+            if not engine.users:
+                engine.stop()
+                self._put_channel(engine.channel)
+
+
+class _Engine:
+    """Runs the concurrent calls of a client in one event loop, on one channel and within one window.
+
+    It reads the socket and passes each reply to the call that sent its ID. It stops with its last call, so an idle
+    client holds nothing of the loop.
+    """
+
+    def __init__(self, channel: "_Channel", loop: Any) -> None:
+        self.channel, self.loop, self.thread = channel, loop, threading.get_ident()
+        # All calls, those that may run, and the futures of the others in the order of their deadlines.
+        self.users = self.running = 0
+        self.queue: Deque[Any] = collections.deque()
+        # The IDs that each running call has sent, and the reverse.
+        self.calls: Dict[_Call, List[bytes]] = {}
+        self.owners: Dict[bytes, _Call] = {}
+        # The future that each waiting call awaits.
+        self.sleepers: Dict[_Call, Any] = {}
+        # An ordered set of the calls that wait for the window, and the one whose turn it is.
+        self.blocked: Dict[_Call, None] = {}
+        self.sender: Optional[_Call] = None
+        loop.add_reader(channel.socket.fileno(), self.on_readable)
+
+    def stop(self) -> None:
+        loop, self.loop = self.loop, None
+        loop.remove_reader(self.channel.socket.fileno())
+
+    async def run(self, kind: Callable[..., _AnyCall], client: _BaseClient, work: List[Any]) -> _AnyCall:
+        queued_at = time.monotonic()
+        if self.running < _ASYNC_CALLS_MAX:
+            self.running += 1
+        else:
+            await self.wait_in_queue()
+        try:
+            call = kind(client, self.channel, work)
+            self.attach(call)
             try:
                 call.backdate(queued_at)
                 while call.unfinished:
                     timeout = call.advance()
+                    self.unblock()
                     if call.unfinished:
-                        await _wait_in_loop(loop, call.interests(), timeout)
-                        call.poll()
+                        await self.wait(call, timeout)
+                        if call.streams is not None:
+                            call.streams.poll()
             finally:
-                call.end()
-        return call
+                self.detach(call)
+            return call
+        finally:
+            self.admit_next()
 
-
-class _Slots:
-    """Limits the concurrent calls in one event loop.
-
-    Unlike the semaphore of Python 3.8 it is fair, so a call waits only for calls whose deadlines precede its own.
-    """
-
-    def __init__(self, loop: Any) -> None:
-        self.loop = loop
-        self.free = _ASYNC_CALLS_MAX
-        self.waiters: Deque[Any] = collections.deque()
-
-    async def __aenter__(self) -> None:
-        if self.free:
-            self.free -= 1
-            return
-        waiter = self.loop.create_future()
-        self.waiters.append(waiter)
+    async def wait_in_queue(self) -> None:
+        admitted = self.loop.create_future()
+        self.queue.append(admitted)
         try:
-            await waiter
+            await admitted
         except BaseException:
-            if waiter.done() and not waiter.cancelled():
-                await self.__aexit__()
+            if admitted.done() and not admitted.cancelled():
+                self.admit_next()
             raise
 
-    async def __aexit__(self, *_: object) -> None:
-        while self.waiters:
-            waiter = self.waiters.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
+    def admit_next(self) -> None:
+        while self.queue and not self.loop.is_closed():
+            admitted = self.queue.popleft()
+            if not admitted.done():
+                admitted.set_result(None)
                 return
-        self.free += 1
+        self.running -= 1
 
+    def attach(self, call: "_Call") -> None:
+        sessions = self.channel.spare_sessions
+        call.engine, call.session = self, sessions.pop() if sessions else _Session()
+        if len(call.requests) == 1:
+            call.reply_bytes = call.reply_bytes or self.channel.reply_bytes
+        self.calls[call] = []
 
-def _wait(interests: Dict[int, int], timeout: float) -> None:
-    """Blocks until one of these file descriptors has one of its selector events."""
-    with selectors.DefaultSelector() as selector:
-        for descriptor, events in interests.items():
-            selector.register(descriptor, events)
-        selector.select(timeout)
+    def detach(self, call: "_Call") -> None:
+        for id in self.calls.pop(call):
+            self.owners.pop(id, None)
+        self.blocked.pop(call, None)
+        self.channel.spare_sessions.append(call.session)
+        if not call.has_write:
+            self.channel.reply_bytes = max(call.reply_bytes, self.channel.reply_bytes * 15 // 16)
+        call.end()
+        if not self.loop.is_closed():
+            self.unblock()
 
+    def claim(self, call: "_Call", id: bytes) -> None:
+        self.owners[id] = call
+        self.calls[call].append(id)
 
-async def _wait_in_loop(loop: Any, interests: Dict[int, int], timeout: float) -> None:
-    """As `_wait`, in an event loop."""
-    ready = loop.create_future()
+    def may_send(self, call: "_Call") -> bool:
+        """Whether a call may start a flight now. If not, it gets in line."""
+        if self.has_room() and (not self.blocked or call is self.sender):
+            return True
+        self.blocked[call] = None
+        # Its retry schedule does not run while it waits.
+        call.patience = call.full_patience()
+        return False
 
-    def wake() -> None:
-        if not ready.done():
-            ready.set_result(None)
+    def has_room(self) -> bool:
+        # The kernel's bookkeeping takes the other half.
+        return self.channel.in_flight_bytes < self.channel.buffer_bytes // 2
 
-    timer = loop.call_later(timeout, wake)
-    try:
-        for descriptor, events in interests.items():
-            loop.add_reader(descriptor, wake)
-            if events & selectors.EVENT_WRITE:
-                loop.add_writer(descriptor, wake)
-        await ready
-    finally:
-        timer.cancel()
-        for descriptor, events in interests.items():
-            loop.remove_reader(descriptor)
-            if events & selectors.EVENT_WRITE:
-                loop.remove_writer(descriptor)
+    def unblock(self) -> None:
+        while self.blocked and self.has_room():
+            call = self.sender = next(iter(self.blocked))
+            del self.blocked[call]
+            sleeper = self.sleepers.get(call)
+            is_wanted = not call.client._is_closed and not (sleeper is not None and sleeper.cancelled())
+            if is_wanted and call.unfinished and time.monotonic() < call.deadline:
+                call.transmit()
+            self.wake(call)
+        self.sender = None
+
+    def on_readable(self) -> None:
+        for _ in range(_DRAIN_MAX):
+            received = self.channel.receive(0.0)
+            if received is None:
+                break
+            reply = self.channel.decode(*received)
+            if reply is None or not self.calls:
+                continue
+            # The pieces of a long reply have the other magic number, and any call can take the reply to a probe.
+            call = self.owners.get(reply.id) or self.owners.get(_read_id_of(reply.id)) or next(iter(self.calls))
+            call.on_reply(reply, received[1])
+            self.wake(call)
+            if self.users == 1 and not call.unfinished:
+                break
+
+    async def wait(self, call: "_Call", timeout: float) -> None:
+        loop, interests = self.loop, call.streams.interests() if call.streams else {}
+        woken = self.sleepers[call] = loop.create_future()
+        timer = loop.call_later(timeout, self.wake, call)
+        try:
+            for descriptor, events in interests.items():
+                loop.add_reader(descriptor, self.wake, call)
+                if events & selectors.EVENT_WRITE:
+                    loop.add_writer(descriptor, self.wake, call)
+            await woken
+        finally:
+            del self.sleepers[call]
+            timer.cancel()
+            for descriptor, events in interests.items():
+                loop.remove_reader(descriptor)
+                if events & selectors.EVENT_WRITE:
+                    loop.remove_writer(descriptor)
+
+    def wake(self, call: "_Call") -> None:
+        woken = self.sleepers.get(call)
+        if woken is not None and not woken.done():
+            woken.set_result(None)
+
+    def wake_from_any_thread(self, call: "_Call") -> None:
+        # The loop may have been closed with this call pending.
+        with contextlib.suppress(RuntimeError):
+            if self.thread == threading.get_ident():
+                self.wake(call)
+            else:
+                self.loop.call_soon_threadsafe(self.wake, call)
 
 
 class _RoundTrips:
@@ -1150,7 +1292,7 @@ class _Server(NamedTuple):
 
 
 class _Channel:
-    """A socket with its session and its cookies. One call uses it at a time, so no counter is shared."""
+    """A socket with its session and its cookies. One call or engine uses it at a time, so no counter is shared."""
 
     # The most that `send` adds to a datagram.
     overhead_bytes = _SEAL_BYTES
@@ -1164,16 +1306,20 @@ class _Channel:
         self.hello = b"" if client_key is None else _payload(_HELLO, None, _SEALING_KIND + _key_id(client_key))
         self.grants: Dict[Any, _Grant] = {}
         self.seen_cookies: Deque[bytes] = collections.deque(maxlen=_SEEN_COOKIES_MAX)
-        # The stream that the last call left idle.
-        self.stream: Optional[_Stream] = None
+        # For an engine: the sessions of ended calls, the cost of all flights, and a decaying maximum of reply sizes.
+        self.spare_sessions: List[_Session] = []
+        self.in_flight_bytes = self.reply_bytes = 0
         # Requests that no call waits for. Whichever call has this channel reads their replies.
         self.probes: Dict[bytes, _Server] = {}
         self.download: Optional[_Download] = None
         # When the last call ended, and when one last began after a gap in which nothing read the socket.
         self.paused_at = self.resumed_at = -math.inf
+        self.open()
+
+    def open(self) -> None:
         # It is not connected, because any member may reply.
-        self.socket = socket.socket(family, socket.SOCK_DGRAM)
-        if family == socket.AF_INET6:
+        self.socket = socket.socket(self.family, socket.SOCK_DGRAM)
+        if self.family == socket.AF_INET6:
             with contextlib.suppress(OSError):
                 self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
@@ -1183,13 +1329,28 @@ class _Channel:
                     break
         self.socket.bind(("", 0))
         self.socket.settimeout(0.0)
+        self.buffer_bytes = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         # The kernel's bookkeeping can take three times as much of the buffer as the data.
-        self.window_bytes = min(self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 4, _WINDOW_BYTES_MAX)
+        self.window_bytes = min(self.buffer_bytes // 4, _WINDOW_BYTES_MAX)
 
     def close(self) -> None:
         self.socket.close()
-        if self.stream is not None:
-            self.stream.socket.close()
+
+    def is_usable(self, family: int) -> bool:
+        # A forked process must not read its parent's replies, or repeat its IDs and counters.
+        return self.process == _process() and self.family == family
+
+    def receive(self, timeout: float) -> Optional[Tuple[bytes, Any]]:
+        """The next datagram and its sender; None if none arrives in time."""
+        if timeout != self.socket.gettimeout():
+            self.socket.settimeout(timeout)
+        try:
+            return self.socket.recvfrom(_DATAGRAM_BYTES_MAX)
+        except OSError as error:
+            if _is_interrupt(error):
+                raise
+            # A timeout, or Windows reports an ICMP error.
+            return None
 
     def send(self, datagram: bytes, server: _Server, now: float) -> None:
         """Sends a datagram, sealed if the server has issued a cookie."""
@@ -1465,9 +1626,11 @@ class _Call:
     A request waits in the queue, leaves in a flight, and returns to the front of the queue if that times out. Replies
     are matched by the request's own ID, so a late one still counts.
 
-    Both clients drive it alike: `advance`, wait for the sockets, `poll`, and at last `end`.
+    Both clients drive it alike: `advance`, wait for replies and handle them, and at last `end`.
     """
 
+    # The engine that reads its channel, if that is shared.
+    engine: Optional[_Engine] = None
     # The server and first sending time of each unanswered hello, by ID. This table is replaced, not changed in place.
     hellos: Mapping[bytes, Tuple[_Server, float]] = {}
     # The last refusal, for the message of a timeout.
@@ -1475,7 +1638,7 @@ class _Call:
 
     def __init__(self, client: _BaseClient, channel: _Channel, requests: List[_Request]) -> None:
         self.client, self.channel, self.requests = client, channel, requests
-        self.has_write = False
+        self.session, self.has_write = channel.session, False
         self.streams: Optional[_Streams] = None
         self.pieces: Dict[Tuple[int, int], Dict[int, bytes]] = {}
         self.unfinished = len(requests)
@@ -1509,7 +1672,7 @@ class _Call:
         self.timer = math.inf
         self.answered_at = time.monotonic()
         self.deadline = self.answered_at + client._deadline
-        if channel.paused_at + _PAUSE < self.answered_at:
+        if channel.paused_at + _PAUSE < self.answered_at and not channel.in_flight_bytes:
             channel.resumed_at = self.answered_at
         # The time for one batch and one retry schedule. A lone request ends by itself.
         self.patience = self.full_patience() if 1 < len(requests) else math.inf
@@ -1586,35 +1749,29 @@ class _Call:
                 self.send_probe(client._distances.new_probe(time.monotonic(), server), server, now)
         if self.streams is None or not self.streams.unchecked_bytes:
             self.transmit()
-        if self.streams is not None and self.streams.advance(now):
+        if self.streams is not None and self.streams.pool.run(self.streams.advance):
             return 0.0
         timeout = min(self.timer, self.deadline, self.answered_at + self.patience) - time.monotonic()
         return _POLL_INTERVAL if _POLL_INTERVAL < timeout else max(timeout, 0.001)
 
-    def interests(self) -> Dict[int, int]:
-        """The file descriptors to wait for, with their selector events."""
-        interests = {self.channel.socket.fileno(): selectors.EVENT_READ}
-        for stream in self.streams.open if self.streams else ():
-            interests[stream.socket.fileno()] = selectors.EVENT_READ | (selectors.EVENT_WRITE if stream.output else 0)
-        return interests
-
     def poll(self) -> None:
         """Handles what the sockets have, without waiting."""
-        for _ in range(_DRAIN_MAX):
-            if not self.unfinished or not self.receive(0.0):
-                break
+        if self.engine is not None:
+            self.engine.on_readable()
+        else:
+            for _ in range(_DRAIN_MAX):
+                if not self.unfinished or not self.receive(0.0):
+                    break
         if self.streams is not None:
             self.streams.poll()
 
     def end(self) -> None:
-        """Returns the channel to the client, also after an interrupt."""
+        """Gives back its share of the streams and the channel, also after an interrupt."""
+        self.channel.in_flight_bytes -= self.in_flight_bytes
+        self.channel.paused_at = self.answered_at
         if self.streams is not None:
             self.streams.end()
             self.streams = None
-        self.channel.paused_at = self.answered_at
-        self.client._idle.append(self.channel)
-        if self.client._is_closed:
-            self.client._close()
 
     def conclude(self) -> Tuple[List[Any], Dict[int, VioletError]]:
         """The results and errors, as in SomeFailed."""
@@ -1688,8 +1845,10 @@ class _Call:
             elif first.is_streamed:
                 self.start(self.queue.popleft())
                 self.use_streams().add(first)
-            else:
+            elif self.engine is None or self.engine.may_send(self):
                 self.launch(self.select())
+            else:
+                return
 
     def has_room(self) -> bool:
         """Whether a whole batch of new requests may start. Starting fewer would shrink the batches."""
@@ -1764,7 +1923,7 @@ class _Call:
         if request.id:
             return
         if request.is_write:
-            self.identify(request, self.channel.session.next_id(len(self.unacknowledged)))
+            self.identify(request, self.session.next_id(len(self.unacknowledged)))
             self.unacknowledged.append(request)
         else:
             self.identify(request, os.urandom(_ID_BYTES) if request.command == _GET_SIBLINGS else self.read_id())
@@ -1822,6 +1981,7 @@ class _Call:
         count = len(flight.datagrams)
         flight.cost = max(count * len(flight.datagrams[0]), reply_bytes) + count * _DATAGRAM_OVERHEAD_BYTES
         self.in_flight_bytes += flight.cost
+        self.channel.in_flight_bytes += flight.cost
         self.flights[flight.id] = flight
         self.send(flight, flight.server)
 
@@ -1840,6 +2000,8 @@ class _Call:
         """Sends a flight's datagrams unless it has a write that is too old, and starts its timer."""
         flight.sent_at = now = time.monotonic()
         self.timer = min(self.timer, now + flight.wait)
+        if self.engine is not None:
+            self.engine.claim(self, flight.id)
         try:
             if flight.send_by < now:
                 return
@@ -1868,6 +2030,8 @@ class _Call:
         if id is None:
             id = os.urandom(_ID_BYTES)
             self.hellos = {**self.hellos, id: (server, now)}
+            if self.engine is not None:
+                self.engine.claim(self, id)
         flight.held_for += (server,)
         self.channel.send(_envelope(id, self.channel.hello), server, now)
 
@@ -1882,21 +2046,19 @@ class _Call:
 
     def receive(self, timeout: float) -> bool:
         """Handles one datagram. Returns False if none arrived in time."""
-        if timeout != self.channel.socket.gettimeout():
-            self.channel.socket.settimeout(timeout)
-        try:
-            datagram, sender = self.channel.socket.recvfrom(_DATAGRAM_BYTES_MAX)
-        except OSError as error:
-            if _is_interrupt(error):
-                raise
-            # A timeout, or Windows reports an ICMP error.
+        received = self.channel.receive(timeout)
+        if received is None:
             return False
+        datagram, sender = received
         reply = self.channel.decode(datagram, sender)
-        if reply is None:
-            return True
+        if reply is not None:
+            self.on_reply(reply, sender)
+        return True
+
+    def on_reply(self, reply: _Reply, sender: Any) -> None:
         flight, request = self.flights.get(reply.id), self.pending.get(reply.id)
         if flight is None and self.on_background_reply(reply):
-            return True
+            return
         if flight is not None and flight.is_batch:
             self.client._round_trips.add(time.monotonic() - flight.sent_at)
             self.client._distances.on_answer(flight.server, flight.sent_at, flight.send_by < math.inf, True)
@@ -1909,7 +2071,6 @@ class _Call:
             self.on_single_reply(request, reply)
         elif reply.id.startswith(_SPLIT_MAGIC):
             self.on_batch_reply(flight, reply)
-        return True
 
     def on_sign_of_life(self, sender: Any, flight: Optional[_Flight], request: Optional[_Request]) -> None:
         # Any member may reply on behalf of the server that was asked.
@@ -1985,7 +2146,7 @@ class _Call:
         if has_write and self.channel.hello and not encrypts and flight.left_to and flight.refusal is None:
             flight.refusal = (refusal.status, server)
             self.resend(flight, server)
-            # Its answer may be lost, and other requests must not leave in the meantime.
+            # Until the node has answered that, other requests must not leave without a hello.
             self.channel.open_nodes.discard(server.address)
             return
         if refusal.status != _READ_ONLY:
@@ -2065,7 +2226,7 @@ class _Call:
         if entries or whole.status != Status.SUCCESS or not whole.value:
             self.on_entries(flight, whole, entries, self.unfinished)
         else:
-            self.on_reply_piece(_READ_MAGIC + whole.id[len(_SPLIT_MAGIC) :])
+            self.on_reply_piece(_read_id_of(whole.id))
 
     def on_reply_piece(self, read_id: bytes) -> None:
         """Pieces leave a node together, so a lone read waits only one more round trip for the next."""
@@ -2213,6 +2374,7 @@ class _Call:
             if flight.unanswered == 0:
                 del self.flights[flight.id]
                 self.in_flight_bytes -= flight.cost
+                self.channel.in_flight_bytes -= flight.cost
 
     def on_progress(self, value_bytes: int, transferred_bytes: int) -> None:
         """Notes an answer with a value of this length, and widens the window."""
@@ -2260,6 +2422,8 @@ class _Call:
             if request.answer is None:
                 request.answer = error
         self.unfinished = 0
+        self.pending.clear()
+        self.flights.clear()
 
 
 class _ReadGroup(_Flight):
@@ -2297,6 +2461,8 @@ class _ReadCall(_Call):
         super().transmit()
         while self.next_place < len(self.keys) and not self.queue and self.has_room():
             if _FLIGHTS_MAX <= len(self.flights) or self.window_bytes <= self.in_flight_bytes:
+                return
+            if self.engine is not None and not self.engine.may_send(self):
                 return
             count = min(self.batch_requests_max(), len(self.keys) - self.next_place)
             if 1 < count and max(self.client._batches_from, self.client._item_batches_from) <= time.monotonic():
@@ -2338,6 +2504,7 @@ class _ReadCall(_Call):
             if not flight.places:
                 del self.flights[flight.id]
                 self.in_flight_bytes -= flight.cost
+                self.channel.in_flight_bytes -= flight.cost
             if not entries:
                 return
         self.expand(flight)
@@ -2405,8 +2572,24 @@ class _ReadCall(_Call):
 # Streams
 
 
+# The error of a stream while its state is being changed. After an interrupt it could otherwise repeat bytes or a nonce.
+_INTERRUPTED = EOFError("another call was interrupted")
+
+
+class _Attempt(NamedTuple):
+    """A request on a stream that awaits its reply. `end` is the count of the stream's bytes up to its last one."""
+
+    id: bytes
+    command_bytes: int
+    first_sent_at: float
+    end: int
+
+
 class _Stream:
-    """A non-blocking TCP connection to one node: its handshake, framing and signatures."""
+    """A non-blocking TCP connection to one node: its handshake, framing and signatures.
+
+    Calls share it under the lock of its pool. The first of them watches the socket, and passes replies to the others.
+    """
 
     def __init__(self, server: _Server, client_key: Optional[bytes], secret: Optional["_Secret"], now: float) -> None:
         self.server, self.client_key, self.secret = server, client_key, secret
@@ -2416,8 +2599,14 @@ class _Stream:
         self.decrypted = 0
         self.input, self.output = bytearray(), bytearray(_STREAM_MAGIC)
         # Unanswered requests, oldest first, and the bytes of their commands.
-        self.requests: Deque[_Request] = collections.deque()
-        self.request_bytes = 0
+        self.attempts: Deque[_Attempt] = collections.deque()
+        self.request_bytes = self.sent_bytes = 0
+        # Its calls in the order in which they came, and by ID those that still want a reply.
+        self.users: List[_Streams] = []
+        self.owners: Dict[bytes, _Streams] = {}
+        # When a call last left it unused, and why it has ended.
+        self.kept_at: Optional[float] = None
+        self.error: Optional[Exception] = None
         self.nonce = b""
         self.value_bytes_max = self.frames = 0
         self.greeted_at = self.progress_at = now
@@ -2437,26 +2626,67 @@ class _Stream:
             self.socket.close()
             raise
 
-    def is_reusable(self, now: float) -> bool:
-        if _STREAM_IDLE_MAX < now - self.progress_at or _STREAM_AGE_MAX < now - self.greeted_at:
-            return False
-        try:
-            self.socket.recv(1)
-        except OSError as error:
-            return isinstance(error, BlockingIOError)
-        return False
+    def is_idle(self) -> bool:
+        return self.is_ready and not self.attempts
+
+    def is_spent(self, now: float) -> bool:
+        """Whether further calls need another stream."""
+        if self.error is not None or _ABANDONED_REPLIES_MAX < len(self.attempts) - len(self.owners):
+            return True
+        if _STREAM_AGE_MAX < now - self.greeted_at:
+            return True
+        # A call may allow a large request more time, so silence counts only once no call does.
+        is_suspect = not self.is_idle() and (self.is_stalled or not self.users)
+        return (_STREAM_SILENCE_MAX if is_suspect else _STREAM_IDLE_MAX) < now - self.progress_at
 
     def has_room(self) -> bool:
-        return len(self.requests) < _STREAM_REQUESTS_MAX and self.request_bytes < _STREAM_WINDOW_BYTES
+        if not self.is_ready or self.is_stalled or self.error is not None:
+            return False
+        window_bytes = _STREAM_WINDOW_BYTES * min(len(self.users), _CALLS_PER_STREAM)
+        return len(self.attempts) < _STREAM_REQUESTS_MAX and self.request_bytes < window_bytes
 
-    def push(self, request: _Request, start_by: float, now: float) -> None:
-        if not self.requests:
+    def next_sender(self, now: float) -> Optional["_Streams"]:
+        """The call that has waited longest to send."""
+        waiting = [one for one in self.users if one.waiting and one.paused_until <= now and one.ready() is self]
+        return min(waiting, key=lambda user: user.fed_at, default=None)
+
+    def wake_all(self) -> None:
+        for user in self.users:
+            user.wake()
+
+    def pump(self, now: float, reads: bool) -> None:
+        """Transfers what the socket allows, and delivers the replies."""
+        if self.error is not None:
+            return
+        state = (self.is_ready, self.is_stalled)
+        # This stays if an interrupt comes between a transfer and its bookkeeping.
+        self.error = _INTERRUPTED
+        try:
+            self.transfer(now, reads)
+            for reply in self.replies():
+                owner = self.owners.pop(reply.id, None)
+                if owner is not None:
+                    owner.inbox.append((self, reply))
+                    owner.wake()
+            self.error = None
+        except (OSError, EOFError, Refused) as error:
+            if isinstance(error, OSError) and _is_interrupt(error):
+                raise
+            self.error = error.with_traceback(None)
+        if self.error is not None or state != (self.is_ready, self.is_stalled):
+            self.wake_all()
+
+    def push(self, user: "_Streams", request: _Request, start_by: float, now: float) -> None:
+        if not self.attempts:
             self.progress_at = now
-        self.requests.append(request)
-        self.request_bytes += len(request.value or b"")
+        command, self.error = request.value or b"", _INTERRUPTED
         # The node sent its greeting before `greeted_at`, so its deadline is no later than this one.
         start_by_ms = max(int((start_by - self.greeted_at) * 1000), 0)
-        self.push_frame(request.id + struct.pack("<I", start_by_ms) + (request.value or b""))
+        self.push_frame(request.id + struct.pack("<I", start_by_ms) + command)
+        end = self.sent_bytes + len(self.output)
+        self.attempts.append(_Attempt(request.id, len(command), request.first_sent_at, end))
+        self.request_bytes += len(command)
+        self.owners[request.id], self.error = user, None
 
     def push_frame(self, body: bytes) -> None:
         mac = bytes(16)
@@ -2470,25 +2700,33 @@ class _Stream:
         self.output += struct.pack("<I", len(body)) + mac
         self.output += body
 
-    def transfer(self, now: float) -> None:
+    def transfer(self, now: float, reads: bool) -> None:
         """Writes and reads what the socket allows. Raises OSError or EOFError if the stream has ended."""
         try:
             if self.output:
                 with contextlib.suppress(BlockingIOError):
-                    del self.output[: self.socket.send(self.output[:_STREAM_WINDOW_BYTES])]
-                    self.is_connected, self.progress_at = True, now
+                    count = self.socket.send(self.output[:_STREAM_WINDOW_BYTES])
+                    del self.output[:count]
+                    # The kernel takes the small requests of later calls even if the path is dead.
+                    if not self.attempts or self.sent_bytes < self.attempts[0].end:
+                        self.progress_at = now
+                    self.is_connected, self.sent_bytes = True, self.sent_bytes + count
+            if not reads:
+                return
             received = self.socket.recv(_STREAM_WINDOW_BYTES)
         except OSError as error:
             # Systems other than Linux report a connection in progress as not connected.
             if isinstance(error, BlockingIOError) or (error.errno == errno.ENOTCONN and not self.is_connected):
                 return
-            raise
+            if not isinstance(error, (ConnectionResetError, BrokenPipeError)):
+                raise
+            received = b""
         if not received:
             raise EOFError("the node closed the connection")
         self.input += received
         self.progress_at, self.is_stalled = now, False
 
-    def replies(self) -> Iterator[Tuple[_Request, _Reply]]:
+    def replies(self) -> Iterator[_Reply]:
         """The complete replies. Raises Refused if the node rejects the stream, and OSError if it is no stream."""
         if not self.nonce and _GREETING.size <= len(self.input):
             self.on_greeting()
@@ -2503,10 +2741,9 @@ class _Stream:
             id, code, value = struct.unpack_from("<16sB%ds" % (length - _ID_BYTES - 1), self.input, 4)
             del self.input[: 4 + length]
             status = _STATUSES.get(code, code)
-            if self.requests and self.requests[0].id == id:
-                request = self.requests.popleft()
-                self.request_bytes -= len(request.value or b"")
-                yield request, _Reply(id, status, value, None, self.server.name)
+            if self.attempts and self.attempts[0].id == id:
+                self.request_bytes -= self.attempts.popleft().command_bytes
+                yield _Reply(id, status, value, None, self.server.name)
             elif status == Status.MALFORMED and self.secret is not None and not self.is_ready:
                 # An older node takes the opening for a request of excessive length.
                 raise Refused(self.server.name, _CANNOT_ENCRYPT)
@@ -2556,15 +2793,81 @@ class _Stream:
             raise Refused(self.server.name, _STATUSES.get(code, code))
 
 
-class _Streams:
-    """Pipelines the large requests of a call on one stream.
+class _StreamPool:
+    """The streams of a client in one process. One lock guards them all, and no call waits while it holds that."""
 
-    If that stalls, its requests are repeated on a stream to another server. It stays open, so late replies count.
+    def __init__(self) -> None:
+        self.streams: List[_Stream] = []
+        self.lock = threading.RLock()
+        self.is_closed = False
+        # The thread with the lock is using the streams, so a signal handler that gets the lock too must not.
+        self.is_busy = False
+
+    def run(self, step: Callable[[float], Answer]) -> Answer:
+        """Calls `step` with the lock and the time."""
+        with self.lock:
+            was_busy = self.is_busy
+            try:
+                self.is_busy = True
+                return step(time.monotonic())
+            finally:
+                self.is_busy = was_busy
+
+    def for_new_call(self) -> "_StreamPool":
+        """This pool or, for a call from a signal handler that has interrupted its use, one that keeps nothing."""
+        with self.lock:
+            if not self.is_busy:
+                return self
+        private = _StreamPool()
+        private.is_closed = True
+        return private
+
+    def usable(self, now: float) -> List[_Stream]:
+        """Catches up with the unused streams, and returns all that take calls, the best first."""
+        for stream in self.streams:
+            if stream.users or stream.kept_at is None:
+                continue
+            # The deadlines of writes count from the greeting, so reading that late would shorten them.
+            if stream.kept_at + (_STREAM_IDLE_MAX if stream.nonce else _START_WITHIN / 2) < now:
+                stream.error = EOFError("unused for too long")
+            stream.pump(now, reads=True)
+        self.trim(now)
+        usable = [stream for stream in self.streams if not stream.is_spent(now)]
+        return sorted(usable, key=lambda one: (one.is_stalled, len(one.users), not one.is_idle(), -one.progress_at))
+
+    def trim(self, now: float) -> None:
+        """Closes the unused streams that are spent or in excess. A call may be waiting for the socket of any other."""
+        for stream in sorted(self.streams, key=lambda stream: stream.progress_at):
+            if stream.users:
+                continue
+            to_node = sum(other.server.address == stream.server.address for other in self.streams)
+            is_excess = _POOL_STREAMS_MAX < len(self.streams) or _NODE_STREAMS_MAX < to_node
+            if self.is_closed or is_excess or stream.is_spent(now):
+                self.streams = [other for other in self.streams if other is not stream]
+                stream.socket.close()
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.run(self.trim)
+
+
+class _Streams:
+    """Pipelines the large requests of a call on one of the client's streams.
+
+    If that stalls, its requests are repeated on a stream to another server. The call stays on both, so late replies
+    count. Other calls only fill its inbox and wake it.
     """
 
     def __init__(self, call: _Call) -> None:
         self.call, self.client = call, call.client
-        self.open: List[_Stream] = []
+        self.pool = self.client._stream_pool().for_new_call()
+        # The streams that it uses, each with the end of its last attempt; and those whose stall it has handled.
+        self.open: Dict[_Stream, int] = {}
+        self.stalled: Set[_Stream] = set()
+        self.inbox: Deque[Tuple[_Stream, _Reply]] = collections.deque()
+        # A blocking call waits to acquire this, and `wake` releases it.
+        self.signal = threading.Lock()
+        self.fed_at = time.monotonic()
         # An ordered set of the requests that need an attempt.
         self.waiting: Dict[_Request, None] = {}
         # The call's longest value. Nothing is sent until a greeting allows it.
@@ -2574,19 +2877,45 @@ class _Streams:
         self.rounds = 0
         self.paused_until = -math.inf
         self.fall_back_at = math.inf
-        self.has_met_old_node = False
-        self.old_node = ""
         self.failure = ""
-        idle, call.channel.stream = call.channel.stream, None
-        if idle is not None:
-            if self.is_preferred(idle.server) and idle.is_reusable(time.monotonic()):
-                self.open.append(idle)
-            else:
-                idle.socket.close()
+
+    def wake(self) -> None:
+        if self.call.engine is not None:
+            self.call.engine.wake_from_any_thread(self.call)
+        elif self.signal.locked():
+            self.signal.release()
+
+    def interests(self) -> Dict[int, int]:
+        """The file descriptors that this call watches for all of their users, with their selector events."""
+        return {
+            stream.socket.fileno(): selectors.EVENT_READ | (selectors.EVENT_WRITE if stream.output else 0)
+            for stream in self.open
+            if stream.users[0] is self
+        }
+
+    def block(self, timeout: float) -> None:
+        """Blocks the thread until this call may have something to do."""
+        interests, channel = self.interests(), self.call.channel
+        for stream in self.open:
+            # The watching thread does not see output that was added during its wait.
+            if stream.sent_bytes < self.open[stream]:
+                interests.setdefault(stream.socket.fileno(), selectors.EVENT_WRITE)
+        if self.open and not interests and not self.call.flights:
+            self.signal.acquire(timeout=timeout)
+            channel.resumed_at = time.monotonic()
+        elif not self.inbox:
+            if any(1 < len(stream.users) for stream in self.open):
+                timeout = min(timeout, _SHARED_POLL_INTERVAL)
+            with selectors.DefaultSelector() as selector:
+                for descriptor, events in {**interests, channel.socket.fileno(): selectors.EVENT_READ}.items():
+                    selector.register(descriptor, events)
+                selector.select(timeout)
 
     def is_preferred(self, server: _Server) -> bool:
-        """Whether a server is still known, and none is much nearer."""
+        """Whether a server is still known and answering, and none is much nearer."""
         distances = self.client._distances
+        if time.monotonic() < self.client._silent.get(server.address, 0.0):
+            return False
         if distances.of(server) and server not in distances.nearest([server, self.client._turns()[0]]):
             return False
         return server in self.call.servers or server in self.client._members()
@@ -2602,80 +2931,132 @@ class _Streams:
         call, queued, unfinished = self.call, len(self.call.queue), self.call.unfinished
         for stream in self.open:
             if self.stalls_at(stream) <= now:
-                stream.is_stalled = True
-                self.on_failure(stream.server, "timed out", now)
-                self.retry(stream.requests)
-        if self.has_work() and self.paused_until <= now:
-            ready = next((stream for stream in self.open if stream.is_ready and not stream.is_stalled), None)
-            if ready is None:
+                # The call that watches the socket may not have run.
+                stream.pump(now, reads=True)
+                if self.stalls_at(stream) <= now:
+                    stream.is_stalled = True
+                    stream.wake_all()
+        self.on_changes(now)
+        if call.unfinished and self.has_work() and self.paused_until <= now:
+            if self.ready() is None:
                 self.seek(now)
-            elif self.unchecked_bytes:
+            ready = self.ready()
+            if ready is not None and self.unchecked_bytes:
                 if ready.value_bytes_max < self.unchecked_bytes:
                     raise _too_long(self.unchecked_bytes, ready)
                 self.unchecked_bytes = 0
                 return True
-            else:
+            if ready is not None:
                 self.feed(ready, now)
+        for stream in self.open:
+            self.pass_turn(stream, now)
         timers = [self.paused_until, self.fall_back_at, *map(self.stalls_at, self.open)]
         call.timer = min([call.timer, *(timer for timer in timers if now < timer)])
-        return queued < len(call.queue) or call.unfinished < unfinished
+        return queued < len(call.queue) or call.unfinished < unfinished or any(one.error for one in self.open)
+
+    def ready(self) -> Optional[_Stream]:
+        return next((stream for stream in self.open if stream.is_ready and not stream.is_stalled), None)
+
+    def pass_turn(self, stream: _Stream, now: float) -> None:
+        sender = stream.next_sender(now) if stream.has_room() else None
+        if sender is not None and sender is not self:
+            sender.wake()
+
+    def requests_on(self, stream: _Stream) -> List[_Request]:
+        pending = self.call.pending
+        return [pending[id] for id, owner in stream.owners.items() if owner is self and id in pending]
 
     def has_work(self) -> bool:
         return bool(self.waiting or self.unchecked_bytes)
 
     def stalls_at(self, stream: _Stream) -> float:
-        if stream.is_stalled or (stream.is_ready and not stream.requests):
+        if stream.is_stalled or stream.is_idle():
             return math.inf
         # Each further stream waits longer, so that a slow cluster does not get many copies.
         wait = self.call.wait(len(self.open) if 1 < len(self.open) else 0)
-        if stream.requests:
+        if stream.attempts:
             # The length of the replies is unknown.
             wait += max(stream.request_bytes, _STREAM_WINDOW_BYTES) / _STREAM_BYTES_PER_SECOND
             # A slow transfer has longer gaps, and a second copy would slow it further.
-            wait += max(stream.progress_at - stream.requests[0].first_sent_at, 0.0) / 2
+            wait += max(stream.progress_at - max(stream.attempts[0].first_sent_at, stream.kept_at or 0.0), 0.0) / 2
         return stream.progress_at + min(wait, self.client._deadline * _SLOW_ATTEMPT_SHARE)
 
     def seek(self, now: float) -> None:
-        """Connects to the next server, unless a handshake is making progress."""
+        """Joins a stream to the next server, unless a handshake is making progress."""
         self.fall_back_at = min(self.fall_back_at, now + min(_STREAM_OPEN_WAIT, self.client._deadline / 2))
         if self.fall_back_at <= now:
             self.on_unavailable(now)
         if not self.has_work() or not all(stream.is_stalled for stream in self.open):
             return
-        self.tried.update(stream.server.address for stream in self.open)
-        for server in self.client._with_learned(self.client._turns()):
+        usable = self.pool.usable(now)
+        # A server whose stream is spent gets another: a firewall may have dropped only that connection.
+        joined = {stream.server.address for stream in self.open if stream in usable}
+        self.tried |= joined
+        for server, stream in self.choices(usable):
             if server.address not in self.tried and len(self.open) < _STREAMS_MAX:
                 self.tried.add(server.address)
                 try:
-                    return self.open.append(_Stream(server, self.client._client_key, self.client._secret, now))
+                    if not self.join(stream or self.connect(server, now)).is_stalled:
+                        return
+                    joined.add(server.address)
                 except OSError as error:
+                    if _is_interrupt(error):
+                        raise
                     self.on_failure(server, str(error), now)
-        if not self.open:
+        if not self.open and not any(stream.is_ready for stream in usable):
             self.on_unavailable(now)
-        if len(self.open) < len(self.tried) and self.has_work():
+        if self.tried != joined and self.has_work():
             self.paused_until = now + self.call.wait(self.rounds)
             self.rounds += 1
         self.tried.clear()
 
+    def choices(self, usable: List[_Stream]) -> Iterator[Tuple[_Server, Optional[_Stream]]]:
+        """The servers to try in order, each with the stream to share, or None for a new one."""
+        is_full = _POOL_STREAMS_MAX <= len(usable)
+        for stream in usable:
+            if (is_full or len(stream.users) < _CALLS_PER_STREAM) and not stream.is_stalled:
+                if self.is_preferred(stream.server):
+                    yield stream.server, stream
+        for server in self.client._with_learned(self.client._turns()):
+            streams = [stream for stream in usable if stream.server.address == server.address]
+            is_crowded = all(_CALLS_PER_STREAM <= len(stream.users) for stream in streams)
+            needs_new = not streams or (is_crowded and not is_full and len(streams) < _NODE_STREAMS_MAX)
+            yield server, None if needs_new else streams[0]
+
+    def connect(self, server: _Server, now: float) -> _Stream:
+        stream = _Stream(server, self.client._client_key, self.client._secret, now)
+        self.pool.streams.append(stream)
+        return stream
+
+    def join(self, stream: _Stream) -> _Stream:
+        self.open[stream] = 0
+        stream.users.append(self)
+        if stream.is_stalled:
+            self.stalled.add(stream)
+            self.failure = "TCP stream to %s: timed out" % stream.server.name
+        return stream
+
+    def leave(self, stream: _Stream, now: float) -> None:
+        """Stops using a stream, which discards the replies that it still owes this call."""
+        stream.owners = {id: owner for id, owner in stream.owners.items() if owner is not self}
+        stream.users = [user for user in stream.users if user is not self]
+        del self.open[stream]
+        self.stalled.discard(stream)
+        if stream.users:
+            stream.users[0].wake()
+            self.pass_turn(stream, now)
+        else:
+            stream.kept_at = now
+            self.pool.trim(now)
+
     def on_unavailable(self, now: float) -> None:
-        """Sends what fits as datagrams. The rest keeps trying, unless the nodes have no streams."""
+        """Sends what fits as datagrams. The rest keeps trying."""
         if any(stream.is_ready for stream in self.open):
             return
         self.client._streams_from = now + _STREAM_RETRY_INTERVAL
-        error: VioletError = NoStream(
-            "a value of over %d bytes needs a stream, but the nodes close TCP connections without a greeting; "
-            "upgrade them" % ITEM_VALUE_BYTES_MAX
-        )
-        if self.client._secret is not None:
-            # A release without streams has no encryption either.
-            error = Refused(self.old_node, _CANNOT_ENCRYPT)
-        if self.has_met_old_node and self.unchecked_bytes:
-            return self.call.abandon(error)
         for request in list(self.waiting):
             if self.fits_datagram(request):
                 self.fall_back(request)
-            elif self.has_met_old_node and not request.streamed:
-                self.finish(request, error)
 
     def fits_datagram(self, request: _Request) -> bool:
         if request.streamed or request.has_fallen_back:
@@ -2690,22 +3071,31 @@ class _Streams:
         self.call.requeue([request], is_alone=True)
 
     def feed(self, stream: _Stream, now: float) -> None:
-        self.fall_back_at, self.client._streams_from, self.has_met_old_node = math.inf, -math.inf, False
+        self.fall_back_at, self.client._streams_from = math.inf, -math.inf
+        # A call that does not take its turn, such as one in a stopped event loop, must not hold up the others.
+        is_neglected = stream.is_idle() and stream.progress_at + _POLL_INTERVAL < now
+        if not stream.has_room() or not (is_neglected or stream.next_sender(now) is self):
+            return
+        self.fed_at = now
         while self.waiting and stream.has_room():
             request = next(iter(self.waiting))
             del self.waiting[request]
-            if request.streamed and request in stream.requests:
+            if request.id in stream.owners:
                 continue
             start_by = self.start_by(request, now)
             if start_by is not None and request.item_value_bytes() <= stream.value_bytes_max:
                 request.streamed += 1
                 if request.streamed == 1:
                     request.first_sent_at = now
-                stream.push(request, start_by, now)
+                stream.push(self, request, start_by, now)
+                self.open[stream] = stream.attempts[-1].end
             elif not request.streamed:
                 self.finish(request, _too_long(request.item_value_bytes(), stream))
-            elif not any(request in other.requests for other in self.open):
+            elif not any(request.id in other.owners for other in self.open):
                 self.finish(request, TimedOut("no result, and no further attempt is allowed" + self.call.cause()))
+        stream.pump(now, reads=False)
+        if stream.output:
+            stream.users[0].wake()
 
     def start_by(self, request: _Request, now: float) -> Optional[float]:
         """Sets and returns the time by which the next attempt must start; None if there must be none."""
@@ -2722,60 +3112,81 @@ class _Streams:
         return request.send_by if now < request.send_by else None
 
     def poll(self) -> None:
+        self.pool.run(self.transfer)
+
+    def transfer(self, now: float) -> None:
+        for stream in self.open:
+            # Reading would leave the watching call asleep, so others do that only if it seems to be suspended.
+            stream.pump(now, reads=stream.users[0] is self or stream.progress_at + _POLL_INTERVAL <= now)
+        self.on_changes(now)
+
+    def on_changes(self, now: float) -> None:
+        """Handles the replies, failures and stalls of its streams, whichever call noticed them."""
+        while self.inbox:
+            stream, reply = self.inbox.popleft()
+            if reply.id in self.call.pending:
+                self.on_reply(stream, self.call.pending[reply.id], reply, now)
         for stream in list(self.open):
-            now = time.monotonic()
-            try:
-                stream.transfer(now)
-                if stream.requests:
-                    self.call.answered_at = max(self.call.answered_at, stream.progress_at)
-                was_ready = stream.is_ready
-                for request, reply in stream.replies():
-                    self.on_reply(stream, request, reply, now)
-                if stream.is_ready and not was_ready:
-                    self.paused_until = -math.inf
-            except (OSError, EOFError, Refused) as error:
-                if isinstance(error, OSError) and _is_interrupt(error):
-                    raise
-                self.on_broken(stream, error, now)
+            if stream.error is not None:
+                self.on_broken(stream, stream.error, now)
+            elif stream.is_stalled:
+                if stream not in self.stalled:
+                    self.stalled.add(stream)
+                    self.on_failure(stream.server, "timed out", now)
+                    self.retry(self.requests_on(stream))
+            elif stream in self.stalled:
+                self.stalled.remove(stream)
+                self.paused_until = -math.inf
+            if stream.attempts and (self.waiting or self in stream.owners.values()) and stream.error is None:
+                self.call.answered_at = max(self.call.answered_at, stream.progress_at)
 
     def on_reply(self, stream: _Stream, request: _Request, reply: _Reply, now: float) -> None:
-        if request.answer is not None:
-            return
+        is_in_doubt = request.is_write and (request.is_in_doubt or request.too_late + 1 < request.streamed)
         if reply.status == _TOO_LATE:
             request.too_late += 1
             self.on_failure(stream.server, "the request arrived too late", now)
             self.retry([request])
         elif reply.status == Status.OVERLOAD:
-            self.on_failure(stream.server, "overloaded", now)
-            self.paused_until = now + self.call.wait(request.streamed)
-            self.retry([request])
-            # Each such reply can take 3 s, which must not multiply the call's patience.
-            if request.first_sent_at + self.call.patience < now:
-                request.streamed = _STREAM_ATTEMPTS_MAX
-            if not stream.requests:
-                # Ending the stream moves the next attempt to another server.
-                raise EOFError("overloaded")
+            self.back_off(stream, request, "overloaded", now)
+        elif reply.status in _REFUSALS and reply.status != _READ_ONLY and is_in_doubt and self.client._client_key:
+            self.back_off(stream, request, _REFUSALS[reply.status], now)
         else:
             self.client._silent.pop(stream.server.address, None)
             # The duration of a transfer does not show whether its server is near.
             self.client._distances.start_probing()
+            self.client._has_items |= reply.status in _HIT_OR_MISS
             self.failure, self.paused_until = "", -math.inf
             self.finish(request, reply)
 
+    def back_off(self, stream: _Stream, request: _Request, why: str, now: float) -> None:
+        self.on_failure(stream.server, why, now)
+        self.paused_until = now + self.call.wait(request.streamed)
+        self.retry([request])
+        # Each such reply can take 3 s, which must not multiply the call's patience.
+        if request.first_sent_at + self.call.patience < now:
+            request.streamed = _STREAM_ATTEMPTS_MAX
+        if stream in self.open and not self.requests_on(stream):
+            # This moves the next attempt to another server.
+            self.leave(stream, now)
+
     def on_broken(self, stream: _Stream, error: Exception, now: float) -> None:
-        self.open.remove(stream)
-        stream.socket.close()
-        self.retry(stream.requests)
-        if stream.is_connected and not stream.nonce:
-            self.has_met_old_node, self.failure = True, "TCP stream to %s: no greeting" % stream.server.name
-            self.old_node = stream.server.name
-            return
+        self.retry(self.requests_on(stream))
+        reconnects = stream.kept_at is not None or error is _INTERRUPTED
+        self.leave(stream, now)
+        if reconnects:
+            self.tried.discard(stream.server.address)
+            if isinstance(error, EOFError):
+                # A node may close a kept stream at any time, so this says nothing about the node.
+                return
         self.on_failure(stream.server, str(error), now)
-        if isinstance(error, Refused) and error.status in _REFUSALS:
+        if isinstance(error, Refused) and error.status in _REFUSALS and self.client._is_refusal_final(stream.server):
+            # Other threads raise theirs at the same time.
+            refusal = Refused(error.server, error.status)
             if self.unchecked_bytes:
-                self.call.abandon(error)
-            for request in [request for request in self.waiting if not request.streamed]:
-                self.finish(request, error)
+                self.call.abandon(refusal)
+            for request in list(self.waiting):
+                if not request.is_write or not (request.streamed or request.is_in_doubt):
+                    self.finish(request, refusal)
 
     def on_failure(self, server: _Server, why: str, now: float) -> None:
         self.failure = "TCP stream to %s: %s" % (server, why)
@@ -2794,13 +3205,8 @@ class _Streams:
         self.call.finish(request, answer)
 
     def end(self) -> None:
-        """Keeps one idle stream for the next call, unless this call was interrupted."""
-        channel = self.call.channel
-        for stream in self.open:
-            if channel.stream is None and stream.is_ready and not stream.requests and not self.call.unfinished:
-                channel.stream = stream
-            else:
-                stream.socket.close()
+        for stream in list(self.open):
+            self.pool.run(functools.partial(self.leave, stream))
 
 
 def _too_long(value_bytes: int, stream: _Stream) -> LengthError:
@@ -3077,7 +3483,9 @@ class _Router:
         if reply.status != Status.SUCCESS or len(page) <= 16:
             return
         version, table_bytes, offset = struct.unpack_from("<8sII", page)
-        if offset != len(download.table) or download.version not in (b"", version) or _PLACEMENT_BYTES_MAX < table_bytes:
+        if offset != len(download.table) or download.version not in (b"", version):
+            return
+        if _PLACEMENT_BYTES_MAX < table_bytes:
             return
         download.version, download.table = version, download.table + page[16:]
         if not download.has_members:
@@ -3446,6 +3854,11 @@ def _page(reply: _Reply) -> Tuple[bytes, ScanPage]:
 
 def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
     return magic + struct.pack(">H", datagram_bytes) + os.urandom(8)
+
+
+def _read_id_of(id: bytes) -> bytes:
+    """The ID of the lone read whose reply arrives in pieces under this one."""
+    return _READ_MAGIC + id[len(_SPLIT_MAGIC) :]
 
 
 def _batch_datagram(id: bytes, value: bytes) -> bytes:

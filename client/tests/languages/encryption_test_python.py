@@ -267,8 +267,8 @@ class Streams(Case):
         return client
 
     def test_a_node_that_cannot_encrypt_gets_no_request(self):
-        # One has no streams, one has no client key, and one takes the opening for a request that is too long.
-        for hello in (None, greeting(0), greeting(0x31) + struct.pack("<I16xB", 17, 0x21)):
+        # One has no client key, and one takes the opening for a request that is too long.
+        for hello in (greeting(0), greeting(0x31) + struct.pack("<I16xB", 17, 0x21)):
             node = StreamNode(self, hello=hello)
             self.assert_refused(0x39, "cannot encrypt", self.client(node).set, "k", LARGE)
             self.assertEqual(node.frames + node.udp.received, [])

@@ -8,7 +8,7 @@ import unittest
 from unittest import mock
 
 from python_fakes import StreamNode, fields, greeting, response, without_pieces
-from test_violet import PATIENT, reply, violet
+from test_violet import PATIENT, violet
 
 LARGE = bytes(59_001)
 # Too long for pieces, but not for IP fragments.
@@ -38,7 +38,7 @@ class Streams(Case):
         self.assertEqual(node.connections, 0)
         client.set("k", MEDIUM)
         self.assertEqual(node.connections, 1)
-        client._idle[0].stream.progress_at -= violet._STREAM_IDLE_MAX
+        client._stream_pool().streams[0].progress_at -= violet._STREAM_IDLE_MAX
         client.set("k", LARGE)
         self.assertEqual(node.connections, 2)
 
@@ -62,17 +62,21 @@ class Streams(Case):
         self.assertRaisesRegex(violet.LengthError, "at most 59000", self.client(node).set_many, {"a": "", "b": LARGE})
         self.assertEqual(node.frames + node.udp.received, [])
 
-    def test_a_node_without_streams_gets_datagrams_or_nothing(self):
+    def test_a_node_without_streams_gets_datagrams(self):
         node = StreamNode(self, hello=None)
         client = self.client(node, datagram_bytes=1_232)
         self.assertEqual([client.set("k", LARGE[1:]), client.set("k", LARGE[1:]), node.connections], [7, 7, 1])
-        self.assertRaisesRegex(violet.SomeFailed, "needs a stream", client.set_many, {"a": "", "b": LARGE})
-        self.assertEqual(len(node.udp.received), 2)
 
-    def test_a_read_that_needs_a_missing_stream_names_the_cause(self):
-        node = StreamNode(self, hello=None)
-        node.udp.script = lambda request: [reply(request, 7)]
-        self.assertRaises(violet.NoStream, self.client(node).get, "k")
+    def test_a_close_before_the_greeting_is_retried_and_named(self) -> None:
+        def accept_now(streams: violet._Streams, *arguments: object) -> None:
+            on_broken(streams, *arguments)
+            causes.append(streams.call.cause())
+            node.hello = greeting()
+
+        node, causes, on_broken = StreamNode(self, hello=None), [], violet._Streams.on_broken
+        with mock.patch.object(violet._Streams, "on_broken", accept_now):
+            self.assertEqual(self.client(node, waits=EAGER).set("k", LARGE), 7)
+        self.assertIn("closed the connection", causes[0])
 
     def test_silent_tcp_ports_cause_a_fallback(self):
         nodes = [StreamNode(self, hello=b"") for _ in range(violet._STREAMS_MAX + 1)]
@@ -156,14 +160,14 @@ class Asyncio(Case):
             for name in [name for name in vars(source) if not name.startswith("_")]:
                 self.assertEqual(defaults(getattr(source, name)), defaults(getattr(copy, name)), name)
 
-    def test_excess_calls_wait_for_a_socket_and_start_no_thread(self):
+    def test_calls_share_a_socket_and_start_no_thread(self):
         async def read():
             return await asyncio.gather(*(client.get("k") for _ in range(200)))
 
         client = self.client(StreamNode(self), kind=violet.AsyncClient)
         with mock.patch.object(threading.Thread, "start", side_effect=AssertionError):
             self.assertEqual([asyncio.run(read()), asyncio.run(read())], [[b"v"] * 200] * 2)
-        self.assertEqual(len(client._idle), violet._ASYNC_CALLS_MAX)
+        self.assertEqual(len(client._idle), 1)
 
     def test_cancellation_and_close_end_running_and_waiting_calls(self):
         async def run():
@@ -178,4 +182,4 @@ class Asyncio(Case):
         node.udp.script = lambda _: []
         client = self.client(node, kind=violet.AsyncClient)
         self.assertEqual([type(error) for error in asyncio.run(run())], [asyncio.CancelledError, violet.Closed] * 100)
-        self.assertEqual((client._idle, client._per_thread.slots.free), ([], violet._ASYNC_CALLS_MAX))
+        self.assertEqual((client._idle, client._stream_pool().streams, client._per_thread.engine.running), ([], [], 0))

@@ -1,0 +1,135 @@
+"""How the calls of violet.py share and keep sockets, against scripted nodes."""
+
+import asyncio
+import queue
+import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+from python_fakes import Frame, StreamNode, greeting, response
+from test_python_streams import EAGER, LARGE, Case
+from test_violet import KEY, id_of, violet
+
+
+def echo(frame: Frame) -> bytes:
+    """A response whose token is the request's flags."""
+    return struct.pack("<I16sB4s16x", 37, frame.id, 0, frame.command[3:7])
+
+
+def quiet_node(test: Case, count: int) -> tuple[StreamNode, queue.SimpleQueue]:
+    """A node that reports the first `count` frames in the queue, and does not answer them."""
+    arrived = queue.SimpleQueue()
+    node = StreamNode(test, lambda frame: echo(frame) if node.frames[count:] else arrived.put(frame) or b"")
+    return node, arrived
+
+
+async def abandon_write(client: violet.AsyncClient, arrived: queue.SimpleQueue) -> None:
+    task = asyncio.ensure_future(client.set("k", LARGE, flags=1))
+    await asyncio.to_thread(arrived.get, timeout=60)
+    task.cancel()
+    await asyncio.wait([task])
+
+
+class Sharing(Case):
+    def test_a_burst_of_threads_uses_few_streams_and_leaves_few_sockets(self) -> None:
+        def take_together() -> violet._Channel:
+            channel = take()
+            barrier.wait()
+            return channel
+
+        node, barrier = StreamNode(self, echo), threading.Barrier(40, timeout=60)
+        client = self.client(node)
+        take, client._take_channel = client._take_channel, take_together
+        with ThreadPoolExecutor(40) as pool:
+            self.assertEqual([*pool.map(lambda n: client.set("k", LARGE, flags=n), range(80))], [*range(80)])
+        self.assertLessEqual(node.connections, violet._NODE_STREAMS_MAX)
+        self.assertEqual(len(client._idle), violet._IDLE_SOCKETS_MAX)
+        self.assertEqual({channel.socket.fileno() for channel in client._parked}, {-1})
+
+    def test_the_tasks_of_several_loops_share_streams(self) -> None:
+        async def write() -> list[int]:
+            return await asyncio.gather(*(client.set("k", LARGE, flags=n) for n in range(150)))
+
+        node = StreamNode(self, echo)
+        client = self.client(node, kind=violet.AsyncClient)
+        with ThreadPoolExecutor(2) as pool:
+            self.assertEqual([*pool.map(asyncio.run, [write(), write()])], [[*range(150)]] * 2)
+        self.assertLessEqual(node.connections, violet._NODE_STREAMS_MAX)
+
+    def test_tasks_share_a_window_and_acknowledge_only_their_own_writes(self) -> None:
+        async def write() -> None:
+            await client.get("k")
+            [channel] = client._idle
+            channel.buffer_bytes = 8_000
+            tasks = asyncio.gather(*(client.set("k", "v") for _ in range(50)))
+            await asyncio.sleep(0)
+            self.assertIn(channel.in_flight_bytes, range(4_000, 6_000))
+            self.assertEqual([await tasks, channel.in_flight_bytes], [[7] * 50, 0])
+
+        node = StreamNode(self)
+        client = self.client(node, kind=violet.AsyncClient)
+        asyncio.run(write())
+        self.assertEqual(len({id_of(datagram)[:10] for datagram in node.udp.received[1:]}), 50)
+
+    def test_a_call_that_interrupts_another_gets_its_own_stream(self) -> None:
+        client = self.client(StreamNode(self))
+        pool = client._stream_pool()
+        self.assertEqual([pool.run(lambda _: client.set("k", LARGE)), pool.streams], [7, []])
+
+    def test_an_interrupt_within_a_frame_ends_the_stream(self) -> None:
+        node = StreamNode(self)
+        client = self.client(node)
+        with mock.patch.object(violet._Stream, "push_frame", side_effect=KeyboardInterrupt):
+            self.assertRaises(KeyboardInterrupt, client.set, "k", LARGE)
+        self.assertEqual([client.set("k", LARGE), node.connections], [7, 2])
+
+
+class Keeping(Case):
+    def test_a_stream_outlives_a_cancelled_call_and_discards_its_reply(self) -> None:
+        node, arrived = quiet_node(self, 1)
+        client = self.client(node, kind=violet.AsyncClient)
+        with mock.patch.object(violet, "_STREAM_SILENCE_MAX", 600):
+            asyncio.run(abandon_write(client, arrived))
+            node.script = lambda _: b"".join(map(echo, node.frames))
+            self.assertEqual([asyncio.run(client.set("k", LARGE, flags=2)), node.connections], [2, 1])
+
+    def test_a_handshake_outlives_a_call_that_times_out(self) -> None:
+        def expire(streams: violet._Streams, _: float) -> None:
+            streams.call.deadline = 0
+
+        node = StreamNode(self)
+        client = self.client(node)
+        with mock.patch.multiple(violet, _STREAM_SILENCE_MAX=600, _START_WITHIN=600):
+            with mock.patch.multiple(violet._Streams, block=expire, poll=mock.Mock()):
+                self.assertRaises(violet.TimedOut, client.set, "k", LARGE)
+            self.assertEqual([client.set("k", LARGE), node.connections], [7, 1])
+
+    def test_a_silent_or_clogged_stream_is_replaced(self) -> None:
+        for limit in ("_STREAM_SILENCE_MAX", "_ABANDONED_REPLIES_MAX"):
+            node, arrived = quiet_node(self, 1)
+            client = self.client(node, kind=violet.AsyncClient)
+            with mock.patch.object(violet, limit, 0):
+                asyncio.run(abandon_write(client, arrived))
+            self.assertEqual(client._stream_pool().streams, [])
+
+    def test_a_call_replaces_a_silent_stream_to_its_only_server(self) -> None:
+        node, _ = quiet_node(self, 1)
+        with mock.patch.multiple(violet, _STREAM_SILENCE_MAX=0.2, _START_WITHIN=600):
+            self.assertEqual(self.client(node, waits=EAGER).set("k", LARGE, flags=2), 2)
+
+    def test_a_kept_stream_that_closes_at_reuse_is_no_failure(self) -> None:
+        node, other = StreamNode(self, lambda one: None if len(node.frames) == 2 else response(one)), StreamNode(self)
+        client = self.client(node, other)
+        client.set("k", LARGE)
+        client._stream_pool().streams[0].progress_at -= 30
+        with mock.patch.object(client, "_suspect", side_effect=AssertionError):
+            self.assertEqual(client.set("k", LARGE), 7)
+        self.assertEqual([node.frames[1].id, node.connections, other.connections], [node.frames[2].id, 2, 0])
+
+    def test_a_refusal_ends_a_streamed_write_only_if_no_attempt_was_unanswered(self) -> None:
+        lost, good = StreamNode(self, lambda _: None), StreamNode(self)
+        for bad in (StreamNode(self, lambda frame: response(frame, 0x33)), StreamNode(self, hello=greeting(0x33))):
+            self.assertRaises(violet.Refused, self.client(bad, good, client_key=KEY).set, "k", LARGE)
+            client = self.client(lost, bad, good, waits=(20, 20, 0.001), client_key=KEY)
+            self.assertEqual(client.set("k", LARGE), 7)
