@@ -3,9 +3,13 @@
 Usage: adapter.py blocking|async SERVERS [deadline_ms=N] [datagram_bytes=N] [key_file=PATH] [encrypt=true]
 """
 
+from __future__ import annotations
+
 import asyncio
 import inspect
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -58,7 +62,40 @@ async def settled(result):
     return await result if inspect.isawaitable(result) else result
 
 
+async def reply_to(client: violet.Client | violet.AsyncClient, *request: str) -> str:
+    try:
+        return await answer(client, *request)
+    except (violet.VioletError, ValueError) as error:
+        return describe("", error)
+
+
+def in_threads(client: violet.Client, count: int, *request: str) -> list[str]:
+    def run(_: int) -> str:
+        barrier.wait()
+        # With a blocking client the coroutine never suspends, so it needs no event loop with its descriptors.
+        try:
+            reply_to(client, *request).send(None)
+        except StopIteration as end:
+            return end.value
+        raise AssertionError("a blocking call was suspended")
+
+    barrier = threading.Barrier(count)
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(run, range(count)))
+
+
+async def parallel(client: violet.Client | violet.AsyncClient, count: int, *request: str) -> str:
+    """Runs copies of a request concurrently. Returns the first error, or else the first reply."""
+    if isinstance(client, violet.Client):
+        replies = in_threads(client, count, *request)
+    else:
+        replies = await asyncio.gather(*(reply_to(client, *request) for _ in range(count)))
+    return next((reply for reply in replies if reply.startswith("error ") or " ; error " in reply), replies[0])
+
+
 async def answer(client, name, *words):
+    if name == "parallel":
+        return await parallel(client, int(words[0]), *words[1:])
     if name == "scan":
         scan = client.scan(decode(words[0]))
         keys = [key async for key in scan] if inspect.isasyncgen(scan) else scan
@@ -90,10 +127,7 @@ async def main(flavour, servers, *settings):
         encrypt=options.get("encrypt") == "true",
     )
     for line in sys.stdin:
-        try:
-            print(await answer(client, *line.split()), flush=True)
-        except (violet.VioletError, ValueError) as error:
-            print(describe("", error), flush=True)
+        print(await reply_to(client, *line.split()), flush=True)
     await settled(client.close())
 
 
