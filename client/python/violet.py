@@ -128,8 +128,9 @@ _FIRST_WAIT_MIN = 0.09
 _WAIT_MIN, _WAIT_MAX, _RTT_TIMEOUT_MAX = 0.05, 2.0, 1.0
 # The share of a deadline for one attempt, and for a first attempt on a path that is known to be slow.
 _ATTEMPT_SHARE, _SLOW_ATTEMPT_SHARE = 0.18, 0.4
-# Without explicit waits, so many batches time out before their requests are sent alone.
-_BATCH_ATTEMPTS_MAX = 3
+# Without explicit waits, so many batches time out before their requests are sent alone; more once the cluster has
+# answered a batch, because single requests would multiply the load of nodes that are only slow.
+_BATCH_ATTEMPTS_MAX, _PROVEN_BATCH_ATTEMPTS_MAX = 3, 8
 # Seconds between rounds of probes to silent servers, and the probes in a round.
 _PROBE_INTERVAL, _PROBES_MAX = 1.0, 16
 # Running calls of an AsyncClient in one event loop. Each needs a timer and a client session; further ones wait.
@@ -196,6 +197,8 @@ _SCAN_REPORT_KEY = b"unreachable"
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
 
+# Seconds for which a node waits for the replies of a batch before it omits them.
+_BATCH_REPLY_WAIT = 1.0
 # Servers take no more requests in one batch.
 _BATCH_REQUESTS_MAX = 64
 # The limit of servers on a batch, and on all parts of its reply together.
@@ -240,6 +243,8 @@ _DATAGRAM_OVERHEAD_BYTES = 1_024
 _FLIGHTS_MAX = 64
 # Unanswered requests of one call, before and after a batch was answered. All may have to be resent alone in time.
 _FIRST_PENDING_MAX, _PENDING_MAX = 256, 1_024
+# Timeouts lower that limit as far as this, so that writes do not outlast `_RESEND_AGE_MAX` in the queues of slow nodes.
+_PENDING_MIN = 128
 # The lag in a session ID has 16 bits.
 _LAG_MAX = 0xFFFF
 # Datagrams that are read before overdue timers run, so that a flood cannot block them.
@@ -594,6 +599,8 @@ class _BaseClient:
         self._item_batches_from = self._pieces_from = self._streams_from = -math.inf
         # The cluster has answered an item command, so `get` starts with one, which can return a longer value.
         self._has_items = False
+        # It has answered a batch, if only late.
+        self._has_batches = False
         # Until when an address gets one-datagram batches. A timeout replaces this table, and never changes it in place.
         self._lossy: Dict[Any, float] = {}
         self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
@@ -1631,6 +1638,8 @@ class _Call:
 
     # The engine that reads its channel, if that is shared.
     engine: Optional[_Engine] = None
+    # The current limit of unanswered requests.
+    pending_max = _PENDING_MAX
     # The server and first sending time of each unanswered hello, by ID. This table is replaced, not changed in place.
     hellos: Mapping[bytes, Tuple[_Server, float]] = {}
     # The last refusal, for the message of a timeout.
@@ -1852,7 +1861,7 @@ class _Call:
 
     def has_room(self) -> bool:
         """Whether a whole batch of new requests may start. Starting fewer would shrink the batches."""
-        pending_max = _PENDING_MAX if self.has_batch_reply else _FIRST_PENDING_MAX
+        pending_max = self.pending_max if self.has_batch_reply else min(self.pending_max, _FIRST_PENDING_MAX)
         return _BATCH_REQUESTS_MAX <= min(pending_max - len(self.pending), _LAG_MAX - len(self.unacknowledged))
 
     def select(self) -> List[_Request]:
@@ -2168,6 +2177,7 @@ class _Call:
         if reply.status == Status.OVERLOAD:
             return self.on_overload(request, reply)
         if request.silent_batch_server and request.silent_batch_server == request.server() and not self.has_batch_reply:
+            self.client._has_batches = False
             self.client._batches_from = max(self.client._batches_from, time.monotonic() + _BATCH_RETRY_INTERVAL)
         self.on_answer(request, reply)
 
@@ -2222,6 +2232,8 @@ class _Call:
         if flight is not None and not flight.is_batch and whole.status == Status.OVERLOAD:
             return self.on_overload(flight.requests[0], whole)
         entries = _batched_replies(whole.value or b"", self.pieces) if whole.status == Status.SUCCESS else []
+        if 1 < len(entries):
+            self.client._has_batches, self.client._batches_from = True, -math.inf
         # A part may hold nothing but a piece.
         if entries or whole.status != Status.SUCCESS or not whole.value:
             self.on_entries(flight, whole, entries, self.unfinished)
@@ -2262,6 +2274,8 @@ class _Call:
                     self.client._item_batches_from = time.monotonic() + _BATCH_RETRY_INTERVAL
                 else:
                     self.on_answer(request, reply)
+        if self.has_write and flight is not None and not flight.requests[0].batch_timeouts:
+            self.pending_max = min(self.pending_max + (len(entries) + 1) // 2, _PENDING_MAX)
         if flight is None or not flight.unanswered:
             return
         if whole.status == Status.UNKNOWN_COMMAND:
@@ -2269,8 +2283,9 @@ class _Call:
         if flight.is_batch:
             places = {place for place, _ in entries} or range(len(flight.requests))
             omitted = [one for place, one in enumerate(flight.requests) if place in places and one.flight is flight]
-            # Without progress, another batch could loop forever.
-            self.requeue(omitted, is_alone=unfinished == self.unfinished)
+            # Without progress, another batch could loop forever, unless the node was only too slow.
+            was_slow = bool(entries) and flight.sent_at + _BATCH_REPLY_WAIT <= time.monotonic()
+            self.requeue(omitted, is_alone=unfinished == self.unfinished and not was_slow)
         elif flight.challenges < _CHALLENGES_MAX:
             # A node waits only 1 s for the replies of a batch. A lone request asks again within the same timeout.
             flight.challenges += 1
@@ -2308,13 +2323,15 @@ class _Call:
             keeps_id = self.has_batch_reply or request.may_have_executed or self.client._secret is not None
             if not keeps_id and request.command in (_PUT, _GET, _REMOVE):
                 self.identify(request, os.urandom(_ID_BYTES) if request.is_write else self.read_id())
-            self.requeue([request], is_alone=True)
+            self.requeue([request], is_alone=request.is_alone or not self.has_batch_reply)
         for flight in [flight for flight in self.flights.values() if flight.pieces_due_at <= now]:
             flight.challenges, flight.pieces_due_at = flight.challenges + 1, math.inf
             self.send(flight, flight.server)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
         if expired:
             self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
+            if self.has_write:
+                self.pending_max = max(self.pending_max // 2, _PENDING_MIN)
             if self.patience < math.inf:
                 # A long call uses what it has measured.
                 self.waits = self.client._current_waits(self.has_write)
@@ -2325,8 +2342,19 @@ class _Call:
                 if not flight.is_batch:
                     flight.requests[0].batch_id = flight.id
             self.on_flight_timeout(flight, now)
+        if expired and self.has_write and self.has_batch_reply:
+            self.sort_retries()
         ends = [min(flight.sent_at + flight.wait, flight.pieces_due_at) for flight in self.flights.values()]
         self.timer = min([*ends, *self.paused.values()], default=math.inf)
+
+    def sort_retries(self) -> None:
+        """Puts the retries with the fewest attempts first, so that a narrow window does not repeat only a few."""
+        retries = []
+        while self.queue and self.queue[0].sent:
+            request = self.queue.popleft()
+            if request.answer is None:
+                retries.append(request)
+        self.queue.extendleft(reversed(sorted(retries, key=lambda request: request.sent)))
 
     def on_flight_timeout(self, flight: _Flight, now: float) -> None:
         self.client._suspect(flight.server, now)
@@ -2336,9 +2364,10 @@ class _Call:
         for request in requests:
             request.may_have_executed = request.is_write
         if flight.is_batch:
+            attempts_max = _PROVEN_BATCH_ATTEMPTS_MAX if self.client._has_batches else _BATCH_ATTEMPTS_MAX
             for request in requests:
                 request.batch_timeouts += 1
-                if self.client._is_adaptive and request.batch_timeouts < _BATCH_ATTEMPTS_MAX:
+                if self.client._is_adaptive and request.batch_timeouts < attempts_max:
                     request.is_alone, request.turn = False, request.turn + 1
                 elif not flight.pieced:
                     request.silent_batch_server = flight.server

@@ -78,6 +78,23 @@ class Retries(unittest.TestCase):
         self.assertRaises(violet.Overloaded, violet.Client(ONE, (0.05, *PATIENT)).remove, "key")
         self.assertEqual(len(set(datagrams(network))), 1)
 
+    def test_bulk_writes_outlast_a_node_that_becomes_slow(self) -> None:
+        def node(request: bytes) -> list[bytes]:
+            nonlocal busy_until
+            busy_until = max(busy_until, network.now)
+            # It drops what has been queued for 2 s.
+            if network.now + 2 < busy_until:
+                return []
+            if network.sent[4:]:
+                busy_until += datagram_seconds + 0.002 * len(batched(request) or [])
+            network.rtt = busy_until - network.now + 0.001
+            return succeed(request)
+
+        for datagram_seconds in (0.02, 0.05, 0.1):
+            with self.subTest(datagram_seconds):
+                busy_until, network = 0.0, Network(self, {1: node})
+                violet.Client(ONE).set_many(dict.fromkeys(map(str, range(2_000)), "v"))
+
 
 class Deadlines(unittest.TestCase):
     def test_silence_is_a_timeout(self):
