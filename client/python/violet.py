@@ -351,8 +351,8 @@ class _Verb(enum.IntEnum):
     DECREMENT = 9
 
 
-# Looking up a member of an enum is slow before Python 3.12.
-_GET_VERB = int(_Verb.GET)
+# For the hot path: looking up a member of an enum is slow before Python 3.12.
+_GET_VERB, _SUCCESS, _OVERLOAD = _Verb.GET, Status.SUCCESS, Status.OVERLOAD
 
 
 class Item(NamedTuple):
@@ -727,7 +727,8 @@ class _BaseClient:
     def _current_waits(self, has_write: bool) -> Tuple[float, ...]:
         if self._is_adaptive:
             wait_min = self._distances.write_wait_min if has_write else self._distances.read_wait_min
-            return _schedule(round(max(self._round_trips.timeout, wait_min) * 100), self._deadline)
+            timeout = self._round_trips.timeout
+            return _schedule(round((timeout if wait_min < timeout else wait_min) * 100), self._deadline)
         return self._waits
 
     def _suspect(self, server: "_Server", now: float) -> None:
@@ -2008,7 +2009,8 @@ class _Call:
     def send(self, flight: _Flight, server: _Server) -> None:
         """Sends a flight's datagrams unless it has a write that is too old, and starts its timer."""
         flight.sent_at = now = time.monotonic()
-        self.timer = min(self.timer, now + flight.wait)
+        if now + flight.wait < self.timer:
+            self.timer = now + flight.wait
         if self.engine is not None:
             self.engine.claim(self, flight.id)
         try:
@@ -2174,7 +2176,7 @@ class _Call:
                 self.finish(request, refusal)
 
     def on_single_reply(self, request: _Request, reply: _Reply) -> None:
-        if reply.status == Status.OVERLOAD:
+        if reply.status == _OVERLOAD:
             return self.on_overload(request, reply)
         if request.silent_batch_server and request.silent_batch_server == request.server() and not self.has_batch_reply:
             self.client._has_batches = False
@@ -2409,7 +2411,8 @@ class _Call:
         """Notes an answer with a value of this length, and widens the window."""
         self.client._answered_at = self.answered_at = time.monotonic()
         self.overloaded_server, self.is_stalled = "", False
-        self.reply_bytes = max(self.reply_bytes - self.reply_bytes // 16, _REPLY_OVERHEAD_BYTES + value_bytes)
+        decayed, latest = self.reply_bytes - self.reply_bytes // 16, _REPLY_OVERHEAD_BYTES + value_bytes
+        self.reply_bytes = latest if decayed < latest else decayed
         if self.window_bytes < self.channel.window_bytes:
             self.window_bytes = min(self.window_bytes + transferred_bytes // 4, self.channel.window_bytes)
 
@@ -3631,7 +3634,7 @@ def _bytes(text: Text) -> bytes:
 
 
 def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
-    key = _bytes(text)
+    key = text.encode() if type(text) is str else _bytes(text)
     if not 1 <= len(key) <= bytes_max:
         raise LengthError("the key has %d bytes; 1 to %d are allowed" % (len(key), bytes_max))
     return key
@@ -3787,6 +3790,8 @@ def _item_value(reply: _Reply) -> Optional[bytes]:
 
 
 def _new_token(reply: _Reply) -> int:
+    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
+        return int.from_bytes(reply.value[:8], "little")
     return _item(reply).token
 
 
@@ -4071,6 +4076,8 @@ class _Cipher:
 
 
 def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] = None) -> bytes:
+    if command == _ITEM and key is None and value is not None:
+        return b"\x08%c\x1a%b%b" % (command, _varint(len(value)), value)
     payload = b"\x08" + _varint(command)
     if key is not None:
         payload += b"\x12" + _varint(len(key)) + key
@@ -4083,14 +4090,16 @@ def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] =
 
 
 def _envelope(id: bytes, payload: bytes) -> bytes:
-    checksum = struct.pack("<Q", binascii.crc32(payload, binascii.crc32(id)))
-    return b"\x0a" + _varint(len(id)) + id + b"\x12" + _varint(len(payload)) + payload + b"\x19" + checksum
+    checksum = _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))
+    return b"".join((b"\x0a", _ONE_BYTE[len(id)], id, b"\x12", _varint(len(payload)), payload, b"\x19", checksum))
 
 
 def _varint(number: int) -> bytes:
     """A number as protobuf writes it: seven bits a byte, the lowest first."""
     if number < 0x80:
         return _ONE_BYTE[number]
+    if number < 0x4000:
+        return bytes((number & 0x7F | 0x80, number >> 7))
     out = bytearray()
     while 0x80 <= number:
         out.append(number & 0x7F | 0x80)
@@ -4113,7 +4122,7 @@ def _decode_hit(datagram: bytes, server: str) -> Optional[_Reply]:
     # The version 0 follows the value.
     value, tail = datagram[head.end() : -11], b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(id + payload))
     if datagram.endswith(tail) and payload_length == _varint(len(payload)) and value_length == _varint(len(value)):
-        return _Reply(id, Status.SUCCESS, value, None, server)
+        return _Reply(id, _SUCCESS, value, None, server)
     return None
 
 
