@@ -359,7 +359,7 @@ impl Script {
                 if value.starts_with('-') { -nanos } else { nanos };
         }
         for name in settings.keys().chain(own.iter().map(|(_, name, _)| name)) {
-            Setting::named(name).map_err(|error| error.to_string())?;
+            Setting::named(name).map_err(|error| format!("{name}: {error}"))?;
         }
         let has_backups = settings.get("backups").is_some_and(|backups| *backups != "0");
         if has_backups {

@@ -41,14 +41,9 @@ fn what_cannot_be_obeyed_is_named() {
     assert_eq!(error("nodes 1\n\nrun 5"), "line 3: run 5: '5' is not a duration; use e.g. 50ms or 5s");
     assert_eq!(error("nodes 1\nget k via n1"), "line 2: get k via n1: there is no n1");
     assert_eq!(error("nodes 1\ndance"), "line 2: dance: no such command");
-}
-
-#[test]
-fn a_script_rejects_unknown_settings_and_nodes() {
-    for (word, reason) in
-        [("replica=2", "replica"), ("n1:release=old", "release"), ("n3:replicas=2", "no such node")]
-    {
-        let error = super::script::play(&format!("nodes 3 {word}")).unwrap_err();
-        assert!(error.split_once(word).unwrap().1.contains(reason), "{error}");
-    }
+    assert_eq!(
+        error("nodes 1 n0:release=old"),
+        "line 1: nodes 1 n0:release=old: release: there is no such setting"
+    );
+    assert_eq!(error("nodes 1 n1:replicas=2"), "line 1: nodes 1 n1:replicas=2: no such node");
 }

@@ -177,12 +177,17 @@ impl Control {
             let peer = self.membership.id_at(to).and_then(|id| self.peers.get(&id));
             // A release that is refused must not be able to open the frame, or it would count this node as a member.
             let oldest = self.applicants.accord().frame_versions().oldest;
+            let mut tag =
+                ClusterTag { replicas: self.node.replicas_change(), ..self.membership.cluster_tag(to) };
             let (newest, generation) = match asker {
-                Some((address, theirs)) if address == to => (theirs.newest, theirs.generation),
+                Some((address, theirs)) if address == to => {
+                    // It was admitted, even if its payload was not applied. Without this, it would take this node for another cluster's.
+                    tag.start = tag.start.max(theirs.generation);
+                    (theirs.newest, theirs.generation)
+                }
                 _ => peer.map_or((0, 0), |peer| (peer.newest_frames(), peer.addressed_generation())),
             };
-            let replicas = self.node.replicas_change();
-            let cluster_tag = ClusterTag { replicas, ..self.membership.cluster_tag(to) }.encode();
+            let cluster_tag = tag.encode();
             let (key, receiver) = (&self.key, MemberId::of(to));
             let body = |out: &mut Vec<u8>| {
                 out.extend_from_slice(&cluster_tag);
