@@ -28,6 +28,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -249,7 +250,7 @@ impl Files {
                 addresses.iter().map(|address| format!("{host}:{}", address.port())).collect();
             write_file(clients, lines.join("\n").as_bytes())?;
         }
-        write_file(&files.key, &files.cluster_key()?)?;
+        write_key(&files.key, &files.cluster_key()?)?;
         let admins = files.directory.join("admins.txt");
         if let Some(port) = plan.admin_port {
             let line = |index| {
@@ -271,7 +272,7 @@ impl Files {
         let path = data.join("cluster.key");
         match fs::read(&path) {
             Ok(key) => Ok(key),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => write_file(&path, &new).map(|()| new),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => write_key(&path, &new).map(|()| new),
             Err(error) => Err(cannot("read", &path, error)),
         }
     }
@@ -346,6 +347,14 @@ fn random_bytes<const N: usize>() -> Result<[u8; N], ClusterError> {
 
 fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
     fs::write(path, bytes).map_err(|error| cannot("write", path, error))
+}
+
+/// Other users may not read it.
+fn write_key(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
+    write_file(path, &[])?;
+    // Some file systems have no modes. The nodes then warn.
+    let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o640));
+    write_file(path, bytes)
 }
 
 fn cannot(action: &'static str, path: &Path, source: io::Error) -> ClusterError {

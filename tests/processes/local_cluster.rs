@@ -137,6 +137,8 @@ fn a_directory_is_for_one_cluster_at_a_time() {
         ["servers.txt", "cluster.key", "pids.txt"]
             .map(|name| std::fs::read(directory.path().join(name)).expect("the file"))
     };
+    let key = std::fs::metadata(directory.path().join("cluster.key")).expect("the file");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&key) & 0o007, 0);
     let before = files();
     let (status, text) = cluster(directory.path(), &["true"]);
     assert_eq!(status, Some(2), "{text}");

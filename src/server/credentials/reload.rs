@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use violet_cli_support::text;
 
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// How often a problem with a certificate's dates is logged again.
+/// How often a problem with a certificate is logged again.
 const REMINDER_SECONDS: u64 = 6 * 3_600;
 
 /// The state of the thread.
@@ -30,7 +30,7 @@ pub(super) struct Reloader {
     user_files: Group,
     pair: Option<KeyPair>,
     cas: Option<ClientCas>,
-    /// The last problem with a certificate's dates, and when it was logged.
+    /// The last problem with a certificate, and when it was logged.
     reminded: Option<(String, u64)>,
 }
 
@@ -177,7 +177,7 @@ impl Reloader {
         let mut status = credentials.status.lock();
         status.reload_error = errors.next().map(ToString::to_string);
         status.expires_at = self.validities().map(|(.., it)| it.not_after).min();
-        status.date_problem = self.date_problem(now);
+        status.certificate_problem = self.certificate_problem(now);
         drop(status);
         credentials.report();
     }
@@ -190,16 +190,22 @@ impl Reloader {
             .chain(cas.map(|(index, it)| (&self.ca_files.files[0].file, index, it)))
     }
 
-    /// Whether all certificates are valid, and the worst problem with their dates.
-    fn date_problem(&self, now: u64) -> Option<(bool, String)> {
+    /// Whether all certificates are valid, and the worst problem with their dates or their chain.
+    fn certificate_problem(&self, now: u64) -> Option<(bool, String)> {
         let problem = |(file, index, it): (&File, usize, Validity)| {
             Some((it.contains(now), file.error(it.problem_at(index, now)?).to_string()))
         };
-        self.validities().filter_map(problem).min_by_key(|(is_valid, _)| *is_valid)
+        // Clients that have the issuer's certificate accept such a chain, so it is only a warning.
+        let link = self
+            .pair
+            .as_ref()
+            .and_then(KeyPair::broken_link)
+            .map(|why| (true, self.pair_files.files[0].file.error(why).to_string()));
+        link.into_iter().chain(self.validities().filter_map(problem)).min_by_key(|(is_valid, _)| *is_valid)
     }
 
     fn remind(&mut self, now: u64) {
-        let Some((is_valid, text)) = self.date_problem(now) else { return self.reminded = None };
+        let Some((is_valid, text)) = self.certificate_problem(now) else { return self.reminded = None };
         if self.reminded.as_ref().is_none_or(|(known, at)| *known != text || at + REMINDER_SECONDS <= now) {
             self.reminded = Some((text.clone(), now));
             log_format::tell(&Event {

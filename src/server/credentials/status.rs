@@ -15,8 +15,8 @@ pub(crate) struct Status {
     pub(super) shared_passwords: Vec<String>,
     /// The earliest expiry among the certificates in force, in Unix time.
     pub(crate) expires_at: Option<u64>,
-    /// Whether they are all valid, and what is or soon will be wrong with their dates.
-    pub(super) date_problem: Option<(bool, String)>,
+    /// Whether they are all valid, and what is or soon will be wrong with them.
+    pub(super) certificate_problem: Option<(bool, String)>,
     /// Why a changed file is not fully in force.
     pub(crate) reload_error: Option<String>,
 }
@@ -40,6 +40,14 @@ impl Status {
             }
             .into();
         }
+        let presence = |file: &Option<_>| if file.is_some() { "set" } else { "unset" }.into();
+        if config.admin.is_some() {
+            settings["admin-tls"] = config.admin_tls.name().into();
+            settings["admin-token-file"] = presence(&config.admin_token_file);
+        }
+        if config.tls_cert_file.is_some() {
+            settings["tls-client-ca-file"] = presence(&config.tls_client_ca_file);
+        }
         let warnings =
             config.port_warnings().map(str::to_owned).chain(shared_secrets.iter().cloned()).collect();
         Self { settings, warnings, ..Self::default() }
@@ -51,8 +59,10 @@ impl Status {
 
     pub(super) fn to_json(&self) -> Map<String, Value> {
         let short = |text: &String| String::from_iter(text.chars().take(TEXT_CHARS_MAX));
-        let (is_valid, problem) =
-            self.date_problem.as_ref().map_or((true, None), |(valid, text)| (*valid, Some(short(text))));
+        let (is_valid, problem) = self
+            .certificate_problem
+            .as_ref()
+            .map_or((true, None), |(valid, text)| (*valid, Some(short(text))));
         let fields = [
             ("settings", self.settings.clone()),
             ("warnings", self.warnings().take(WARNINGS_MAX).map(short).collect()),

@@ -1,5 +1,7 @@
 //! The few fields of certificates (RFC 5280, 4.1) and keys that `rustls` does not expose.
 
+use super::identity::provider;
+
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
 const OCTET_STRING: u8 = 0x04;
@@ -25,6 +27,26 @@ impl<'a> Fields<'a> {
         take(fields, SEQUENCE)?;
         let mut next = || take(fields, SEQUENCE);
         Some(Self { issuer: next()?, times: next()?, subject: next()?, key_info: next()? })
+    }
+
+    /// Whether its subject has issued that certificate. A signature of an unsupported kind is taken to be valid.
+    pub(super) fn has_issued(&self, certificate: &[u8]) -> bool {
+        Fields::of(certificate).is_some_and(|it| it.issuer == self.subject)
+            && self.has_signed(certificate) != Some(false)
+    }
+
+    fn has_signed(&self, mut certificate: &[u8]) -> Option<bool> {
+        let whole = take(&mut certificate, SEQUENCE)?;
+        let (mut rest, mut key_info) = (whole, self.key_info);
+        take(&mut rest, SEQUENCE)?;
+        let signed = &whole[..whole.len() - rest.len()];
+        let kinds = (take(&mut rest, SEQUENCE)?, take(&mut key_info, SEQUENCE)?);
+        // A bit string starts with its number of unused bits.
+        let (signature, key) =
+            (take(&mut rest, BIT_STRING)?.get(1..)?, take(&mut key_info, BIT_STRING)?.get(1..)?);
+        let mut algorithms = provider().signature_verification_algorithms.all.iter();
+        let algorithm = algorithms.find(|it| (&*it.signature_alg_id(), &*it.public_key_alg_id()) == kinds)?;
+        Some(algorithm.verify_signature(key, signed, signature).is_ok())
     }
 
     /// The SEC1 form of an elliptic-curve key, with this certificate's public point. `ring` needs that point, and Java's `keytool` omits it.

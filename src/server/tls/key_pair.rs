@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(crate) struct KeyPair {
     key: Arc<CertifiedKey>,
     validities: Vec<Validity>,
+    is_unlinked: bool,
 }
 
 /// The file at fault, and why.
@@ -32,7 +33,8 @@ impl KeyPair {
         let key = certify(key).or_else(|error| {
             completed.and_then(|it| certify(PrivateKeyDer::Sec1(it.into())).ok()).ok_or(error)
         });
-        Ok(Self { key: Arc::new(key.map_err(describe)?), validities })
+        let is_unlinked = 1 < chain.len() && !chain.iter().any(|it| fields_of(it).has_issued(&chain[0]));
+        Ok(Self { key: Arc::new(key.map_err(describe)?), validities, is_unlinked })
     }
 
     pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
@@ -48,10 +50,13 @@ impl KeyPair {
     pub(crate) fn regression_from(&self, old: &Self, now: u64) -> Option<String> {
         let lacks_issuer = || {
             let leaf = fields_of(&self.key.cert[0]);
-            let is_issuer = |it: Fields<'_>| it.subject == leaf.issuer && it.subject != it.issuer;
-            // A longer chain may end at another root, but a leaf alone has lost its intermediate.
-            let was_sent = self.key.cert.len() == 1 && old.key.cert[1..].iter().map(fields_of).any(is_issuer);
-            was_sent.then(|| "it lacks the intermediate certificate that the previous chain had".to_owned())
+            let earlier = || old.key.cert[1..].iter().map(fields_of);
+            let intermediates = || earlier().filter(|it| it.subject != it.issuer);
+            let is_under_root = earlier().any(|it| it.issuer == leaf.issuer)
+                && intermediates().all(|it| it.subject != leaf.issuer);
+            // A longer chain may end at another root, but a leaf alone has most likely lost its intermediate.
+            let is_alone = self.key.cert.len() == 1 && leaf.subject != leaf.issuer && !is_under_root;
+            (is_alone && intermediates().next().is_some()).then(|| "it lacks an intermediate certificate, unlike the previous chain; append the certificate of its issuer".to_owned())
         };
         self.fault(now).or_else(lacks_issuer).filter(|_| old.fault(now).is_none())
     }
@@ -60,9 +65,12 @@ impl KeyPair {
         if let Some((index, validity)) = self.validities().enumerate().find(|(_, it)| !it.contains(now)) {
             return validity.problem_at(index, now);
         }
-        let (chain, issuer) = (&self.key.cert, fields_of(&self.key.cert[0]).issuer);
-        (1 < chain.len() && chain.iter().all(|it| fields_of(it).subject != issuer))
-            .then(|| "none of the other certificates has issued the first".to_owned())
+        self.broken_link()
+    }
+
+    /// What is wrong with the chain at any time.
+    pub(crate) fn broken_link(&self) -> Option<String> {
+        self.is_unlinked.then(|| "none of the other certificates has issued the first".to_owned())
     }
 }
 
@@ -115,7 +123,19 @@ mod tests {
             (&chain, &key.replace("PRIVATE", "ENCRYPTED PRIVATE")),
         ]
         .map(|(chain, key)| show(chain.as_bytes(), key.as_bytes()));
-        expect_test::expect![[r#""#]]
+        expect_test::expect![[r#"
+            None
+            None
+            Some(Key("unsupported key; allowed: RSA of 2,048 to 4,096 bits, ECDSA P-256 or P-384, and Ed25519"))
+            Some(Key("this key does not match the first certificate in tls-cert-file"))
+            Some(Chain("has no PEM certificate (BEGIN CERTIFICATE)"))
+            Some(Key("has no PEM private key (BEGIN PRIVATE KEY)"))
+            Some(Chain("a PEM section has no END line; the file may be truncated"))
+            Some(Chain("certificate 1 is malformed"))
+            Some(Key("the key is encrypted; decrypt it with openssl pkey"))
+            Some(Chain("is DER or PKCS#12, not PEM; convert it with openssl x509 -inform der, or openssl pkcs12 -nodes"))
+            Some(Key("is DER or PKCS#12, not PEM; convert it with openssl pkey -inform der, or openssl pkcs12 -nodes"))
+        "#]]
             .assert_eq(&(results.concat() + &show(own.cert.der(), &der) + &show(chain.as_bytes(), &der)));
     }
 
@@ -131,17 +151,23 @@ mod tests {
         let (root, key) = (CertifiedIssuer::self_signed(params("root", 2100), new_key()).unwrap(), new_key());
         let middle = |name, until| CertifiedIssuer::signed_by(params(name, until), new_key(), &root).unwrap();
         let issuer = middle("middle", 2100);
-        let leaf = params("node", 2100).signed_by(&key, &issuer).unwrap().pem();
-        let with = |rest: &str| {
-            KeyPair::parse((leaf.clone() + rest).as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+        let pair = |issuer: &CertifiedIssuer<'_, rcgen::KeyPair>, rest: &str| {
+            let leaf = params("node", 2100).signed_by(&key, issuer).unwrap().pem();
+            KeyPair::parse((leaf + rest).as_bytes(), key.serialize_pem().as_bytes()).unwrap()
         };
-        let verdicts = [
-            issuer.pem() + &root.pem(),
-            middle("middle", 2001).pem(),
-            middle("other", 2100).pem(),
-            String::new(),
-        ]
-        .map(|rest| format!("{:?}\n", with(&rest).regression_from(&with(&issuer.pem()), 1 << 30)));
-        expect_test::expect![[r#""#]].assert_eq(&verdicts.concat());
+        let (old, other) = (pair(&issuer, &issuer.pem()), middle("other", 2100));
+        for (new, expected) in [
+            (pair(&issuer, &(issuer.pem() + &root.pem())), "None"),
+            (pair(&other, &other.pem()), "None"),
+            (pair(&root, ""), "None"),
+            (pair(&issuer, &middle("middle", 2001).pem()), "section 2: the certificate expired"),
+            (pair(&issuer, &middle("middle", 2100).pem()), "has issued the first"),
+            (pair(&issuer, &other.pem()), "has issued the first"),
+            (pair(&issuer, ""), "lacks an intermediate"),
+            (pair(&other, ""), "lacks an intermediate"),
+        ] {
+            let verdict = format!("{:?}", new.regression_from(&old, 1 << 30));
+            assert!(verdict.contains(expected), "{verdict} lacks {expected}");
+        }
     }
 }

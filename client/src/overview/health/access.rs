@@ -20,7 +20,7 @@ pub(super) struct Access {
     settings: BTreeMap<String, String>,
     keys: Vec<Key>,
     warnings: Vec<String>,
-    /// Whether the certificates are valid now, and what is or soon will be wrong with their dates.
+    /// Whether the certificates are valid now, and what is or soon will be wrong with them.
     certificate: Option<(bool, String)>,
     reload_error: Option<String>,
 }
@@ -147,6 +147,13 @@ impl Health {
         for warning in BTreeSet::from_iter(self.accesses().flat_map(|access| &access.warnings)) {
             notes.push(format!("on {}: {warning}", self.those(|access| access.warnings.contains(warning))));
         }
+        if self.accesses().flat_map(Access::locks).any(|(_, is_set)| is_set == Some(true)) {
+            let older = self
+                .affected(|report| (report.access.is_none() && !report.lacks_statistics).then(String::new));
+            notes.extend(older.map(|members| {
+                format!("releases before 0.3.0 do not report their access settings: {members}")
+            }));
+        }
         notes.extend(self.certificates(true).map(|members| format!("renew the certificates on {members}")));
         notes
     }
@@ -159,8 +166,12 @@ impl Health {
             *sum = sum.saturating_add(key.requests);
         }
         let describe = |(id, requests)| {
+            let is_second = |access: &Access| {
+                access.keys.iter().filter(|key| key.role == role).skip(1).any(|key| key.id == id)
+            };
+            let rank = if self.accesses().any(is_second) { ", in an accepted- setting" } else { "" };
             format!(
-                "{id} ({requests} requests) is accepted on {}",
+                "{id} ({requests} requests{rank}) is accepted on {}",
                 self.those(|access| access.ids(role).contains(id))
             )
         };
@@ -221,13 +232,22 @@ mod tests {
             differing(&[], "admin-commands", ["open", "key"]),
             differing(&[], "memcached", ["login", "open"]),
             differing(&["a"], "client-encryption", ["accept", "require"]),
+            [keyed(&["a"]), Value::Null],
             [dated(true), dated(false)],
             [json!({ "settings": {}, "warnings": ["weak"], "reload_error": "half" }), Value::Null],
         ];
-        assert_eq!(
-            [verdict([keyed(&["a"]), keyed(&["a"])]), verdict([keyed(&["a"]), Value::Null])],
-            ["\n"; 2]
-        );
-        expect_test::expect![[r#""#]].assert_eq(&verdicts.map(verdict).concat());
+        assert_eq!([verdict([keyed(&["a"]), keyed(&["a"])]), verdict([keyed(&[]), Value::Null])], ["\n"; 2]);
+        expect_test::expect![[r#"
+            [open-member] members that lack the access control of the others: n2 (no client-key-file) | the members' client keys differ: a (2 requests) is accepted on n1
+            [key-mismatch] no client key works on all members: a (2 requests) is accepted on n1; b (2 requests) is accepted on n2 | the members' client keys differ: a (2 requests) is accepted on n1; b (2 requests) is accepted on n2
+            a rotation of the client key is in progress: a (4 requests, in an accepted- setting) is accepted on n1, n2; b (2 requests) is accepted on n2
+            [open-member] members that lack the access control of the others: n2 (no allow-clients) | the access setting allow-clients differs: 1234 on n1; off on n2
+            [open-member] members that lack the access control of the others: n1 (no admin-commands=key) | the access setting admin-commands differs: key on n2; open on n1
+            [open-member] members that lack the access control of the others: n2 (no memcached-auth-file) | the access setting memcached differs: login on n1; open on n2
+            the access setting client-encryption differs: accept on n1; require on n2
+            releases before 0.3.0 do not report their access settings: n2
+            [certificate] invalid certificates on: n2 (dates) | renew the certificates on n1 (dates)
+            [reload-failed] changed TLS or auth files are not fully in force on: n1 (half) | on n1: weak
+        "#]].assert_eq(&verdicts.map(verdict).concat());
     }
 }

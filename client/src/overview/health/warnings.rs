@@ -86,7 +86,7 @@ impl Health {
                 "no-statistics",
                 "members that refused this poll",
                 self.affected(|report| report.lacks_statistics.then(String::new)),
-                "Give all nodes the same client key and access settings, and pass that key to this command.",
+                "They have another client key, or none and are open to strangers. Give all nodes the same key and access settings, and pass that key to this command.",
             ),
             (
                 "tcp-blocked",
