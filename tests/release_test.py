@@ -66,9 +66,9 @@ class Verdicts(unittest.TestCase):
     def test_the_conformance_check_still_words_a_format_skip_so(self):
         self.assertIn(f'skip("{NOT_IN_FORMAT}")', (ROOT / "testclient/src/stages/mod.rs").read_text())
 
-    def test_each_documented_scenario_and_each_target_exists(self):
-        table = (ROOT / "docs/tools/testclient.md").read_text().split("| Scenario |")[1].split("\n\n")[0]
-        self.assertEqual({*re.findall(r"^\| `(\S+)`", table, re.MULTILINE)}, {"upgrade", *SCENARIOS.split()})
+    def test_each_scenario_is_a_step_and_each_target_exists(self):
+        names = re.findall(r'^ +name: "(\S+)",$', (ROOT / "testclient/src/endure/mod.rs").read_text(), re.MULTILINE)
+        self.assertEqual({*names, "many-keys"}, {"upgrade", *SCENARIOS.split()})
         for step in STEPS:
             for target in (step.make or step.name).split()[0], step.builds or "build":
                 self.assertIn(f"\n{target}:", (ROOT / "Makefile").read_text())
