@@ -264,7 +264,7 @@ pub enum Command {
     ///
     /// A dump is not a snapshot: it may or may not include concurrent writes. It follows layout changes and falls back to other
     /// replicas. If any key may be missing, the last line counts the unread partitions and the exit code is 3. It needs the
-    /// cluster key.
+    /// cluster key or the backup key.
     Dump(DumpArguments),
     /// Restore the keys of a dump (Violet only)
     ///
@@ -275,7 +275,7 @@ pub enum Command {
     /// Back up a running cluster into a directory (Violet only)
     ///
     /// The snapshot holds every write that was acknowledged before the command started. All nodes must run with --data. If
-    /// the command fails, it leaves nothing behind. It needs the cluster key.
+    /// the command fails, it leaves nothing behind. It needs the cluster key or the backup key.
     Snapshot(SnapshotArguments),
     /// Check that a snapshot is complete and intact; needs no cluster
     Verify {

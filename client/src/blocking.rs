@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use crate::command::{Command, Output};
 use crate::cookies::{Cookies, Keys, Refusals};
-use crate::exchange::{Exchange, Reply, RetryPolicy, scramble};
-use crate::ids::{MessageIds, Session, random_number};
+use crate::exchange::{Exchange, Reply, RetryPolicy};
+use crate::ids::{MessageIds, Session, random_number, scramble};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
 use crate::prepared::Prepared;
 pub(crate) use crate::results::parse_key;

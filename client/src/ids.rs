@@ -81,6 +81,33 @@ pub(crate) fn random_number() -> u64 {
     RandomState::new().hash_one((since_epoch, std::process::id()))
 }
 
+/// Derives the ID for a restart after overload, without needing randomness.
+///
+/// It applies a Feistel network with the SplitMix64 finalizer as its round function. The mapping is a
+/// bijection, so distinct IDs have distinct successors. It also mixes well, so a successor is unlikely to
+/// collide with a sequentially generated ID.
+#[must_use]
+pub fn successor(id: MessageId) -> MessageId {
+    const ROUNDS: u64 = 4;
+    let id = u128::from_be_bytes(id.0);
+    let (mut left, mut right) = ((id >> 64) as u64, id as u64);
+    for round in 1..=ROUNDS {
+        (left, right) = (right, left ^ scramble(right.wrapping_add(round)));
+    }
+    let mut bytes = [0; MESSAGE_ID_BYTES];
+    bytes[..8].copy_from_slice(&left.to_be_bytes());
+    bytes[8..].copy_from_slice(&right.to_be_bytes());
+    MessageId(bytes)
+}
+
+/// One step of SplitMix64: 64 bits in, 64 scattered bits out, no two inputs alike.
+pub(crate) fn scramble(number: u64) -> u64 {
+    let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ number >> 31
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

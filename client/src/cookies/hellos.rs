@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Keys, status_of};
-use crate::exchange::successor;
+use crate::ids::successor;
 use crate::wire::access::{Refusal, RefusalReply};
 use crate::wire::{self, Accept, Format, MessageId, Operation, Response, Status};
 

@@ -144,3 +144,13 @@ fn the_member_is_one_address_and_is_not_asked_itself() {
         exit: 2
     "#]].assert_eq(&(forget("SERVER") + &forget("127.0.0.1:1,127.0.0.1:2")));
 }
+
+#[test]
+fn a_fallback_to_plaintext_warns() {
+    let server = node(&[Some(DONE)]).to_string();
+    let output = super::run_showing(&server, &["--servers", "SERVER", "forget", "violet-2"], b"", |_| true);
+    assert!(
+        output.contains("warning: SERVER closed each TLS connection, so this one is in plaintext"),
+        "{output}"
+    );
+}

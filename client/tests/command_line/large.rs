@@ -78,10 +78,10 @@ fn a_node_without_streams_gets_a_datagram_or_is_named() {
     ];
     script.end();
     expect![[r#"
-        out: "{\"error\":\"values above 59000 bytes need a TCP stream, and so a newer release than SERVER runs\",\"outcome\":\"refused\"}\n"
+        out: "{\"error\":\"values above 59000 bytes need a TCP stream, but SERVER closed each connection; see its log\",\"outcome\":\"refused\"}\n"
         err: ""
         exit: 4
-        out: "{\"error\":\"the value has more than 59000 bytes and needs a TCP stream; the nodes need a newer release, or their TCP port is blocked\",\"outcome\":\"refused\"}\n"
+        out: "{\"error\":\"the value has more than 59000 bytes and needs a TCP stream, but none could be opened; check the nodes' TCP port and logs\",\"outcome\":\"refused\"}\n"
         err: ""
         exit: 4
         out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n"

@@ -216,11 +216,11 @@ fn a_stream_is_reused_for_a_minute() {
             0 connect n0
             0 n0 gets 1 to start by 5000
             0 Ok(Stored(7))
-            2500 n0 gets 2 to start by 7500
-            2500 Ok(Stored(7))
-            7500 connect n0
-            7500 n0 gets 3 to start by 12500
-            7500 Ok(Stored(7))
+            30000 n0 gets 2 to start by 35000
+            30000 Ok(Stored(7))
+            90000 connect n0
+            90000 n0 gets 3 to start by 95000
+            90000 Ok(Stored(7))
         "#]],
     );
 }
@@ -263,7 +263,16 @@ fn blocked_tcp_is_noticed_within_the_deadline_and_remembered() {
 
 #[test]
 fn a_close_before_the_greeting_is_retried_unless_a_datagram_can_do() {
-    World::new(&[Node::Old], Some(600)).set(59_000).pause(STALL_MAX).set(59_001).check(expect![[r#""#]]);
+    World::new(&[Node::Old], Some(600)).set(59_000).pause(STALL_MAX).set(59_001).check(expect![[r#"
+        0 connect n0
+        0 no stream: NoStream { server: n0, cause: ConnectionReset }
+        1000 connect n0
+        1100 connect n0
+        1200 connect n0
+        1300 connect n0
+        1400 connect n0
+        1400 no stream: NoStream { server: n0, cause: ConnectionReset }
+    "#]]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::exchange::scramble;
+use crate::ids::scramble;
 use crate::wire::batch::request_pieces::{self, Piece};
 use crate::wire::placement::{TableMember, TableShape, encode_page};
 use crate::wire::session::SessionId;
