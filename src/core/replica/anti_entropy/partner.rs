@@ -52,7 +52,7 @@ pub(super) struct Item {
     pub(super) asked_root: u64,
     /// This node has everything that the peer had at this time.
     pub(super) verified_at: Instant,
-    /// When both copies were last equal.
+    /// When the peer last had all local records. It may have had others too.
     pub(super) equal_at: Instant,
     /// Its last wipeout.
     pub(super) wiped_at: u64,

@@ -47,7 +47,7 @@ impl Item {
     pub(super) fn postpones_repair(&mut self, now: Instant, delay: Duration, roots: (u64, u64)) -> bool {
         self.differed.take_if(|(known, _)| *known != roots);
         let (_, seen_at) = *self.differed.get_or_insert((roots, now));
-        now.since(seen_at) < IN_FLIGHT_MAX && now.since(self.verified_at.max(self.equal_at)) < delay
+        now.since(seen_at) < IN_FLIGHT_MAX && now.since(self.verified_at) < delay
     }
 }
 
