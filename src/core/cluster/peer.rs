@@ -79,6 +79,8 @@ pub struct Peer {
     generation: AtomicU64,
     /// The generation in its gossip name. A rejoin raises that one, so it is only a guess.
     gossiped_generation: AtomicU64,
+    /// What `heard_at` was when it was last marked down.
+    heard_while_down: AtomicU64,
     newest_frames: AtomicU8,
     /// The hash of the last layout that it advertised as settled.
     settled: AtomicU64,
@@ -178,6 +180,18 @@ impl Peer {
     #[cold]
     pub fn note_late(&self, now: Instant) {
         self.lateness.note(now, !self.flow.is_saturated(now));
+    }
+
+    /// Records that it is marked down.
+    pub fn note_down(&self) {
+        self.heard_while_down.store(self.heard_at().as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Whether it was heard since then. Gossip can report a return first, and its status may then be that of an earlier process.
+    #[must_use]
+    pub fn has_recent_status(&self) -> bool {
+        let at = self.heard_while_down.load(Ordering::Relaxed);
+        at == 0 || at < self.heard_at().as_nanos()
     }
 
     /// Records whether the member list says that it is gone for good.

@@ -288,6 +288,9 @@ pub(super) fn view_of(
             peer.set_gone(known.standing.is_gone());
             peer.set_guess(known.standing.is_guess());
             peer.set_gossiped_generation(known.name.generation);
+            if known.state != MemberState::Alive {
+                peer.note_down();
+            }
             members.push(Member { id: *id, address: known.name.address, state: known.state, peer });
         }
     }

@@ -56,7 +56,7 @@ struct Hold {
 
 /// Whether a member takes part with all that it is to hold.
 pub(super) fn is_back(member: &Member) -> bool {
-    member.state == MemberState::Alive && member.peer.member_status().full
+    member.state == MemberState::Alive && member.peer.member_status().full && member.peer.has_recent_status()
 }
 
 impl Node {
