@@ -246,8 +246,7 @@ pub fn judge(history: &History, hosts: &[Host], now: Instant, grace: Duration) -
     let mut violations = Vec::new();
     // What a used node was told before it joined does not count.
     let has_wiped = history.ops.iter().any(|op| matches!(op.action, Action::Wipe { .. }));
-    let reclaimed =
-        hosts.iter().filter_map(|host| Some(host.process.as_ref()?.node.replica().reclaimed_until()));
+    let reclaimed = hosts.iter().map(Host::reclaimed_until);
     let collected_until = reclaimed.fold((cluster_time(hosts, now) - grace).as_nanos(), u64::max);
     for (key, version, id) in history.newest_kept() {
         let may_be_gone = version.time < collected_until && is_removed(history, key);

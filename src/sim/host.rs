@@ -166,6 +166,8 @@ pub struct Host {
     pub is_tcp_blocked: bool,
     /// A replay makes no progress.
     pub is_replay_stalled: bool,
+    /// Up to when its earlier processes had reclaimed tombstones.
+    reclaimed_until: u64,
     /// When its controller is descheduled inside a tick.
     pub preemption: Preemption,
     /// The end of a CPU stall that is not in the fault log yet.
@@ -231,6 +233,7 @@ impl Host {
             read_faults: ReadFaults::default(),
             replay_time: Duration::ZERO,
             is_replay_stalled: false,
+            reclaimed_until: 0,
             is_tcp_blocked: false,
             loading: None,
             preemption: Preemption::Never,
@@ -288,8 +291,15 @@ impl Host {
         self.state != State::Down || self.is_loading()
     }
 
+    /// Up to when any of its processes has reclaimed tombstones for their space.
+    #[must_use]
+    pub fn reclaimed_until(&self) -> u64 {
+        self.process.iter().map(|it| it.node.replica().reclaimed_until()).fold(self.reclaimed_until, u64::max)
+    }
+
     /// Kills the process: memory and queues are lost.
     pub fn crash(&mut self) {
+        self.reclaimed_until = self.reclaimed_until();
         (self.state, self.loading) = (State::Down, None);
         // Without a process, a power cut still loses what the last one left in the page cache.
         if self.process.take().map_or(!self.kept.is_empty(), |process| process.keeper.is_some()) {
