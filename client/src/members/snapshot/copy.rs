@@ -77,8 +77,7 @@ pub struct Snapshot {
     /// Live members whose logs are not read.
     skipped: Vec<SocketAddr>,
     time: u64,
-    /// The latest [`PinStatus::purged_until`] of any member.
-    purged_until: u64,
+
     /// In a strict cluster, the chains before the first pin.
     chains: Option<Chains>,
 }
@@ -90,6 +89,8 @@ struct Member {
     pinned: Option<Range<Locator>>,
     /// The partitions that were complete in every response so far.
     complete: Vec<bool>,
+    /// Its latest [`PinStatus::purged_until`].
+    purged_until: u64,
 }
 
 impl Snapshot {
@@ -101,6 +102,7 @@ impl Snapshot {
             has_accepted: false,
             pinned: None,
             complete: vec![true; partitions],
+            purged_until: 0,
         };
         Self {
             pin,
@@ -108,7 +110,6 @@ impl Snapshot {
             members: members.iter().map(member).collect(),
             skipped: Vec::new(),
             time: 0,
-            purged_until: 0,
             chains: None,
         }
     }
@@ -148,9 +149,11 @@ impl Snapshot {
             member.complete.iter_mut().zip(status.complete).for_each(|(was, is)| *was &= is);
             member.pinned = status.pinned;
             self.time = self.time.max(status.time);
-            self.purged_until = self.purged_until.max(status.purged_until);
+            member.purged_until = member.purged_until.max(status.purged_until);
         }
-        if self.purged_until == PinStatus::NO_TOMBSTONES && self.chains.is_none() {
+        if self.members.iter().any(|member| member.purged_until == PinStatus::NO_TOMBSTONES)
+            && self.chains.is_none()
+        {
             self.start_over_with_chains(ask);
             return self.pin(ask);
         }
@@ -271,11 +274,14 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Whether a record is of a complete copy, or too new for its tombstone to be gone.
+    /// Whether a record is of a complete copy, or so new that such copies would still have its tombstone. Other members
+    /// may have collected later ones, because they need not notice a partial network partition.
     fn counts(&self, event: &Event) -> bool {
-        let complete = &self.members[usize::from(event.address.member)].complete;
-        let partition = ((u128::from(event.hash) * complete.len() as u128) >> u64::BITS) as usize;
-        complete[partition] || self.purged_until < event.version.time
+        let holder = &self.members[usize::from(event.address.member)];
+        let partition = ((u128::from(event.hash) * holder.complete.len() as u128) >> u64::BITS) as usize;
+        let replicas = self.members.iter().filter(|member| member.complete[partition]);
+        holder.complete[partition]
+            || replicas.chain([holder]).all(|member| member.purged_until < event.version.time)
     }
 
     fn list(
@@ -346,7 +352,7 @@ mod tests {
     use crate::wire::{Key, Value};
 
     /// A member of a one-partition cluster: whether its copy is complete before and after the pin, and the time and
-    /// kind of its record of the only key. Tombstones are purged until time 10.
+    /// kind of its record of the only key. Tombstones are purged until time 10, and on a third member until 20.
     type Held = ([bool; 2], Option<(u64, bool)>);
 
     /// The time of the value in the snapshot.
@@ -379,7 +385,8 @@ mod tests {
                     let is_pinned = action != Action::Pin;
                     let (pinned, complete) =
                         (is_pinned.then_some(0..1), vec![complete[usize::from(is_pinned)]]);
-                    PinStatus { layout: 1, time: 99, purged_until: 10, pinned, complete }.encode(&mut out);
+                    let purged_until = if member.port() < 2 { 10 } else { 20 };
+                    PinStatus { layout: 1, time: 99, purged_until, pinned, complete }.encode(&mut out);
                 }
             }
             Ok(out)
@@ -404,6 +411,12 @@ mod tests {
         assert_eq!(check(&[(complete, Some((1, true))), (complete, Some((2, false)))]), Ok(None));
         assert_eq!(check(&[(complete, None), (incomplete, Some((11, true)))]), Ok(Some(11)));
         assert_eq!(check(&[(complete, None), (incomplete, Some((10, true)))]), Ok(None));
+        for (third, expected) in [(incomplete, Some(11)), (complete, None)] {
+            assert_eq!(
+                check(&[(complete, None), (incomplete, Some((11, true))), (third, None)]),
+                Ok(expected)
+            );
+        }
     }
 
     /// Pins a strict cluster of one partition, whose members all claim to be its tail. Each has an epoch, place and chain
