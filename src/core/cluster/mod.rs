@@ -158,7 +158,12 @@ impl ClusterView {
         let (layout, current) = (layouts.current().hash(), table(layouts.current()));
         let previous = layouts.previous().iter().map(table).collect();
         let retired = layouts.retired().iter().map(table).collect();
-        let recent = layouts.recent().map(table).collect();
+        // A forgotten member keeps its places. Otherwise its successors would seem to have been replicas already.
+        let with_gaps = |layout: &Layout| {
+            let index = |id| Some(place(id).map_or(FORGOTTEN, |place| place as u16));
+            layout.table_for(&Vec::from_iter(layout.ids().iter().map(index)))
+        };
+        let recent = layouts.recent().map(with_gaps).collect();
         let mut layout_lists = Vec::new();
         let settled = layouts.recent().rev().take(SETTLED_SENT_MAX);
         let others = layouts.retired().iter().chain(layouts.previous()).chain(settled).map(Layout::list);
@@ -312,7 +317,8 @@ impl ClusterView {
     #[must_use]
     pub fn completion_holders(&self, partition: u16) -> Vec<u16> {
         let recent = self.recent.iter().flat_map(|table| table.replicas_of(partition)).copied();
-        let mut all: Vec<u16> = self.former_replicas(partition).chain(recent).collect();
+        let mut all: Vec<u16> =
+            self.former_replicas(partition).chain(recent.filter(|it| *it != FORGOTTEN)).collect();
         all.compact_sort();
         all.dedup();
         all
@@ -484,6 +490,8 @@ impl ClusterView {
 
 /// How many of the most recently settled layouts are sent to peers.
 const SETTLED_SENT_MAX: usize = 8;
+/// Stands for a member of a recently settled layout that is not in the view any more.
+const FORGOTTEN: u16 = u16::MAX;
 
 /// A frame received this shortly before gossip marks its sender down overrides gossip. Below the default suspicion timeout.
 const DOWN_GRACE: Duration = Duration::from_millis(200);
@@ -519,6 +527,19 @@ mod tests {
             let is_holder = |member: u16| holders.as_slice().iter().any(|holder| holder.member == member);
             assert!(view.former_replicas(partition).all(is_holder), "partition {partition}");
         }
+    }
+
+    #[test]
+    fn the_successor_of_a_forgotten_member_is_a_new_replica() {
+        let all: Vec<Member> = (1..=4).map(member).collect();
+        let layout = |count: usize| Layout::new(all[..count].iter().map(|member| member.id).collect(), 3, 6);
+        let mut layouts = Layouts::new(layout(3));
+        layouts.remember(at(1), layout(4).ids(), || layout(4));
+        let [before, after] =
+            [4, 3].map(|count| ClusterView::new(all[..count].to_vec(), all[0].id, &layouts));
+        let gained = |view: &ClusterView| Vec::from_iter((0..64).filter(|it| view.is_new_replica(*it)));
+        assert!(!gained(&after).is_empty() && gained(&after) == gained(&before));
+        assert!((0..64).flat_map(|it| after.completion_holders(it)).all(|holder| holder < 3));
     }
 
     #[test]
