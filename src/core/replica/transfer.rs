@@ -210,9 +210,14 @@ impl Pull {
                 mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
             }
             None if listed.removed => {
-                self.purged_until < time
-                    || (Tombstone::of(listed.version) == Tombstone::Delete
-                        && !replica.has_agreed_on(listed.partition, time))
+                let is_delete = Tombstone::of(listed.version) == Tombstone::Delete;
+                let is_collected = time <= self.purged_until
+                    && (!is_delete || replica.has_agreed_on(listed.partition, time));
+                if is_collected && is_delete && replica.tombstones_from() <= time {
+                    // An earlier process may have reclaimed it without telling the source, whose digest would differ until it drops its own.
+                    replica.note_reclaimed(time + 1);
+                }
+                !is_collected
             }
             None => {
                 self.partitions.get(&listed.partition).is_none_or(|transfer| transfer.deleted_until < time)

@@ -131,3 +131,14 @@ fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
     fillers.for_each(|filler| target.forget_record(0, &filler, Version { time: 1, writer: 1 }));
     assert_eq!((outcome(), held()), (Outcome::Complete, 2));
 }
+
+#[test]
+fn a_tombstone_that_is_not_copied_back_counts_as_reclaimed() {
+    use crate::replica::write::tests as fixture;
+    let (replica, pull) = (fixture::replica_with(32, false), Pull { purged_until: 9, ..Pull::default() });
+    let version = Version { time: 7, writer: 0 };
+    let listed = Listed { partition: 0, key: fixture::key(1), version, removed: true, contents: 0 };
+    assert_eq!((pull.lacks(&replica, &listed), replica.reclaimed_until()), (true, 0));
+    replica.agree(0, 9);
+    assert_eq!((pull.lacks(&replica, &listed), replica.reclaimed_until()), (false, 8));
+}
