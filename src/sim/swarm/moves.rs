@@ -4,6 +4,7 @@
 
 use super::Stage;
 use crate::ids::MemberId;
+use crate::limits::Limits;
 use crate::sim::host::{Host, State};
 use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
@@ -64,7 +65,11 @@ impl Stage {
                 .filter_map(|node| Some(format!("n{node}: {}", stage.world.hosts[*node].unready()?)))
                 .collect()
         };
-        if !self.holds_within(READY_WITHIN, |stage| unready(stage).is_empty()) {
+        // With the tiny limit of some seeds, a node confirms only a few hints for each retry of their sender.
+        let is_throttled = self.world.hosts[0].limits.claims_waiting < Limits::DEFAULT.claims_waiting;
+        if !self.holds_within(if is_throttled { 3 * READY_WITHIN } else { READY_WITHIN }, |stage| {
+            unready(stage).is_empty()
+        }) {
             self.fail("a moved node is soon ready", unready(self).join("\n"));
         }
     }

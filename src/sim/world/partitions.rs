@@ -134,7 +134,13 @@ impl World {
         let mut processes = living().filter_map(|host| host.process.as_ref());
         let has_merged = processes.all(|process| process.node.view().is_settled())
             && !partition.blocked.iter().any(|&(a, b)| self.has_evicted(a, b) || self.has_evicted(b, a));
-        !living().any(has_hints) && (partition.evicted == Instant::FAR || has_merged)
+        // A restart loses the hints, so anti-entropy delivers their writes.
+        let awaits_repair = |node: &Node| {
+            partition.since < node.states().restored_until() && !node.replica().sole_writes().0.is_empty()
+        };
+        !living().any(has_hints)
+            && !living().filter_map(|host| host.process.as_ref()).any(|process| awaits_repair(&process.node))
+            && (partition.evicted == Instant::FAR || has_merged)
     }
 
     fn has_evicted(&self, node: usize, peer: usize) -> bool {

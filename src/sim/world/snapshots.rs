@@ -46,6 +46,7 @@ pub(super) struct Taker {
 #[derive(Debug)]
 struct Attempt {
     snapshot: Snapshot,
+    began: Instant,
     is_pinned: bool,
     /// For each key, the version and the request of the write that the snapshot must cover.
     required: Vec<(usize, Version, OpId)>,
@@ -101,11 +102,11 @@ impl World {
             required = convergence::is_calm(self).then(|| self.history.latest_puts())?;
         }
         let snapshot = Snapshot::new(rng.below(u64::MAX), view.layout(), view.partitions().into(), &members);
-        Some(Attempt { snapshot, is_pinned: false, required })
+        Some(Attempt { snapshot, began: self.now, is_pinned: false, required })
     }
 
     /// Copies and checks a snapshot. Returns the bytes of its values.
-    fn finish_snapshot(&mut self, Attempt { snapshot, required, .. }: &Attempt) -> usize {
+    fn finish_snapshot(&mut self, Attempt { snapshot, began, required, .. }: &Attempt) -> usize {
         let (mut copied, ask) =
             (BTreeMap::new(), &mut |member, request: &[u8]| ask(&self.hosts, member, request));
         let result = snapshot.copy(ask, &mut |step| {
@@ -136,6 +137,8 @@ impl World {
             Err(_) => None,
         };
         if let Some(story) = story.filter(|_| self.snapshots.violations.is_empty()) {
+            let story =
+                format!("{story}\n  it began at {began:?}, on {:?}", Vec::from_iter(snapshot.members()));
             self.snapshots
                 .violations
                 .push(Violation { claim: "a snapshot holds every earlier write", story });
