@@ -83,7 +83,14 @@ impl World {
         let seed = Some(&self.hosts[rng.index(self.hosts.len())]).filter(|host| !host.is_foreign)?;
         let (view, members) = (seed.process.as_ref()?.node.view(), seed.alive());
         let is_only_elsewhere = |key: usize, version: Version, id: OpId| {
-            let holds = |host: &&Host| Some(version) <= host.version_of(&self.history.keys[key]);
+            let name = &self.history.keys[key];
+            // A later write that a node only witnesses is not in its log, and does not stand for this one.
+            let holds = |host: &&Host| match host.version_of(name) {
+                Some(held) if version < held && host.process.is_some() => {
+                    host.record(name).is_some_and(|(stored, _)| version <= stored)
+                }
+                held => Some(version) <= held,
+            };
             let mut holders = self.hosts.iter().filter(holds).peekable();
             let is_outside = |host: &Host| !members.contains(&host.address);
             match holders.peek() {
