@@ -77,7 +77,6 @@ pub struct Snapshot {
     /// Live members whose logs are not read.
     skipped: Vec<SocketAddr>,
     time: u64,
-
     /// In a strict cluster, the chains before the first pin.
     chains: Option<Chains>,
 }
