@@ -552,6 +552,8 @@ pub struct Bugs {
     pub summaries_always_match: bool,
     /// A difference is repaired at first sight, although writes are in flight.
     pub writes_in_flight_are_repaired: bool,
+    /// A difference from a member that has been down is attributed to writes in flight.
+    pub repair_after_a_split_is_postponed: bool,
     /// A new member is not told of the members that were absent before it started.
     pub newcomers_ignore_absences: bool,
     /// An old message joins the bundle of a newer one, and takes its time.

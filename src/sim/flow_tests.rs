@@ -80,6 +80,10 @@ fn each_broken_rule_of_large_clusters_changes_its_scenario() {
             Bugs { writes_in_flight_are_repaired: true, ..none },
             include_str!("scenarios/scale_writes_in_flight.txt"),
         ),
+        (
+            Bugs { repair_after_a_split_is_postponed: true, ..none },
+            include_str!("scenarios/repair_after_a_split.txt"),
+        ),
     ] {
         check_changes(bugs, scenario);
     }

@@ -207,6 +207,9 @@ impl AntiEntropy {
                 if std::mem::take(&mut partner.has_restarted) || !turn.is_usable(index) {
                     partner.note_absent(local, turn.now);
                 }
+                if !turn.view.is_up(index) && !inject!(local.replica, repair_after_a_split_is_postponed) {
+                    partner.down_at = turn.now;
+                }
             }
         }
         state.follow_basis(local, turn);

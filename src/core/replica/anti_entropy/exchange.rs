@@ -51,7 +51,7 @@ impl AntiEntropy {
                     }
                     continue;
                 }
-                let is_routine = serves && turn.view.is_settled();
+                let is_routine = serves && turn.view.is_settled() && partner.down_at <= item.verified_at;
                 if is_routine
                     && mine != theirs
                     && item.postpones_repair(turn.now, repair_delay, (mine, theirs))
@@ -116,8 +116,8 @@ impl AntiEntropy {
             } else if owned.contains(&partition) {
                 // A log scan fills all partitions of the peer at once, so each would be listed in vain until it ends.
                 let may_be_scanning = !since.serves && local.replica.tiered().is_some();
-                let is_routine =
-                    local.states.is_current(partition) && (turn.view.is_settled() || may_be_scanning);
+                let is_routine = local.states.is_current(partition)
+                    && ((turn.view.is_settled() && partner.down_at <= item.verified_at) || may_be_scanning);
                 let is_first = item.differed.is_none_or(|(_, at)| COMPARE_EVERY / 2 < turn.now.since(at));
                 if !(is_routine && item.postpones_repair(turn.now, *repair_delay, (mine, theirs))) {
                     partner.wanted.insert(partition);

@@ -38,6 +38,8 @@ pub(super) struct Partner {
     pub(super) has_failed: bool,
     /// When it was last unreachable or found to have restarted.
     pub(super) absent_at: Instant,
+    /// When it was last marked down. It may then have accepted writes for which no member has a hint.
+    pub(super) down_at: Instant,
     /// Results that a proof may rest on were discarded since the last tick.
     pub(super) has_restarted: bool,
     /// A [proof](super::proving) may rest on its results.

@@ -4,8 +4,8 @@
 //! marked as lacking, and is retried, until a transfer completes or the digests match.
 //!
 //! Writes in flight also make roots differ. While the roots keep changing, a synced replica therefore waits up to 300 s
-//! between pulls of a partition. The same pair of roots seen twice is pulled at once. If merged siblings do not fit,
-//! the replica keeps its own set and the merge is retried.
+//! between pulls of a partition. It pulls at once if it sees the same pair of roots twice, or if the peer has been down
+//! since. If merged siblings do not fit, the replica keeps its own set and the merge is retried.
 
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
