@@ -52,8 +52,13 @@ impl Floors {
 
     /// Looks at a node that has just run a handler.
     pub fn observe(&mut self, now: Instant, host: &Host) {
-        let floor = host.process.as_ref().map_or(0, |process| process.node.replica().eviction.floor());
-        if floor <= self.at(now).max(ACTIVATED) || host.is_foreign {
+        let Some(eviction) = host.process.as_ref().map(|process| &process.node.replica().eviction) else {
+            return;
+        };
+        // A used node evicts for the whole cluster as soon as it has merged.
+        let is_apart = host.is_foreign && eviction.with_floors(|floors| floors.iter().count() <= 1);
+        let floor = eviction.floor();
+        if floor <= self.at(now).max(ACTIVATED) || is_apart {
             return;
         }
         let is_flushing = self.flushes.iter().any(|it| now <= it.window.extended(FLUSH_ENDS_WITHIN).until);
