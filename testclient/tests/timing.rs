@@ -45,7 +45,9 @@ fn rate_and_delay_are_those_of_the_server() {
     assert_eq!(loaded.code, Some(0), "{}", loaded.text);
     assert_eq!(loaded.count("offered"), 600, "{}", loaded.text);
     assert_eq!(loaded.count("good"), 600, "{}", loaded.text);
-    assert!(is_near(loaded.percentile("get", "p50"), 50.0), "{}", loaded.text);
+    // Latency counts from the schedule, so it includes the time for which the host delays the generator.
+    let send_delay = loaded.phases()[0]["generator"]["lateness_p99_ms"].as_f64().unwrap();
+    assert!((45.0..=55.0 + send_delay).contains(&loaded.percentile("get", "p50")), "{}", loaded.text);
     assert_eq!(loaded.result["seed"], 7);
     assert_eq!(loaded.result["servers"].as_array().unwrap().len(), 2);
     assert_eq!(loaded.result["incomplete"], Value::Null);

@@ -93,7 +93,8 @@ fn results_are_written_with_their_settings() {
 
 #[test]
 fn overload_is_looked_for_and_reported() {
-    let cluster = Reference::start(2, Defect::None);
+    // A few clients saturate this server on any host, so no latency exceeds the length of a cell.
+    let cluster = Reference::start(1, Defect::IsSlow);
     let path = std::env::temp_dir().join(format!("violet-testclient-overload-{}.json", std::process::id()));
     let output = testclient(&format!(
         "grid --overload --seconds 0.7 --servers {} --json {}",
