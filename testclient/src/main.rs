@@ -29,6 +29,8 @@ mod host;
 mod judge;
 mod live;
 mod load_command;
+#[cfg(target_os = "linux")]
+mod noise;
 mod orders;
 mod plan;
 mod servers;

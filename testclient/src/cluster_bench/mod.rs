@@ -8,6 +8,7 @@
 
 pub mod counters;
 pub mod load;
+mod ratios;
 pub mod sample;
 pub mod subjects;
 
@@ -16,17 +17,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use violet_client::Format;
-use violet_measure::bench::harness::{Measured, Series, Times, estimate_cells, interleave};
+use violet_measure::bench::harness::{Measured, Series, Times, interleave};
 use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol};
 use violet_measure::bench::{BenchArguments, Machine, Peer};
 use violet_measure::load::IdKind;
 
-use violet_results::statistics::Estimate;
 use violet_results::table::Table;
 
 use self::counters::Counters;
 use self::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, WARM_UP};
+use self::ratios::CellRun;
 use self::subjects::{NODES, REPLICAS, Running};
+use crate::machine::Ticks;
+use crate::noise::{Noise, quietest};
 use crate::report::{Preamble, Progress};
 
 /// Rounds when nothing else is said, and how long a sample is.
@@ -101,8 +104,8 @@ const CELLS: [Cell; 3] = [
 ];
 
 impl Cell {
-    fn has(self, subject: Subject) -> bool {
-        !self.asks_first || subject.has_equal_nodes()
+    fn subjects(self) -> Vec<Subject> {
+        Subject::ALL.into_iter().filter(|subject| !self.asks_first || subject.has_equal_nodes()).collect()
     }
 }
 
@@ -251,6 +254,22 @@ impl Bench {
         }))
     }
 
+    /// One run of a cell, in which its subjects take turns.
+    fn measure(
+        &mut self,
+        cell: Cell,
+        rounds: u32,
+        progress: &mut Progress,
+    ) -> Result<(CellRun, Vec<Sample>)> {
+        let before = Ticks::now();
+        let samples = interleave(rounds, &mut [cell.subjects()], |&mut subject, round| {
+            progress.show(&format!("round {round}/{rounds}, {}: {}", cell.name, subject.name()));
+            self.sample(subject, cell, round)
+        })?;
+        let steal_share = Ticks::steal_share(before, Ticks::now());
+        Ok((CellRun { cell: cell.name, steal_share, runs: 1 }, samples))
+    }
+
     fn calls(&mut self, subject: Subject, cell: Cell) -> Result<Option<Calls>> {
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
         // It counts a little longer than requests are: the warm-up and the load are alike.
@@ -285,6 +304,7 @@ struct Record {
     took_seconds: f64,
     samples: Vec<Sample>,
     calls: Vec<Calls>,
+    cells: Vec<CellRun>,
 }
 
 /// Measures. True when nothing was answered wrongly.
@@ -304,18 +324,19 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
         progress.show(&format!("filling {}", subject.name()));
         bench.fill(subject)?;
     }
-    let of_cell = |cell: Cell| {
-        Subject::ALL.into_iter().filter(|&subject| cell.has(subject)).map(|subject| (cell, subject)).collect()
-    };
-    let mut groups: [Vec<_>; CELLS.len()] = CELLS.map(of_cell);
-    let samples = interleave(rounds, &mut groups, |&mut (cell, subject), round| {
-        progress.show(&format!("round {round}/{rounds}, {}: {}", cell.name, subject.name()));
-        bench.sample(subject, cell, round)
-    })?;
-    let mut calls = Vec::new();
-    for (cell, subject) in groups.concat() {
-        progress.show(&format!("system calls, {}: {}", cell.name, subject.name()));
-        calls.extend(bench.calls(subject, cell)?);
+    let (mut samples, mut calls, mut cells) = (Vec::new(), Vec::new(), Vec::new());
+    for cell in CELLS {
+        let (measured, runs) = quietest(
+            || bench.measure(cell, rounds, &mut progress),
+            |it| it.as_ref().map_or(Noise::default(), |(run, samples)| run.noise(samples)),
+        );
+        let (run, taken) = measured?;
+        cells.push(CellRun { runs, ..run });
+        samples.extend(taken);
+        for subject in cell.subjects() {
+            progress.show(&format!("system calls, {}: {}", cell.name, subject.name()));
+            calls.extend(bench.calls(subject, cell)?);
+        }
     }
     drop(bench);
     progress.clear();
@@ -333,6 +354,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
         took_seconds: begun.elapsed().as_secs_f64(),
         samples,
         calls,
+        cells,
     };
     arguments.publish(&record.page(&arguments.settings_line()), &record)?;
     Ok(record.samples.iter().all(|sample| sample.wrong == 0))
@@ -371,7 +393,10 @@ impl Record {
                 self.table(cell).text()
             );
         }
-        page + &format!("\n## Ratios\n\n{}\n\n{ETCD_NOTE}\n", self.goals().text())
+        page + &format!(
+            "\n## Ratios\n\n{}\n\n{ETCD_NOTE}\n",
+            ratios::table(&self.samples, &self.cells).text()
+        )
     }
 
     fn table(&self, cell: Cell) -> Table {
@@ -386,35 +411,6 @@ impl Record {
                 series.median(|sample| sample.costs.switches_per_request, 2),
             ];
             table.row(sample::row(&series, &[subject.name().to_owned()], &costs));
-        }
-        table
-    }
-
-    /// Violet held against the others.
-    fn goals(&self) -> Table {
-        let mut table =
-            Table::new(&["ratio", "load", "requests/s", "interval", "CPU a request", "interval"], 2);
-        // Clients of Redis know who has a slot, so those of Violet that know who holds a key stand beside them.
-        for (violet, other) in [
-            (Subject::Violet, Subject::Relay),
-            (Subject::Violet, Subject::RedisWait),
-            (Subject::VioletRouted, Subject::RedisWait),
-            (Subject::VioletRouted, Subject::Redis),
-            (Subject::Violet, Subject::ValkeyWait),
-            (Subject::VioletRouted, Subject::ValkeyWait),
-            (Subject::VioletRouted, Subject::Valkey),
-        ] {
-            for cell in CELLS {
-                let (own, others) = (self.series(violet, cell).0, self.series(other, cell).0);
-                let ratio = |figure: fn(&Sample) -> f64| {
-                    let rounds = own.iter().zip(&others).map(|(own, other)| figure(own) / figure(other));
-                    Estimate::of(&rounds.collect::<Vec<_>>())
-                };
-                let Some(rate) = ratio(|sample| sample.answered_per_second) else { continue };
-                let cost = ratio(|sample| sample.cpu_us_per_request);
-                let names = [format!("{} / {}", violet.name(), other.name()), cell.name.to_owned()];
-                table.row([names, estimate_cells(Some(rate), 2), estimate_cells(cost, 2)].concat());
-            }
         }
         table
     }

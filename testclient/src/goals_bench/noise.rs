@@ -1,13 +1,8 @@
-//! Repeats a row that the host has disturbed. The choice of a run never depends on its figure or goal.
+//! Which [noise](crate::noise) matters to a row, and its effect on the verdict.
 
 use super::outcome::{Outcome, Verdict};
 use super::rows::{Method, Storage};
-
-/// The share of the CPU time that the hypervisor may take.
-const STEAL_SHARE_MAX: f64 = 0.05;
-/// The limit of [`Summary::spread`](super::outcome::Summary::spread) for a ratio.
-const SPREAD_MAX: f64 = 0.25;
-const REPEATS_MAX: usize = 2;
+use crate::noise::{Noise, quietest};
 
 /// One measurement of a row.
 pub struct Run {
@@ -17,8 +12,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Each disturbance above its limit, as a multiple of that limit and in words.
-    fn disturbances(&self) -> Vec<(f64, String)> {
+    fn noise(&self) -> Noise {
         let Outcome { row, figure, baseline, .. } = &self.outcome;
         let counts_bytes = matches!(
             row.method,
@@ -26,41 +20,27 @@ impl Run {
         );
         let is_ratio = baseline.is_some()
             || matches!(row.method, Method::Storage(Storage::ColdLatency | Storage::SyncLatency));
-        let steal = self.steal_share.filter(|_| !counts_bytes);
-        let spread = figure.filter(|_| is_ratio).map(|figure| figure.spread);
-        let shares = [("busy host: steal", steal, STEAL_SHARE_MAX), ("spread", spread, SPREAD_MAX)];
-        let high = shares.into_iter().filter_map(|(name, share, limit)| {
-            let share = share.filter(|share| limit < *share)?;
-            Some((share / limit, format!("{name} {:.0} %", share * 100.0)))
-        });
-        high.collect()
+        Noise {
+            steal_share: self.steal_share.filter(|_| !counts_bytes),
+            spread: figure.filter(|_| is_ratio).map(|figure| figure.spread),
+        }
     }
 
-    fn noise(&self) -> f64 {
-        self.disturbances().into_iter().map(|(multiple, _)| multiple).sum()
-    }
-
-    fn finish(mut self, runs: usize) -> Outcome {
-        let disturbances = self.disturbances();
-        self.outcome.notes.extend(disturbances.into_iter().map(|(_, words)| words));
-        self.outcome.notes.extend((1 < runs).then(|| format!("{runs} runs")));
-        self.outcome
+    fn is_final(&self) -> bool {
+        matches!(self.outcome.verdict, Verdict::Failed | Verdict::Skipped)
     }
 }
 
 /// Returns the first run that is quiet, failed or skipped. Without one, the quietest run is undecided.
-pub fn measure_until_quiet(mut measure: impl FnMut() -> Run) -> Outcome {
-    let mut noisy = Vec::new();
-    while noisy.len() <= REPEATS_MAX {
-        let run = measure();
-        if run.disturbances().is_empty() || matches!(run.outcome.verdict, Verdict::Failed | Verdict::Skipped)
-        {
-            return run.finish(noisy.len() + 1);
-        }
-        noisy.push(run);
+pub fn measure_until_quiet(measure: impl FnMut() -> Run) -> Outcome {
+    let (mut run, runs) =
+        quietest(measure, |run| if run.is_final() { Noise::default() } else { run.noise() });
+    let noise = run.noise();
+    if !run.is_final() && !noise.is_quiet() {
+        run.outcome.verdict = Verdict::Undecided;
     }
-    noisy.sort_by(|a, b| a.noise().total_cmp(&b.noise()));
-    Outcome { verdict: Verdict::Undecided, ..noisy.swap_remove(0).finish(REPEATS_MAX + 1) }
+    run.outcome.notes.extend(noise.notes(runs));
+    run.outcome
 }
 
 #[cfg(test)]
@@ -69,6 +49,7 @@ mod tests {
     use super::super::rows::select;
     use super::super::sample::{BEST_CASE, Sample, VIOLET};
     use super::*;
+    use crate::noise::STEAL_SHARE_MAX;
 
     /// Each run is its ratios and its steal share. All runs must be used.
     #[track_caller]

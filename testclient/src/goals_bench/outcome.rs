@@ -17,6 +17,7 @@ use super::sample::{
 };
 use crate::client_loads::ClientLoad;
 use crate::load::IdKind;
+use crate::noise::spread;
 
 /// The samples of a row, and a note on its setup.
 pub type Measured = Result<(Vec<Sample>, String)>;
@@ -37,13 +38,7 @@ impl Summary {
         let mut sorted: Vec<f64> = figures.into_iter().filter(|figure| figure.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let (median, last) = (Estimate::of(&sorted)?.median, sorted.len() - 1);
-        let quantile = |share: f64| {
-            let at = share * last as f64;
-            let (below, above) = (sorted[at.floor() as usize], sorted[at.ceil() as usize]);
-            below + (above - below) * at.fract()
-        };
-        let spread = if median == 0.0 { 0.0 } else { (quantile(0.75) - quantile(0.25)) / median.abs() };
-        Some(Self { median, min: sorted[0], max: sorted[last], spread })
+        Some(Self { median, min: sorted[0], max: sorted[last], spread: spread(&sorted) })
     }
 }
 
