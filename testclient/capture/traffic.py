@@ -16,6 +16,8 @@ from upgrade.keyed import KeyedCluster
 from .wire import Packet, Wire
 
 SMALL_BYTES, FRAGMENTED_BYTES, LARGE_BYTES = 100, 8_000, 200_000
+# The node that is asked must lack one of a phase's random keys, or no read is forwarded.
+KEYS = 40
 
 
 class Planted:
@@ -63,9 +65,9 @@ class Traffic:
             # In these modes one node serves a read, and sends an unencrypted reply straight to the client.
             read_paths = "reply" if cluster.mode.linearizable else "reply frame"
             sizes = [("small", small, "request frame", read_paths)]
-            sizes += [("fragmented", Planted(10, FRAGMENTED_BYTES), "request frame", read_paths)]
+            sizes += [("fragmented", Planted(KEYS, FRAGMENTED_BYTES), "request frame", read_paths)]
             if cluster.mode.value_bytes_max >= LARGE_BYTES:
-                sizes += [("large", Planted(10, LARGE_BYTES), "stream bulk", "stream bulk")]
+                sizes += [("large", Planted(KEYS, LARGE_BYTES), "stream bulk", "stream bulk")]
             for name, planted, write_paths, read_paths in sizes:
                 with self._phase(f"{name} writes", write_paths, planted.key, planted.value):
                     for key, value in planted.pairs.items():
