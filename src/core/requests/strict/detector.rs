@@ -8,6 +8,8 @@ use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+/// A member is suspected after this many missed heartbeats.
+pub(super) const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// The longest that a heartbeat may wait behind its sender's other traffic.
 const QUEUED_FOR_MAX: Duration = Duration::from_secs(2);
 
@@ -180,12 +182,15 @@ impl Detector {
         self.peers.keys().filter_map(|id| Some((*id, self.connected(*id)?)))
     }
 
-    /// Whether one of two members has reported for at least this long that it does not hear the other.
+    /// Whether one of two members has reported for at least this long that it does not hear the other. A report outlasts
+    /// its last heartbeat by only one interval, so a member that stops cannot take a healthy one out of its chains.
     #[must_use]
     pub fn are_cut(&self, a: Id, b: Id, at_least: Duration) -> bool {
         let reports = |by: Id, of: Id| {
-            let since = self.peers.get(&by).and_then(|peer| peer.suspects.get(&of));
-            since.is_some_and(|since| at_least <= self.now.since(*since))
+            self.peers.get(&by).is_some_and(|peer| {
+                let until = self.now.min(peer.heard_at + self.timeout / HEARTBEATS_PER_TIMEOUT);
+                peer.suspects.get(&of).is_some_and(|since| at_least <= until.since(*since))
+            })
         };
         reports(a, b) || reports(b, a)
     }

@@ -57,8 +57,13 @@ pub fn review_members(
     let cuts = |id: &Id, among: &VecSet<Id>| {
         among.iter().filter(|other| detector.are_cut(*id, **other, timeout / 2)).count()
     };
-    while let Some((1.., worst)) =
-        healthy.iter().filter(|id| **id != me).map(|id| (cuts(id, &healthy), *id)).max()
+    // On a tie, a member without data goes first. One that has left gets no heartbeats, and so suspects healthy ones.
+    let rank = |id: &Id, among: &VecSet<Id>| {
+        let count = cuts(id, among);
+        (0 < count).then(|| (count, chains.chains.iter().all(|chain| !chain.members.contains(id)), *id))
+    };
+    while let Some((.., worst)) =
+        healthy.iter().filter(|id| **id != me).filter_map(|id| rank(id, &healthy)).max()
     {
         healthy.remove(&worst);
     }

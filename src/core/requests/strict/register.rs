@@ -15,7 +15,7 @@
 use super::Strict;
 use super::chains::{Chains, Change, Epoch, Founding, Id, Proposal, Update};
 use super::compare::LogHistory;
-use super::detector::{Detector, Heartbeat};
+use super::detector::{Detector, HEARTBEATS_PER_TIMEOUT, Heartbeat};
 use super::leader::{choose_voters, review_members, review_voters};
 use super::logs::LogUpdate;
 use super::message::{Body, Control};
@@ -39,8 +39,6 @@ use std::sync::atomic::Ordering;
 const TICK_EVERY: Duration = Duration::from_millis(25);
 /// How often a vote that waits for its fsync is checked.
 const POLL_EVERY: Duration = Duration::from_millis(1);
-/// A member is suspected after this many missed heartbeats.
-const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// Heartbeats go out at least this often, whatever the local timeout, because other members may have a shorter one.
 const HEARTBEAT_EVERY_MAX: Duration = Duration::from_millis(88);
 /// A node sends at most one heartbeat in this time on average, so large clusters detect failures later.

@@ -144,6 +144,10 @@ fn a_later_proposer_adopts_what_may_have_been_decided() {
 
 /// Whom member 1 deactivates after members have reported these suspects until these times, in milliseconds.
 fn verdict(now_ms: u64, members: [(u64, &[Id]); 4]) -> Option<Vec<Id>> {
+    verdict_in(&cluster(), now_ms, members)
+}
+
+fn verdict_in(chains: &Chains, now_ms: u64, members: [(u64, &[Id]); 4]) -> Option<Vec<Id>> {
     let mut detector = Detector::new(1, TIMEOUT);
     for ms in (0..=now_ms).step_by(10) {
         let now = Instant::from_nanos(ms * 1_000_000);
@@ -158,7 +162,7 @@ fn verdict(now_ms: u64, members: [(u64, &[Id]); 4]) -> Option<Vec<Id>> {
             detector.on_heartbeat(now, id, heartbeat);
         }
     }
-    review_members(&cluster(), &detector, (1, process(1)), &[].into()).map(|update| update.deactivate)
+    review_members(chains, &detector, (1, process(1)), &[].into()).map(|update| update.deactivate)
 }
 
 #[test]
@@ -172,6 +176,16 @@ fn the_leader_keeps_members_that_all_reach_each_other() {
         "bridge"
     );
     assert_eq!(verdict(420, [(0, &[]), (80, &[]), fine, fine]), None, "3 is about to time out");
+}
+
+#[test]
+fn a_member_that_stops_or_has_left_takes_no_healthy_one_with_it() {
+    let fine = (u64::MAX, &[][..]);
+    assert_eq!(verdict(250, [(30, &[3]), fine, fine, fine]), Some(vec![]), "2 stops after its report");
+    assert_eq!(verdict(250, [(250, &[3]), fine, fine, fine]), Some(vec![3]), "2 repeats it");
+    let mut without_2 = cluster();
+    without_2.chains[0].members = [1, 3, 4].into();
+    assert_eq!(verdict_in(&without_2, 250, [(250, &[3]), fine, fine, fine]), Some(vec![2]));
 }
 
 #[test]
