@@ -21,8 +21,8 @@ FILL_VALUE_BYTES = 50_000
 CLIENTS = 2
 # A profile of one second that takes longer than this has hung.
 HANG_SECONDS = 60
-# The node's child process renders the first two.
-FORMATS = ["svg", "folded", "raw"]
+# How each format names the listener. The node's child process renders the first two.
+FORMATS = {"svg": "Listener::run", "folded": "violet_server::listener", "raw": "v-listener"}
 
 
 def get(port: int, path: str, seconds: float) -> tuple[int, str]:
@@ -56,13 +56,13 @@ def fill(address: str, port: int) -> None:
 
 def profile(port: int, number: int) -> float:
     """Takes one profile, and returns how long that took."""
-    form, system = FORMATS[number % len(FORMATS)], "on" if number % 2 else "off"
+    form, system = [*FORMATS][number % len(FORMATS)], "on" if number % 2 else "off"
     path, begun = f"/profile?seconds=1&hz=1000&format={form}&system={system}", time.monotonic()
     try:
         status, body = get(port, path, HANG_SECONDS)
     except (OSError, http.client.HTTPException) as error:
         raise Failed(f"profile {number + 1}, {path}, got no response: {error!r}") from None
-    if status != 200 or ("v-listener" if form == "raw" else "violet_server::listener") not in body:
+    if status != 200 or FORMATS[form] not in body:
         raise Failed(f"profile {number + 1}, {path}, does not show the listener: status {status}, {body[:300]}")
     return time.monotonic() - begun
 
