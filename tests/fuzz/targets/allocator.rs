@@ -16,6 +16,14 @@ pub fn peak_bytes<R>(run: impl FnOnce() -> R) -> (R, usize) {
     (run(), PEAK_BYTES.get())
 }
 
+/// Runs a function whose memory has a limit of its own, which the caller checks.
+pub fn uncounted<R>(run: impl FnOnce() -> R) -> R {
+    let (live, peak, result) = (LIVE_BYTES.get(), PEAK_BYTES.get(), run());
+    LIVE_BYTES.set(live);
+    PEAK_BYTES.set(peak);
+    result
+}
+
 struct Counting;
 
 #[global_allocator]

@@ -1,5 +1,6 @@
 //! UDP traffic between nodes: envelopes, messages, notices, fragments, greetings and gossip.
 
+use super::allocator::uncounted;
 use super::cli::dump_line::from_hex;
 use super::{VERSION, encoded, flip_bit, gossip, tagged};
 use std::sync::LazyLock;
@@ -234,7 +235,7 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
             age_ms: 0,
             bytes: fragment.bytes,
         };
-        let message = inbox.add(now, (MemberId(sender.into()), 1), &part);
+        let message = uncounted(|| inbox.add(now, (MemberId(sender.into()), 1), &part));
         assert!(message.is_none_or(|bytes| bytes.len() == whole_bytes as usize));
         assert!(inbox.bytes() <= INBOX_BYTES_MAX);
     }
@@ -305,6 +306,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             headers.extend((fragment.bytes.len() as u16).to_le_bytes());
             order.push(fragment.index);
         });
+        // The inbox reserves a whole message for each first part.
+        for sender in [2, 3] {
+            headers.extend([0, sender, 1, 0]);
+            headers.extend((1_u32 << 20).to_le_bytes());
+            headers.extend(1_000_u16.to_le_bytes());
+        }
         seeds.extend([headers, order]);
     }
     seeds.extend(gossip::seeds().iter().map(|packet| tagged(GOSSIP, packet)));
