@@ -169,6 +169,10 @@ class ResourcesTest(unittest.TestCase):
         self.assertEqual(resources.leaks(samples("rss_mib", lambda second: min(second / 5, 60)), 64), [])
         self.assertEqual(resources.leaks(samples("disk_mib", lambda second: 64 + second % 60), 64), [])
 
+    def test_a_step_is_a_leak_only_until_it_has_leveled_off(self) -> None:
+        self.assertEqual(resources.leaks(samples("rss_mib", lambda second: 34 if second > 660 else 28), 64), [])
+        self.assertTrue(resources.leaks(samples("rss_mib", lambda second: 34 if second > 900 else 28), 64))
+
     def test_rss_above_the_memory_limit_is_caught(self) -> None:
         self.assertTrue(resources.leaks(samples("rss_mib", lambda second: 90 if second == 10 else 30), 64))
 

@@ -9,6 +9,8 @@ from typing import NamedTuple
 MIB = 1 << 20
 # The windows that are compared, as shares of the samples. The time before the first is warm-up.
 EARLY, LATE = (0.3, 0.55), (0.75, 1.0)
+# A steady leak has half of its growth after the window between those two. With less than this share, it has leveled off.
+LATE_GROWTH_SHARE_MIN = 0.25
 # The late median may exceed the early one by this share plus this amount.
 TOLERANCES = {"rss_mib": (0.05, 2), "disk_mib": (0.1, 16), "descriptors": (0.0, 4)}
 # A log grows to 64 MiB before it is compacted, so a node that has written less than this may still be warming up.
@@ -64,8 +66,13 @@ def is_warm(samples: list[Sample]) -> bool:
 
 def levels(samples: list[Sample]) -> dict[str, list[float]]:
     """The early and the late median of each resource."""
-    windows = [samples[int(start * len(samples)) : int(end * len(samples)) + 1] for start, end in (EARLY, LATE)]
-    return {name: [median(getattr(one, name) for one in window) for window in windows] for name in TOLERANCES}
+    return {name: [level(samples, name, *window) for window in (EARLY, LATE)] for name in TOLERANCES}
+
+
+def level(samples: list[Sample], name: str, start: float, end: float) -> float:
+    """The median of one resource in a window."""
+    values: list[float] = [getattr(one, name) for one in samples]
+    return median(values[int(start * len(samples)) : int(end * len(samples)) + 1])
 
 
 def leaks(samples: list[Sample], memory_mib: int) -> list[str]:
@@ -78,6 +85,7 @@ def leaks(samples: list[Sample], memory_mib: int) -> list[str]:
     if is_warm(samples):
         for name, (early, late) in levels(samples).items():
             share, amount = TOLERANCES[name]
-            if late > early * (1 + share) + amount:
+            still_grows = late - level(samples, name, EARLY[1], LATE[0]) > LATE_GROWTH_SHARE_MIN * (late - early)
+            if late > early * (1 + share) + amount and still_grows:
                 found.append(f"{name} grew from {early:g} to {late:g}")
     return found
