@@ -9,7 +9,7 @@ from typing import NamedTuple
 MIB = 1 << 20
 # The windows that are compared, as shares of the samples. The time before the first is warm-up.
 EARLY, LATE = (0.3, 0.55), (0.75, 1.0)
-# A steady leak has half of its growth after the window between those two. With less than this share, it has leveled off.
+# A steady leak has half of its growth after the middle window. With less than this share, a resource has leveled off.
 LATE_GROWTH_SHARE_MIN = 0.25
 # The late median may exceed the early one by this share plus this amount.
 TOLERANCES = {"rss_mib": (0.05, 2), "disk_mib": (0.1, 16), "descriptors": (0.0, 4)}

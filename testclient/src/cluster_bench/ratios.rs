@@ -68,19 +68,15 @@ pub(super) fn table(samples: &[Sample], cells: &[CellRun]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use violet_measure::bench::Tally;
-
     use super::super::Costs;
     use super::*;
 
     #[test]
     fn spread_leaves_one_ratio_undecided_and_steal_time_all() {
-        let sample = |subject, answered| {
+        let sample = |subject, rate: u32| {
             let (row, costs) =
                 (Row { subject, cell: "R16" }, Costs { packets_per_request: 1.0, switches_per_request: 1.0 });
-            Sample::new(row, 1, &Tally { answered, ..Tally::default() }, Duration::from_secs(1), 1.0, costs)
+            Sample::of_rate(row, rate.into(), costs)
         };
         let round = |relay| {
             [sample(Subject::Violet, 10), sample(Subject::Relay, relay), sample(Subject::RedisWait, 10)]
