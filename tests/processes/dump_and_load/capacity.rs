@@ -25,10 +25,8 @@ fn a_restore_that_would_not_fit_changes_nothing() {
     // Each node is asked about its own share, and keys that it holds need no more room.
     let mut pair = Nodes::with_settings(2, 1, "--memory-mib 32");
     pair.check(&format!("restore {path}"), "", 0, "3,500 applied");
+    pair.check(&format!("restore {path} --merge"), "", 0, ": 0 applied");
     pair.client.remove(b"k7").unwrap();
-    for (flags, message) in
-        [("", ": 0 applied"), (" --missing", ": 1 applied"), (" --replace", "3,500 applied")]
-    {
-        pair.check(&format!("restore {path} --merge{flags}"), "", 0, message);
-    }
+    pair.check(&format!("restore {path} --merge --missing"), "", 0, ": 1 applied");
+    pair.check(&format!("restore {path} --merge --replace"), "", 0, "3,500 applied");
 }
