@@ -151,7 +151,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "testclient/src",
         &[
             "settings",
-            "host",
+            "host noise",
             "alive watch",
             "live",
             "cluster",

@@ -465,7 +465,9 @@ mod tests {
 
     /// Every metric: those of a node with a data directory, and those of strict mode.
     fn scrape(has_legacy_names: bool) -> String {
-        scrape_default_mode(has_legacy_names) + &strict_gauges() + &credentials(Some(0), false)
+        let without_credentials =
+            scrape_default_mode(has_legacy_names).replace(&credentials(None, false), "");
+        without_credentials + &strict_gauges() + &credentials(Some(0), false)
     }
 
     fn strict_gauges() -> String {
