@@ -146,18 +146,22 @@ flamegraph-list: build ## List the episodes and configurations
 	$(TEST) flame list
 
 bench: build ## Benchmark against an echo server, memcached, Redis and Valkey (20 minutes, needs an idle machine); results in DIR/bench.md
+	@mkdir -p $(DIR)
 	$(BENCH)
 
 bench-quick: build ## Run a 3-minute version of `make bench`, too short to resolve small differences
+	@mkdir -p $(DIR)
 	$(BENCH) --quick
 
 bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=scale, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) $(if $(OTHER),--other $(OTHER)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md
+	@mkdir -p $(DIR)
 	$(TEST) bench --cluster --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cluster.json --markdown $(DIR)/bench-cluster.md $(BENCH_OPTIONS)
 
 bench-cores: build ## Benchmark one node by worker and client count (2 minutes, needs an idle machine)
+	@mkdir -p $(DIR)
 	$(TEST) bench --cores --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cores.json --markdown $(DIR)/bench-cores.md $(BENCH_OPTIONS)
 
 bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (5 minutes); needs both on PATH
