@@ -260,7 +260,7 @@ impl Engine for Ram {
             // The lock is free again while the memory goes back.
             drop(old);
         }
-        self.pool.trim_all();
+        while self.pool.trim_one() {}
     }
 
     fn digest(&self, partition: u16) -> Digest {

@@ -4,7 +4,8 @@
 //! mapped for the quota in use plus the *slack*, the most that all shards can hold in partly filled and spare pages.
 //! Admission is therefore one atomic operation, and page allocation cannot fail.
 //!
-//! Chunks form a stack. Pages come from the lowest chunk that has one, and only the top chunk is unmapped.
+//! Chunks form a stack. Pages come from the lowest chunk that has one, and only the top chunk is unmapped. Trimming always
+//! leaves free quota: the budget's other users might never let an empty pool grow again, and it has nothing to evict.
 
 mod page_table;
 
@@ -224,18 +225,11 @@ impl Pool {
         true
     }
 
-    /// Unmaps as much as possible: everything, if no quota is in use.
-    pub(super) fn trim_all(&self) {
-        while self.trim_one() {}
-        let mut stack = self.stack.lock();
-        let empty = -(self.slack_bytes as isize);
-        let unused = empty + self.held_bytes() as isize;
-        if stack.chunks.iter().all(Chunk::is_free)
-            && self.available_bytes.compare_exchange(unused, empty, AcqRel, Acquire).is_ok()
-        {
-            *stack = Stack::default();
-            self.budget().give(self.charged_bytes.swap(0, Relaxed));
-        }
+    /// Whether all quota and all pages have been returned.
+    #[cfg(test)]
+    pub(super) fn is_unused(&self) -> bool {
+        let stack = self.stack.lock();
+        self.needed_bytes() == self.slack_bytes && stack.chunks.iter().all(Chunk::is_free)
     }
 
     /// The number of chunks to keep, if more than that are mapped.

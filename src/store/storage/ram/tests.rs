@@ -183,8 +183,25 @@ fn wiping_and_sweeping_give_the_memory_back() {
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (1_001, 0));
     assert_eq!(get(&engine, 0).as_deref(), Some(&b"back"[..]));
     assert_eq!(budget.used_bytes(), engine.usage().held_bytes);
+    wipe_and_check(&engine, &budget, 0);
+}
+
+/// Checks that a wipeout returns all memory but room for the next writes.
+fn wipe_and_check(engine: &Ram, budget: &Budget, others_bytes: usize) {
     engine.wipe();
-    assert_eq!((budget.used_bytes(), engine.usage()), (0, Usage::default()));
+    let held_bytes = engine.pool.held_bytes();
+    assert!(engine.pool.is_unused() && held_bytes <= 2 * CHUNK_BYTES, "{held_bytes}");
+    assert_eq!(engine.usage(), Usage { held_bytes, ..Usage::default() });
+    assert_eq!(budget.used_bytes(), others_bytes + held_bytes);
+}
+
+#[test]
+fn a_wiped_engine_takes_writes_although_others_took_the_freed_memory() {
+    let (engine, budget) = engine(16 << 20);
+    assert!((0..20_000).any(|number| put(&engine, number, 1, &[1; 1_000]) == Written::NoSpace));
+    wipe_and_check(&engine, &budget, 0);
+    budget.charge(budget.limit_bytes() - budget.used_bytes());
+    assert!((0..500).all(|number| put(&engine, number, 2, &[1; 1_000]) != Written::NoSpace));
 }
 
 proptest! {

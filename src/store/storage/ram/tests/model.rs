@@ -132,8 +132,7 @@ proptest! {
         let is_held = |partition: &u16| !model.of(*partition, ALL_LEAVES).is_empty();
         let held: Vec<u16> = (0..6).filter(is_held).collect();
         prop_assert_eq!(engine.partitions_held(), held);
-        engine.wipe();
-        prop_assert_eq!((budget.used_bytes(), engine.usage()), (0, Usage::default()));
+        wipe_and_check(&engine, &budget, 0);
     }
 
     #[test]

@@ -48,8 +48,7 @@ fn concurrent_writes_at_the_memory_limit_corrupt_and_leak_nothing() {
     budget.charge(others);
     stress(&engine, 4_000, 10_000, || assert!(engine.replay_fits()));
     assert_eq!(budget.used_bytes(), others + engine.usage().held_bytes);
-    engine.wipe();
-    assert_eq!(budget.used_bytes(), others);
+    wipe_and_check(&engine, &budget, others);
 }
 
 #[test]
