@@ -196,12 +196,20 @@ impl Router {
         }
     }
 
-    /// Up to `count` distinct servers for a key: its first choice, then the list and the learned members by distance, with suspects last.
+    /// Up to `count` distinct servers for a key: its first choice, the list and the learned members by distance, the members that
+    /// have not been contacted, and suspects last.
     pub(super) fn candidates(&self, hash: u64, kind: Kind, count: usize) -> Vec<SocketAddr> {
         let first = self.address(self.route(hash, kind, 0, 0));
+        let is_suspect = |address| !self.is_healthy(self.indices[&address]);
         let others = self.listed.iter().copied().chain(self.learned());
         let mut others = Vec::from_iter(others.map(|server| self.address(server)));
-        self.distances.sort(&mut others, |address| !self.is_healthy(self.indices[&address]));
+        self.distances.sort(&mut others, is_suspect);
+        // A pipeline that only runs streams never receives a datagram from a member, and never suspects its first choice.
+        let uncontacted = self.members.iter().flatten().filter(|&&server| {
+            self.servers[server].heard_at.is_none() && self.is_healthy(server) && !self.is_listed(server)
+        });
+        others.extend(uncontacted.take(count).map(|&server| self.address(server)));
+        others.sort_by_key(|&address| is_suspect(address));
         std::iter::once(first)
             .chain(others.into_iter().filter(|&address| address != first))
             .take(count)

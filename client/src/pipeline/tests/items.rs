@@ -179,3 +179,16 @@ fn large_values_fill_the_window_by_their_size() {
     engine.on_stream_end(&job, End::Answered(Ok(Output::Done)));
     assert!(!engine.is_full());
 }
+
+#[test]
+fn a_stream_can_fail_over_to_members_that_were_never_contacted() {
+    let member = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    let placement = crate::placement::tests::placement(5, 3, 1, 1);
+    let key = (0..).map(|byte| [byte]).find(|key| placement.replicas(key)[0] == 0).unwrap();
+    let mut engine = Engine::new(&[member(1)], Options::default(), 1).unwrap();
+    engine.enable_streams();
+    engine.seed_placement(NOW, &placement);
+    engine.seed_suspect(NOW, member(3));
+    engine.submit(Command::Set(entry(&key, &[1; 70_000]))).unwrap();
+    assert_eq!(engine.next_stream_job().unwrap().servers, [1, 2, 4].map(member));
+}
