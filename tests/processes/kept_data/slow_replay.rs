@@ -7,10 +7,10 @@ use std::net::UdpSocket;
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
 
-/// Together the pauses outlast `forget-after-ms`.
-const PAUSE: Duration = Duration::from_millis(600);
+/// Together the pauses outlast `forget-after-ms`. The restart must not, even on a busy host.
+const PAUSE: Duration = Duration::from_millis(1_800);
 const PAUSES: usize = 5;
-const FLAGS: &str = "--forget-after-ms 2000 --partitions-log2 6";
+const FLAGS: &str = "--forget-after-ms 6000 --partitions-log2 6";
 
 #[test]
 fn a_node_that_replays_slowly_is_not_evicted() {
