@@ -236,8 +236,8 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let mut limits = limits_of(options.seed, &mut config);
-        if profile == FaultProfile::Sick {
-            // Its deadlines hold only if the healthy nodes shed nothing.
+        if matches!(profile, FaultProfile::Sick | FaultProfile::Restores) {
+            // Their deadlines apply under load, and hold only if the healthy nodes shed nothing.
             config.pending_max = Config::default().pending_max;
         }
         let features = Features::of(options, profile);
