@@ -14,7 +14,7 @@ SEEDS   ?= 2000
 SNAPSHOTS ?= 100
 SWARM_SEEDS ?= 20000
 # What `make upgrade` tests against: the oldest compatible commit and each release since, oldest first.
-RELEASE ?= 5d1e898 5895255 111c48e 7f48d71
+RELEASE ?= 5d1e898 5895255 111c48e 7f48d71 f78e63c
 UPGRADE_MODES ?= default items strict backups encryption
 # Releases before this one have only the default mode.
 MODES_SINCE = 111c48e

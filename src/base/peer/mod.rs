@@ -111,6 +111,8 @@ pub const WITNESSED_SETS_SINCE: u8 = 8;
 pub const KEPT_SURVEYS_SINCE: u8 = 8;
 /// Since this version a lost site stays in the layout if its copies would not fit.
 pub const RETAINED_SITES_SINCE: u8 = 8;
+/// Since this version members exchange receipts, and prune only the records that those cover.
+pub const RECEIPTS_SINCE: u8 = 9;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +125,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 8 };
+    pub const OWN: Self = Self { oldest: 1, newest: 9 };
 
     #[inline]
     fn has(self, version: u8) -> bool {
