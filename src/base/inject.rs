@@ -220,6 +220,10 @@ pub struct Bugs {
     pub segments_do_not_wait: bool,
     /// A new process assumes that the log it reads is durable.
     pub loaded_log_is_assumed_durable: bool,
+    /// A copy with a gap counts as complete after a restart.
+    pub restarts_close_gaps: bool,
+    /// The same once the replicas that could fill the gap are removed from the layout.
+    pub evictions_close_gaps: bool,
     /// A data directory is trusted regardless of its age.
     pub outdated_directory_is_trusted: bool,
     /// A returning member also discards data that its peers never had.

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::events::Level;
 use crate::ids::MemberId;
 use crate::peer::notice::{Copies, CopiesQuery, GcHistory, Notice};
+use crate::peer::scan::Coverage;
 use crate::peer::{PRUNING_SINCE, PartitionSet};
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
@@ -192,7 +193,10 @@ impl Node {
         // A directory names no copies if its loss was accepted, or if its cluster was stopped just after it had formed.
         let is_unknown = self.states.restored_at().is_some() && completeness.origins().is_empty();
         let was_synced = |partition: &u16| is_unknown || completeness.origin(*partition).is_some();
-        (0..turn.view.partitions()).filter(was_synced).filter(|it| !completeness.is_orphaned(*it)).collect()
+        (0..turn.view.partitions())
+            .filter(was_synced)
+            .filter(|it| self.copy_status(*it).contents != Coverage::Orphaned)
+            .collect()
     }
 
     pub(super) fn on_copies(&self, from: MemberId, copies: Copies) {

@@ -8,9 +8,10 @@ use super::sweep::is_back;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::peer::notice::{Notice, Report};
+use crate::peer::scan::Coverage;
 use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::eviction::is_nearly_full;
-use crate::replica::state::ReplicaState;
+use crate::replica::state::CopyStatus;
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
@@ -262,29 +263,26 @@ impl Node {
         Some(view.member(view.index_of(MemberId(wiped))?).address)
     }
 
-    /// Whether this node or a reachable member saw all replicas of the partition fail.
-    pub(super) fn is_orphaned(&self, partition: u16) -> bool {
-        let (view, reports) = (self.view.load(), self.reports.lock());
+    /// [`Rules::status`](crate::replica::state::Rules::status), with the orphans that reachable members have reported.
+    pub(super) fn copy_status(&self, partition: u16) -> CopyStatus {
+        let view = self.view.load();
+        let (mut status, reports) =
+            (self.requests.shared.rules.status(&view, partition), self.reports.lock());
         let reports_it = |(index, member): (u16, &Member)| {
             reports.of(member.id).is_some_and(|report| report.orphaned.contains(partition))
                 && self.is_reachable(&view, index)
         };
-        self.replica.completeness.is_orphaned(partition) || (0..).zip(view.members()).any(reports_it)
+        if (0..).zip(view.members()).any(reports_it) {
+            status.contents = Coverage::Orphaned;
+        }
+        status
     }
 
-    /// Whether this node is a replica of the partition, is in sync, and knows of no record that it lacks.
+    /// [`CopyStatus::is_complete`] in either consistency mode, for any partition number.
     pub(super) fn is_complete(&self, partition: u16) -> bool {
-        if let Some(strict) = self.strict() {
-            return strict.is_member(partition);
+        match self.strict() {
+            Some(strict) => strict.is_member(partition),
+            None => partition < self.view.load().partitions() && self.copy_status(partition).is_complete(),
         }
-        let view = self.view.load();
-        partition < view.partitions()
-            && view.is_read_replica(partition, view.me())
-            && matches!(
-                self.requests.shared.rules.state(&view, partition),
-                ReplicaState::InSync | ReplicaState::HandingOff
-            )
-            && !self.replica.completeness.is_lacking(partition)
-            && !self.is_orphaned(partition)
     }
 }

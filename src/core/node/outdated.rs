@@ -2,7 +2,7 @@
 //!
 //! A node that starts with data shares none of it until every reachable member has sent its [`GcHistory`]. If tombstones
 //! were collected that are newer than the directory, a key that only the directory has may be a deleted one. The node then
-//! [prunes](crate::replica::prune) its old records, or discards them all if no member lists its keys.
+//! [prunes](crate::replica::prune) its old records, or discards them all if the members are too old to list their keys.
 //! If the node had to start without some members, it repeats the
 //! check with each of them when it appears.
 //!
@@ -212,7 +212,7 @@ impl Node {
         }
         let was_in_sync = !is_live || synced_until <= self.states.in_sync_until(self.clock());
         let vouches = |&(partition, origin): &(u16, u64)| {
-            let is_whole = origin <= synced_until.as_nanos() && !self.is_orphaned(partition);
+            let is_whole = origin <= synced_until.as_nanos() && self.copy_status(partition).has_no_gap();
             (is_whole || inject!(self.replica, survivors_had_all))
                 && (was_in_sync || self.states.is_current(partition))
         };
@@ -262,14 +262,28 @@ impl Node {
         {
             check.to_discard = Some(self.decide(turn, &mut check));
         }
-        let DirectoryCheck { to_discard: Some(to_discard), prune, cursor, discarded, .. } = &mut *check
+        let DirectoryCheck {
+            to_discard: Some(to_discard),
+            prune,
+            cursor,
+            discarded,
+            histories,
+            unchecked,
+            chosen,
+            ..
+        } = &mut *check
         else {
             return None;
         };
         if let Some(running) = prune {
             running.advance(&self.replica, turn).then_some(())?;
             *discarded += running.dropped;
-            to_discard.retain(|(partition, _)| !running.pruned.contains(*partition));
+            to_discard.retain(|(partition, _)| !running.requested.contains(*partition));
+            for member in &running.unfinished {
+                histories.remove(member);
+                unchecked.insert(*member);
+            }
+            *chosen = running.pruned.clone();
             self.stop_vouching(&to_discard.iter().map(|(partition, _)| *partition).collect());
             *prune = None;
         }

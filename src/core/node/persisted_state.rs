@@ -3,8 +3,8 @@
 //! The state is repeated about once per segment, so that a claim of the member ID finds it without a replay.
 //!
 //! The entry has grown by appending, so that older releases can ignore what they do not know: first an extension with
-//! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush and the
-//! unreplicated writes.
+//! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the
+//! unreplicated writes and the gaps.
 
 use super::identity::StoredIdentity;
 use super::sweep::is_back;
@@ -58,10 +58,20 @@ pub struct PersistedState {
     pub(super) flush_schedule: FlushSchedule,
     /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
     pub(super) unreplicated: Option<Unreplicated>,
-    /// When the first process after [`Self::synced_until`] started; encoded last.
+    /// When the first process after [`Self::synced_until`] started.
     pub(super) resumed_at: u64,
+    /// Encoded last. `None` if release `f78e63c` or an earlier one wrote the entry.
+    pub(super) gaps: Option<Gaps>,
     /// What `departed` had for the members that are back. It is not stored.
     pub(super) returned: VecMap<MemberId, Instant>,
+}
+
+/// The copies that lack values of other replicas. A restart must not make them look complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Gaps {
+    partitions: PartitionSet,
+    /// The last wipeout that they account for.
+    wiped_at: u64,
 }
 
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
@@ -130,6 +140,7 @@ impl PersistedState {
             let (floors, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (flush_schedule, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (unreplicated, rest) = postcard::take_from_bytes(rest).ok().unzip();
+            let (resumed_at, rest) = postcard::take_from_bytes(rest.unwrap_or_default()).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -152,7 +163,8 @@ impl PersistedState {
                 floors,
                 flush_schedule,
                 unreplicated,
-                resumed_at: postcard::from_bytes(rest.unwrap_or_default()).unwrap_or_default(),
+                resumed_at,
+                gaps: postcard::from_bytes(rest).ok(),
                 returned: VecMap::new(),
             };
         } else if let Entry::Unreplicated { skipping, sole } = *entry {
@@ -222,6 +234,7 @@ impl Node {
                 schedule,
                 unreplicated,
                 persisted.resumed_at,
+                persisted.gaps.clone().unwrap_or_default(),
             );
             let extension = postcard::to_extend(&parts, Vec::new());
             self.replica.note(&Entry::Cluster {
@@ -279,6 +292,10 @@ impl Node {
         let is_in_sync =
             |partition: &u16| self.states.is_current(*partition) && !self.states.is_orphan(*partition);
         persisted.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
+        // A wipeout records its gaps before its time.
+        let (wiped_at, mut partitions) = (self.replica.wiped_at(), self.replica.completeness.lacking());
+        partitions.extend(self.replica.proofs.gaps());
+        persisted.gaps = Some(Gaps { partitions, wiped_at });
         let has_changed = persisted != *stored;
         // The horizon advances all the time, but matters only together with `purged_until`.
         persisted.swept = self.horizon.highest();
@@ -358,6 +375,14 @@ impl Node {
         self.note_purged_elsewhere(extension.purged_until);
         if extension.partitions == partitions {
             self.replica.completeness.restore(&extension.complete, extension.orphans.clone());
+        }
+        let gaps = persisted.gaps.clone().unwrap_or_default();
+        if gaps.wiped_at < self.replica.wiped_at()
+            || (extension.partitions != partitions && !gaps.partitions.is_empty())
+        {
+            self.replica.proofs.note_gaps_in_all();
+        } else if !inject!(self.replica, restarts_close_gaps) {
+            gaps.partitions.iter().for_each(|partition| self.replica.proofs.note_gap(partition));
         }
         persisted.extension = Some(extension);
         self.persist(&persisted);

@@ -174,10 +174,8 @@ impl Node {
 
     /// Whether this node's copy descends from one that existed at this time, and has no known gap.
     pub(super) fn vouches_for(&self, partition: u16, origin_max: u64) -> bool {
-        let completeness = &self.replica.completeness;
-        let is_whole = completeness.origin(partition).is_some_and(|origin| origin <= origin_max)
-            && !completeness.is_orphaned(partition);
-        is_whole && !completeness.is_lacking(partition)
+        self.replica.completeness.origin(partition).is_some_and(|origin| origin <= origin_max)
+            && self.copy_status(partition).has_no_gap()
     }
 
     fn tracks_absences(&self) -> bool {

@@ -375,6 +375,7 @@ impl State {
         self.basis = Some(basis);
         self.basis_at = turn.now;
         local.withdraw_proofs(0..turn.view.partitions());
+        local.orphan_gaps(turn);
         self.since = None;
         self.make_items(local, turn);
         if new_gap {

@@ -38,6 +38,8 @@ pub struct Completeness {
     /// See [`Completeness::losses`].
     losses: Mutex<BTreeMap<u16, u64>>,
     orphans: Mutex<Orphans>,
+    /// Spares reads that lock.
+    has_orphans: AtomicBool,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
 
@@ -140,7 +142,7 @@ impl Completeness {
     /// Whether this node saw the partition become orphaned.
     #[must_use]
     pub fn is_orphaned(&self, partition: u16) -> bool {
-        self.orphans.lock().partitions.contains(partition)
+        self.has_orphans.load(Ordering::Acquire) && self.orphans.lock().partitions.contains(partition)
     }
 
     /// Only these members, which are all down, had the whole partition.
@@ -154,6 +156,7 @@ impl Completeness {
         orphans.missing.compact_sort();
         orphans.missing.dedup();
         orphans.since = cluster_time;
+        self.has_orphans.store(true, Ordering::Release);
     }
 
     /// Clears the orphans once enough replicas have returned, or if they date from before `expired_before`.
@@ -162,6 +165,7 @@ impl Completeness {
         orphans.missing.retain(|id| !returned.contains(&MemberId(*id)));
         if orphans.missing.len() < orphans.replicas_min || orphans.since < expired_before {
             *orphans = Orphans::default();
+            self.has_orphans.store(false, Ordering::Release);
         }
     }
 
@@ -209,6 +213,7 @@ impl Completeness {
             );
         }
         drop(origins);
+        self.has_orphans.store(!orphans.partitions.is_empty(), Ordering::Release);
         *self.orphans.lock() = orphans;
     }
 }

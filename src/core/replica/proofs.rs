@@ -21,6 +21,15 @@ pub enum Proof {
     Complete,
 }
 
+impl Proof {
+    /// Whether the copy has a gap.
+    #[must_use]
+    #[inline]
+    pub fn is_gap(self) -> bool {
+        matches!(self, Self::NewGap | Self::Gap)
+    }
+}
+
 /// The proofs of one node. The default tracks no partition.
 #[derive(Debug, Default)]
 pub struct Proofs(Box<[AtomicCell<Proof>]>);
@@ -39,12 +48,17 @@ impl Proofs {
         self.0.get(usize::from(partition)).map_or(Proof::Uncompared, AtomicCell::load)
     }
 
+    /// The partitions with a gap.
+    pub fn gaps(&self) -> impl Iterator<Item = u16> {
+        (0..self.0.len() as u16).filter(|partition| self.of(*partition).is_gap())
+    }
+
     #[cold]
-    pub(super) fn note_gap(&self, partition: u16) {
+    pub(crate) fn note_gap(&self, partition: u16) {
         self.0.get(usize::from(partition)).inspect(|proof| proof.store(Proof::NewGap));
     }
 
-    pub(super) fn note_gaps_in_all(&self) {
+    pub(crate) fn note_gaps_in_all(&self) {
         self.0.iter().for_each(|proof| proof.store(Proof::NewGap));
     }
 

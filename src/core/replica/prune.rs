@@ -27,8 +27,6 @@ use xxhash_rust::xxh3::xxh3_64;
 const VOUCH: u8 = 40;
 /// Sets the tickets apart from those of anti-entropy, which count from 1.
 const TICKET_MARK: u64 = 1 << 63;
-/// A voucher is given up after this many failed requests in a row.
-const FAILURES_MAX: u32 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// A member, and what it vouches for.
@@ -65,10 +63,13 @@ pub struct Prune {
     /// This many partitions are requested one at a time, to find those that the voucher has given up since.
     singly: usize,
     in_flight: Option<u64>,
-    failures: u32,
     retry_at: Instant,
     /// The partitions that were compared with at least one voucher.
     pub pruned: PartitionSet,
+    /// The partitions that any voucher was to list.
+    pub requested: PartitionSet,
+    /// The vouchers that failed before their partitions were listed.
+    pub unfinished: Vec<MemberId>,
     /// The records dropped.
     pub dropped: u64,
 }
@@ -82,7 +83,8 @@ impl Prune {
             .iter_mut()
             .for_each(|voucher| voucher.partitions.retain(|partition| held.contains(*partition)));
         vouchers.retain(|voucher| !voucher.times.is_empty());
-        Self { vouchers, ..Self::default() }
+        let requested = vouchers.iter().flat_map(|voucher| voucher.partitions.iter().copied()).collect();
+        Self { vouchers, requested, ..Self::default() }
     }
 
     /// Does a bounded amount of work, and returns whether the comparison has ended.
@@ -94,14 +96,13 @@ impl Prune {
             let member = turn.view.index_of(voucher.member).filter(|index| turn.is_usable(*index));
             let member = member.map(|index| turn.view.member(index)).filter(|member| {
                 let is_blocked = member.peer.impairment.load() == Some(Impairment::ReplicationStalled);
-                member.peer.generation() == voucher.generation
-                    && self.failures < FAILURES_MAX
-                    && !(is_blocked && self.is_redundant(voucher))
+                member.peer.generation() == voucher.generation && !(is_blocked && self.is_redundant(voucher))
             });
             let Some(member) = member.filter(|_| !voucher.partitions.is_empty()) else {
-                let Self { mut vouchers, pruned, dropped, .. } = std::mem::take(self);
+                self.unfinished.extend((!self.is_redundant(voucher)).then_some(voucher.member));
+                let Self { mut vouchers, pruned, dropped, requested, unfinished, .. } = std::mem::take(self);
                 vouchers.pop();
-                *self = Self { vouchers, pruned, dropped, ..Self::default() };
+                *self = Self { vouchers, pruned, dropped, requested, unfinished, ..Self::default() };
                 continue;
             };
             if self.in_flight.is_none() && self.retry_at <= turn.now {
@@ -139,9 +140,8 @@ impl Prune {
         if self.in_flight.take_if(|own| *own == ticket).is_none() {
             return;
         }
-        match response.and_then(|bytes| self.take_page(replica, states, bytes)) {
-            Some(()) => self.failures = 0,
-            None => (self.failures, self.retry_at) = (self.failures + 1, turn.now + RETRY_AFTER),
+        if response.and_then(|bytes| self.take_page(replica, states, bytes)).is_none() {
+            self.retry_at = turn.now + RETRY_AFTER;
         }
         self.advance(replica, turn);
     }

@@ -26,6 +26,7 @@ impl Node {
             return strict.is_covered_by(|id| view.index_of(id).as_ref().is_some_and(is_among));
         }
         let reports = self.reports(view);
+        let wiped = reports[usize::from(view.me())].as_ref().and_then(|own| own.wiped_replica);
         let has_copy = |partition: u16, index: u16| {
             let report = reports[usize::from(index)].as_ref();
             // After a cold start the others may be syncing only because they wait for this node.
@@ -33,6 +34,7 @@ impl Node {
                 |it: &Report| it.syncing.contains(partition) && !self.states.is_syncing(partition);
             view.is_read_replica(partition, index)
                 && view.member(index).peer.member_status().joined
+                && wiped != Some(view.member(index).id.0)
                 && report.is_some_and(|it| !is_behind(it) && !it.lacking.contains(partition))
         };
         let mut held = (0..view.partitions()).filter(|partition| view.is_read_replica(*partition, view.me()));

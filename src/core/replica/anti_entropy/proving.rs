@@ -29,6 +29,21 @@ impl Local {
             _ = self.replica.proofs.change(partition, Proof::Complete, Proof::Uncompared)
         });
     }
+
+    /// Marks a partition as orphaned if its copy here has a gap, and a new layout drops all replicas that could fill it.
+    /// The new replicas copy the gap, so a comparison with them would close it.
+    pub(super) fn orphan_gaps(&self, turn: &Turn<'_>) {
+        let (view, now) = (turn.view, self.clock.latest(turn.now).as_nanos());
+        for partition in self.replica.proofs.gaps().filter(|_| !inject!(self.replica, evictions_close_gaps)) {
+            let earlier = view.oldest_replicas(partition);
+            let others = || earlier.iter().copied().filter(|replica| *replica != view.me());
+            let is_lost = |replica| !turn.is_usable(replica) && !view.member(replica).has_left();
+            if earlier.contains(&view.me()) && 1 < earlier.len() && others().all(is_lost) {
+                let missing: Vec<_> = others().map(|replica| view.member(replica).id).collect();
+                self.replica.completeness.add_orphan(partition, &missing, now);
+            }
+        }
+    }
 }
 
 impl State {

@@ -24,6 +24,7 @@ pub mod catch_up;
 mod condition;
 mod pauses;
 mod rules;
+mod status;
 pub mod sync_guard;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use condition::{
     Completions, Condition, Directory, FullySynced, Join, Leave, Network, Service, SyncReason, Unready,
 };
 pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip, Wait};
+pub use status::CopyStatus;
 
 use crate::clock::HybridClock;
 use crate::cluster::isolation::Review;

@@ -6,9 +6,7 @@ use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::MemberId;
 use crate::peer::NOTICES_SINCE;
-use crate::peer::scan::Coverage;
 use crate::replica::Replica;
-use crate::replica::proofs::Proof;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use violet_client::Key;
@@ -206,30 +204,6 @@ impl Rules {
             | ReplicaState::Syncing(_) => state.is_serving() && !self.may_be_uncopied(turn, partition, key),
         };
         is_current && !is_promised()
-    }
-
-    /// How much of a partition this copy has. Scans choose their sources by it, and only a complete copy can prove a miss.
-    #[must_use]
-    pub fn coverage(&self, view: &ClusterView, partition: u16) -> Coverage {
-        let completeness = &self.replica.completeness;
-        let is_replica = |member: MemberId| {
-            view.is_settled() && view.index_of(member).is_some_and(|it| view.is_replica_of(partition, it))
-        };
-        if completeness.is_orphaned(partition) && !inject!(self.replica, scans_ignore_orphans) {
-            Coverage::Orphaned
-        } else if !self.state(view, partition).has_current_records()
-            && !inject!(self.replica, scans_trust_syncing_copies)
-        {
-            Coverage::Stale
-        } else if completeness.lacks_from(partition, |source| !is_replica(source)) {
-            Coverage::Lacking
-        } else if completeness.is_lacking(partition)
-            || matches!(self.replica.proofs.of(partition), Proof::NewGap | Proof::Gap)
-        {
-            Coverage::Partial
-        } else {
-            Coverage::Complete
-        }
     }
 
     /// Whether this node may evaluate a condition on a key. A fallback replica may not: it lacks the keys that were written

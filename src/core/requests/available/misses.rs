@@ -5,7 +5,6 @@
 use crate::cluster::Turn;
 use crate::config::{ReadRule, WriteRule};
 use crate::peer::BUNDLES_SINCE;
-use crate::replica::proofs::Proof;
 use crate::replica::state::ReplicaState;
 use crate::requests::shared::Shared;
 
@@ -13,14 +12,15 @@ impl Shared {
     /// Whether a key that this node may read, and has just not found, does not exist.
     #[inline(never)]
     pub(crate) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {
-        let (settings, replica) = (&self.settings, &self.replica);
+        let (settings, replica, status) =
+            (&self.settings, &self.replica, self.rules.status(turn.view, partition));
         let is_complete = || {
             (settings.write_rule == WriteRule::AllLive || inject!(replica, misses_ignore_the_write_rule))
                 && (settings.read_rule == ReadRule::First || inject!(replica, misses_ignore_the_read_rule))
-                && replica.proofs.of(partition) == Proof::Complete
+                && status.is_confirmed()
         };
         turn.view.is_settled()
-            && self.rules.state(turn.view, partition) == ReplicaState::InSync
+            && status.state == ReplicaState::InSync
             && (turn.view.replicas_of(partition).len() == 1 || is_complete())
     }
 
