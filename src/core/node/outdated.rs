@@ -300,7 +300,7 @@ impl Node {
                 budget -= 1;
                 0 < budget
             });
-            old.iter().for_each(|(key, version)| self.replica.forget_record(partition, key, *version));
+            old.iter().for_each(|(key, version)| self.replica.prune_record(partition, key, *version));
             *discarded += old.len() as u64;
             *cursor = next.unwrap_or_default();
             to_discard.pop_if(|_| next.is_none());

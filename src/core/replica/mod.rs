@@ -18,6 +18,7 @@ pub mod names;
 pub mod numbers;
 pub mod proofs;
 pub mod prune;
+mod pruned;
 pub mod reclaim;
 mod removals;
 pub mod restore;
@@ -76,6 +77,7 @@ pub struct Replica {
     commit_queue: Option<CommitQueue>,
     drops: drops::Allowance,
     removals: removals::Removals,
+    pruned: pruned::Pruned,
     unreadable: cold::Unreadable,
     /// See [`Replica::declines_copies`].
     is_standing_by: AtomicBool,
@@ -99,6 +101,7 @@ impl Replica {
             claims: Claims::new(log.clone()),
             drops: drops::Allowance::default(),
             removals: removals::Removals::default(),
+            pruned: pruned::Pruned::default(),
             is_standing_by: AtomicBool::new(false),
             unreadable: cold::Unreadable::default(),
             local_log: log.clone(),

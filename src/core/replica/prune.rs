@@ -195,7 +195,7 @@ impl Prune {
                 0 < budget
             });
             for (key, version) in &gone {
-                replica.forget_record(partition, key, *version);
+                replica.prune_record(partition, key, *version);
                 replica.hints.roll_back(key, *version);
             }
             self.dropped += gone.len() as u64;
