@@ -32,7 +32,7 @@ use violet::server::credentials::Credentials;
 use violet::server::logging::{log_format, request_log, stderr};
 use violet::server::{Clock, DRAIN_TIME_MAX, IS_LOADING, Server, huge_pages, startup};
 use violet::sim::timeline::Timeline;
-use violet::sim::{command, many, message_count, report, script};
+use violet::sim::{Bugs, command, generator, many, message_count, report, script, swarm};
 use violet_cli_support::signals::heeded;
 use violet_cli_support::{text, usage};
 
@@ -378,14 +378,19 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let text_of = |file: &str| text::read(Path::new(file), TEXT_BYTES_MAX);
     if let Some(file) = command::script(matches) {
         let text = text_of(file).map_err(|reason| Failure::SimInput { reason })?;
-        let played = script::play(&text).map_err(|reason| Failure::SimFile { path: file.into(), reason })?;
-        print(&played);
-        return Ok(ExitCode::SUCCESS);
+        let played = script::run(&text, Bugs::default(), command::wants_trace(matches))
+            .map_err(|reason| Failure::SimFile { path: file.into(), reason })?;
+        print(&played.transcript);
+        return Ok(ExitCode::from(u8::from(played.has_failed())));
     }
     let read = |file: &str| Timeline::read(file, &text_of(file)?);
     let played =
         command::timeline(matches).map(read).transpose().map_err(|reason| Failure::SimInput { reason })?;
     let request = command::request(matches, played);
+    if command::wants_printing(matches) {
+        request.runs().for_each(|run| print(&generator::script_of(&run, swarm::profile_of(&run))));
+        return Ok(ExitCode::SUCCESS);
+    }
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = request.threads.unwrap_or_else(cores);
     if let Some(file) = command::record(matches) {

@@ -143,6 +143,10 @@ pub struct Findings {
     pub undecided: usize,
     /// Snapshots that were completed and checked.
     pub snapshots: usize,
+    /// Pruned values that were checked.
+    pub pruned: usize,
+    /// Reads that the oracle of scripts has checked.
+    pub script_reads: usize,
     /// In a strict run, how often the operator accepted a loss.
     pub recoveries: Option<usize>,
 }

@@ -33,7 +33,7 @@ pub fn command() -> Command {
     let flag = |name: &'static str, unit: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(unit).help(help)
     };
-    let profiles = FaultProfile::ALL.map(FaultProfile::name);
+    let profiles = named_profiles().map(FaultProfile::name).collect::<Vec<_>>();
     Command::new("sim")
         .about("Run deterministic cluster simulations with injected faults and check invariants")
         .arg(flag("seed", "number", "The first seed.").default_value("1").value_parser(value_parser!(u64)))
@@ -41,6 +41,25 @@ pub fn command() -> Command {
             flag("seeds", "runs", "How many seeds to run.")
                 .default_value("1")
                 .value_parser(value_parser!(u64).range(1..)),
+        )
+        .arg(
+            flag("scripts", "runs", "Generate and check this many small scripts with overlapping faults, one per seed.")
+                .value_parser(value_parser!(u64).range(1..))
+                .conflicts_with_all(["seeds", "profile", "each-profile", "seconds", "count", "script", "timeline"]),
+        )
+        .arg(
+            Arg::new("print")
+                .long("print")
+                .action(ArgAction::SetTrue)
+                .requires("scripts")
+                .conflicts_with_all(["record", "trace", "seeds", "profile", "seconds", "count", "script", "timeline"])
+                .help("Print the generated scripts instead of running them. Requires --scripts."),
+        )
+        .arg(
+            Arg::new("no-shrink")
+                .long("no-shrink")
+                .action(ArgAction::SetTrue)
+                .help("Print a generated script that fails in full, which saves some seconds."),
         )
         .arg(
             flag("threads", "threads", "Seeds to run in parallel; defaults to the number of cores.")
@@ -101,7 +120,7 @@ pub fn command() -> Command {
                 "Run a script (see src/sim/scenarios) and print each command with its output.",
             )
             .conflicts_with_all([
-                "nodes", "profile", "seconds", "count", "timeline", "seeds", "seed", "trace",
+                "nodes", "profile", "seconds", "count", "timeline", "seeds", "seed",
             ]),
         )
         .arg(
@@ -137,6 +156,22 @@ pub fn command() -> Command {
         )
 }
 
+fn named_profiles() -> impl Iterator<Item = FaultProfile> {
+    FaultProfile::ALL.into_iter().chain([FaultProfile::Scripts])
+}
+
+/// Whether the generated scripts are wanted, and no run.
+#[must_use]
+pub fn wants_printing(matches: &ArgMatches) -> bool {
+    matches.get_flag("print")
+}
+
+/// Whether every event is to be printed.
+#[must_use]
+pub fn wants_trace(matches: &ArgMatches) -> bool {
+    matches.get_flag("trace")
+}
+
 /// Whether the table of datagrams is wanted, and no run.
 #[must_use]
 pub fn wants_count(matches: &ArgMatches) -> bool {
@@ -166,7 +201,7 @@ pub fn record(matches: &ArgMatches) -> Option<&Path> {
 pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
     let number = |name: &str| *matches.get_one::<u64>(name).expect("the flag has a default");
     let profile = matches.get_one::<String>("profile");
-    let is_traced = matches.get_flag("trace");
+    let (scripts, is_traced) = (matches.get_one::<u64>("scripts").copied(), wants_trace(matches));
     let backups = matches.get_one::<u64>("backups").map_or(0, |count| *count as usize);
     let is_strict =
         0 < backups || matches.get_one::<String>("consistency").is_some_and(|mode| mode == "strict");
@@ -181,7 +216,8 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
         seed: number("seed"),
         size: matches.get_one("nodes").copied(),
         profile: profile
-            .and_then(|name| FaultProfile::ALL.into_iter().find(|profile| profile.name() == name)),
+            .and_then(|name| named_profiles().find(|profile| profile.name() == name))
+            .or(scripts.map(|_| FaultProfile::Scripts)),
         consistency: if is_strict { Consistency::Strict } else { Consistency::Available },
         backups,
         has_items: matches.get_flag("items"),
@@ -189,12 +225,18 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
         timeline: timeline.map(Arc::new),
         trouble: Duration::from_secs(number("seconds")),
         is_traced,
+        shrinks: !matches.get_flag("no-shrink"),
         geometry: Geometry::STANDARD,
         bugs: Bugs::default(),
     };
     // The events of runs side by side would be mixed up.
     let threads = if is_traced { Some(NonZeroUsize::MIN) } else { matches.get_one("threads").copied() };
-    Request { options, seeds: number("seeds"), each_profile: matches.get_flag("each-profile"), threads }
+    Request {
+        options,
+        seeds: scripts.unwrap_or(number("seeds")),
+        each_profile: matches.get_flag("each-profile"),
+        threads,
+    }
 }
 
 impl Request {
@@ -222,11 +264,13 @@ pub fn repeating(run: &Run, options: &Options) -> String {
 /// What all seeds of a command line have in common, as flags.
 #[must_use]
 pub fn flags(options: &Options) -> String {
-    let mut flags = format!("--seconds {}", options.trouble.as_secs());
+    let is_script = options.profile == Some(FaultProfile::Scripts);
+    let mut flags =
+        if is_script { "--scripts 1".into() } else { format!("--seconds {}", options.trouble.as_secs()) };
     if let Some(size) = options.size {
         flags.push_str(&format!(" --nodes {size}"));
     }
-    if let Some(profile) = options.profile {
+    if let Some(profile) = options.profile.filter(|_| !is_script) {
         flags.push_str(&format!(" --profile {}", profile.name()));
     }
     flags + &mode_flag(options) + if options.draw == Draw::Plain { " --plain" } else { "" }
@@ -259,6 +303,7 @@ mod tests {
             "--nodes 3-12 --seconds 2",
             "--nodes 4-9 --mood calm --plain",
             "--nodes 5 --mood rough --consistency available",
+            "--scripts 5",
             "",
         ] {
             let request = read(&format!("violet sim --seed 20 {flags} --threads 2"));

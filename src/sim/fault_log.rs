@@ -119,6 +119,14 @@ pub struct FaultLog {
     pub outages: Vec<Outage>,
     /// The outages that are graceful shutdowns or planned leaves, as (node, start).
     pub planned: Vec<(usize, Instant)>,
+    /// Those of them that are planned leaves.
+    pub left: Vec<(usize, Instant)>,
+    /// When nodes were told to join or to leave.
+    pub membership_changes: Vec<Instant>,
+    /// When which node's TCP traffic was blocked.
+    pub tcp_blocks: Vec<(usize, Window)>,
+    /// The newest frame version of each release that has run.
+    pub frame_versions: BTreeSet<u8>,
     /// When which node had which strain.
     pub strains: Vec<(usize, Strain, Window)>,
     /// In the order of their start.
@@ -140,6 +148,12 @@ impl FaultLog {
     #[must_use]
     pub fn clock_error(&self, until: Instant) -> Duration {
         self.clock_shifts.iter().filter(|(at, _)| *at <= until).map(|(_, by)| *by).sum()
+    }
+
+    /// Whether a release without this frame version has run.
+    #[must_use]
+    pub fn has_release_before(&self, frame_version: u8) -> bool {
+        self.frame_versions.first().is_some_and(|oldest| *oldest < frame_version)
     }
 
     /// A node stops running. This ends its previous outage.

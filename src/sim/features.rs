@@ -5,6 +5,7 @@
 //! With `--plain` or `--timeline` the seed draws no features. An upgrade from a release without items has no items,
 //! eviction or flushes, because they end rollback.
 
+use super::generator::Cluster;
 use super::profile::{FaultProfile, Variant};
 use super::release::Release;
 use super::swarm::Options;
@@ -80,6 +81,9 @@ impl Features {
     /// The features of the run with these options.
     #[must_use]
     pub fn of(options: &Options, profile: FaultProfile) -> Self {
+        if profile.is_scripted() {
+            return Cluster::draw(options, profile).features;
+        }
         let mut features = match options.draw {
             Draw::Plain => Self::plain(options, profile),
             Draw::WithinMode | Draw::All => Self::drawn(options, profile),
@@ -169,9 +173,6 @@ impl Features {
             self.values = Values::Disk;
         }
         self.evicts &= !is_strict && self.values == Values::Memory;
-        if matches!(profile, FaultProfile::Expiry | FaultProfile::Restarts) && !self.has(Verb::Touch) {
-            self.verbs.push(Verb::Touch);
-        }
         let all_encrypt = self.releases.iter().all(|it| ENCRYPTION_SINCE <= it.frame_versions().newest);
         if self.encryption == PeerEncryption::Require && !all_encrypt {
             self.encryption = PeerEncryption::Auto;

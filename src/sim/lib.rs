@@ -5,7 +5,7 @@
 //! [`history`] and [`checker`] judge, [`swarm`] is one seed from beginning to end, [`many`] runs many of them side by
 //! side, [`features`] is what a seed turns on, [`verbs`] sends item and sibling commands,
 //! [`record`] remembers them, [`timeline`] plays scenario files of the testbed. Scripts under `scenarios/` play
-//! single cases.
+//! single cases, and [`generator`] draws further ones, which [`oracle`] judges.
 //!
 //! Deliberately not here: races between workers. Each datagram, and each step of a controller tick, is atomic.
 
@@ -22,6 +22,7 @@ pub mod faults;
 pub mod features;
 pub mod flood;
 pub mod floors;
+pub mod generator;
 pub mod history;
 pub mod host;
 pub mod idle;
@@ -30,7 +31,9 @@ pub mod linear;
 pub mod many;
 pub mod message_count;
 pub mod network;
+pub mod oracle;
 pub mod profile;
+pub mod prune_audit;
 pub mod record;
 pub mod release;
 pub mod report;

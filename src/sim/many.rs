@@ -55,8 +55,12 @@ pub fn start(
 
 /// A run that panics has failed; the others go on.
 fn run_to_its_end(options: &Options, run: impl Fn(&Options) -> Run) -> Run {
-    let run = panic::catch_unwind(AssertUnwindSafe(|| run(options)));
-    run.unwrap_or_else(|cause| swarm::panicked(options, words_of(cause.as_ref())))
+    catch_panic(|| run(options)).unwrap_or_else(|message| swarm::panicked(options, message))
+}
+
+/// The result of some work, or the message of its panic.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|cause| words_of(cause.as_ref()))
 }
 
 fn words_of(cause: &(dyn Any + Send)) -> String {

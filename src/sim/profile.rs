@@ -50,7 +50,7 @@ pub enum FaultProfile {
     Upgrades,
     /// Nodes are nearly full while they crash, join and leave and the replica count changes.
     Full,
-    /// Nodes restart from backups of their data directories, often older than the tombstone horizon.
+    /// A generated script in which a node restarts from a copy of its directory, often older than the tombstone horizon.
     Restores,
     /// Nodes restart with clocks that are minutes to years wrong; sometimes the whole cluster does.
     Clocks,
@@ -62,9 +62,9 @@ pub enum FaultProfile {
     Cold,
     /// Spares that have flushed, evicted or been wiped as a cluster of their own join, with their directories or while they run.
     Used,
-    /// Short-lived items keep the nodes full, and keys are deleted while a member is away.
+    /// A generated script in which keys are deleted while a member is away, and short-lived items fill the nodes.
     Expiry,
-    /// Items expire while all nodes are stopped, and one node returns before the others.
+    /// A generated script in which items expire while all nodes are stopped, and one node returns before the others.
     Restarts,
     /// One node stays stalled, read-only, full or damaged, also across a cold start, and requests must succeed meanwhile.
     Sick,
@@ -72,6 +72,8 @@ pub enum FaultProfile {
     Congested,
     /// Many nodes share two cores, and are all paused at once.
     Crowded,
+    /// A [generated script](super::generator) with any faults; not chosen by a seed.
+    Scripts,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -124,9 +126,9 @@ impl Variant {
     /// Draws the variant of a strict run.
     #[must_use]
     pub fn of_strict(profile: FaultProfile, seed: u64) -> Self {
-        use FaultProfile::{Clocks, Cold, Disks, Power, Restores, Sync};
+        use FaultProfile::{Clocks, Cold, Disks, Power, Sync};
         let mut rng = Rng::of_part(seed, "strict variant", 0);
-        let sync = rng.below(2) == 0 || matches!(profile, Power | Disks | Cold | Sync | Clocks | Restores);
+        let sync = rng.below(2) == 0 || matches!(profile, Power | Disks | Cold | Sync | Clocks);
         Self { sync, ambushes: rng.below(2) == 0, ..Self::of(profile, seed) }
     }
 }
@@ -207,6 +209,7 @@ impl FaultProfile {
             Self::Sick => "sick",
             Self::Congested => "congested",
             Self::Crowded => "crowded",
+            Self::Scripts => "scripts",
             Self::Timeline => "timeline",
         }
     }
@@ -215,7 +218,7 @@ impl FaultProfile {
     #[must_use]
     pub fn trouble_min(self) -> Duration {
         Duration::from_secs(match self {
-            Self::Timeline => 0,
+            Self::Timeline | Self::Scripts | Self::Expiry | Self::Restarts | Self::Restores => 0,
             Self::Calm
             | Self::Skewed
             | Self::Rough
@@ -228,9 +231,15 @@ impl FaultProfile {
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything | Self::Used => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
-            Self::Forget | Self::Clocks | Self::Moves | Self::Expiry | Self::Restarts | Self::Sick => 30,
-            Self::Tombstones | Self::Full | Self::Restores => 60,
+            Self::Forget | Self::Clocks | Self::Moves | Self::Sick => 30,
+            Self::Tombstones | Self::Full => 60,
         })
+    }
+
+    /// Whether its runs are [generated scripts](super::generator).
+    #[must_use]
+    pub fn is_scripted(self) -> bool {
+        matches!(self, Self::Scripts | Self::Expiry | Self::Restarts | Self::Restores)
     }
 
     /// Whether ways are as long as around the world.
@@ -249,7 +258,7 @@ impl FaultProfile {
     /// Whether it fills the memory of the nodes with values.
     #[must_use]
     pub fn fills_memory(self) -> bool {
-        matches!(self, Self::Full | Self::Expiry)
+        self == Self::Full
     }
 
     /// Whether machines beside the first members take part.
@@ -264,7 +273,6 @@ impl FaultProfile {
                 | Self::Disks
                 | Self::Cold
                 | Self::Full
-                | Self::Restores
                 | Self::Moves
                 | Self::Used
         )

@@ -39,6 +39,8 @@ pub struct Summary {
     lost_writes: usize,
     undecided: usize,
     snapshots: usize,
+    pruned: usize,
+    script_reads: usize,
     recoveries: Option<usize>,
     counts: Counts,
     tally: Tally,
@@ -67,6 +69,8 @@ impl Summary {
         self.lost_writes += findings.lost_writes;
         self.undecided += findings.undecided;
         self.snapshots += findings.snapshots;
+        self.pruned += findings.pruned;
+        self.script_reads += findings.script_reads;
         self.recoveries =
             findings.recoveries.map(|count| count + self.recoveries.unwrap_or(0)).or(self.recoveries);
         self.counts.add(&run.counts);
@@ -105,7 +109,7 @@ impl Summary {
     /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
-        let Self { reads, statuses, retries, oversized, snapshots, .. } = self;
+        let Self { reads, statuses, retries, oversized, snapshots, pruned, script_reads, .. } = self;
         let Counts { sent, duplicated, reordered, corrupted, .. } = self.counts;
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
@@ -135,6 +139,8 @@ impl Summary {
              REMOVE statuses: {statuses}\n\
              retried writes: {retries}\n\
              {verbs}snapshots: {snapshots} checked\n\
+             reads in scripts: {script_reads} checked\n\
+             pruned values: {pruned} checked\n\
              {outcome}, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,
@@ -168,8 +174,12 @@ pub fn story_of(run: &Run, options: &Options) -> String {
             .expect("writing to a string cannot fail");
     }
     if !run.script.is_empty() {
-        write!(text, "draft scenario, limited to the failing key:\n{}", run.script)
-            .expect("writing to a string cannot fail");
+        let title = if run.profile.is_scripted() {
+            "script for `violet sim --script`"
+        } else {
+            "draft scenario, limited to the failing key"
+        };
+        write!(text, "{title}:\n{}", run.script).expect("writing to a string cannot fail");
     }
     text
 }

@@ -3,10 +3,11 @@
 //! [`play`] runs the commands of a script and returns the script with the output that they had, so a
 //! test compares whole files and `UPDATE_EXPECT=1` rewrites them. A node is named `n1`, or by its place
 //! on the preference list of a key: `k.0` coordinates `k`, `k.1` is the next replica. The commands are
-//! listed at [`Script::obey`].
+//! listed at [`Script::obey`]. A check that fails adds a line with `FAILED` to the output of the current command.
 
 mod backups;
 mod batch;
+mod checked;
 mod damage;
 mod flow;
 mod identity;
@@ -24,6 +25,7 @@ use super::convergence;
 use super::history::{Action, OpId, Seen};
 use super::host::{DiskState, Host, Plan, Preemption};
 use super::network::{Place, quiet};
+use super::swarm::shrink_memory;
 use super::world::World;
 use crate::config::{Config, Durability, Setting};
 use crate::ids::Site;
@@ -66,8 +68,33 @@ pub fn play(text: &str) -> Result<String, String> {
 /// # Errors
 /// The line that cannot be obeyed, and why.
 pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
-    let mut script = Script { bugs, ..Script::default() };
-    let mut played = String::new();
+    run(text, bugs, false).map(|played| played.transcript)
+}
+
+/// A script that has run to its end.
+#[derive(Debug)]
+pub struct Played {
+    /// Its commands with their output.
+    pub transcript: String,
+    /// Its last cluster, with the violations of all.
+    pub world: Option<World>,
+}
+
+impl Played {
+    /// Whether a check has failed.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.world.as_ref().is_some_and(|world| !world.violations.is_empty())
+    }
+}
+
+/// [`play_with`], which also returns the cluster, and prints every event if it `is_traced`.
+///
+/// # Errors
+/// The line that cannot be obeyed, and why.
+pub fn run(text: &str, bugs: Bugs, is_traced: bool) -> Result<Played, String> {
+    let mut script = Script { bugs, is_traced, ..Script::default() };
+    let (mut played, mut reported) = (String::new(), 0);
     for (number, line) in text.lines().enumerate() {
         if line.starts_with(' ') {
             continue;
@@ -83,8 +110,12 @@ pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
         for line in output {
             played.push_str(&format!("  {line}\n"));
         }
+        for violation in script.world.iter().flat_map(|world| &world.violations).skip(reported) {
+            played.push_str(&format!("  FAILED: {}: {}\n", violation.claim, violation.story));
+            reported += 1;
+        }
     }
-    Ok(played)
+    Ok(Played { transcript: played, world: script.world })
 }
 
 /// A script as far as it was played.
@@ -92,6 +123,7 @@ pub fn play_with(text: &str, bugs: Bugs) -> Result<String, String> {
 struct Script {
     world: Option<World>,
     bugs: Bugs,
+    is_traced: bool,
     named: BTreeMap<String, usize>,
     /// Nodes, by the names that `let` has given them.
     aliases: BTreeMap<String, usize>,
@@ -119,6 +151,14 @@ impl Script {
     ///                                      'small-cluster=2': more members than that behave as a large cluster
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     ///                                      'discards-per-tick=1': outdated records are pruned slowly
+    ///                                      'upgraded=2': so many nodes run this release in spite of 'release'
+    ///                                      'memory=short': nearly full from the start, with 2 MiB for records
+    ///                                      'seed=7': other random delays and losses
+    /// write set|expire|delete k via NODE, …    concurrent writes of items, which the oracle checks by reads at the other
+    ///                                      replicas; 'expire' sets a TTL of 1 s; send-write does not wait
+    /// send-reads via NODE                  checked reads of all those keys, without waiting
+    /// verify                               'rest', and then no node may have lost or revived one of those keys
+    /// churn BYTES/s for TIME               short-lived items through all nodes, without waiting
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
     ///                                      open lists those that have no reply yet
@@ -210,6 +250,10 @@ impl Script {
             "put" | "get" | "remove" | "wipe" => self.request(line, true),
             "send" => self.request(rest, false),
             "await" => self.wait_for_all(),
+            "write" | "send-write" => self.write_checked(rest, command == "write"),
+            "send-reads" => self.read_checked(rest),
+            "verify" => self.verify(),
+            "churn" => self.churn(rest),
             "open" => self.list_open(),
             "mc" | "mc-send" => self.memcached(rest, command == "mc"),
             "mc-await" => self.await_memcached(usize::MAX),
@@ -300,6 +344,7 @@ impl Script {
         let mut settings = BTreeMap::from([("partitions-log2", "6")]);
         let (mut links, mut versions, mut geometry) = (quiet(), FrameVersions::OWN, Geometry::STANDARD);
         let (mut sites, mut limits) = (None, Limits::DEFAULT);
+        let (mut seed, mut upgraded, mut is_short) = (1, 0, false);
         let mut own: Vec<(usize, &str, &str)> = Vec::new();
         for word in words {
             let (name, value) = word.split_once('=').ok_or("expected name=value")?;
@@ -310,6 +355,18 @@ impl Script {
             }
             match name {
                 "spares" => continue,
+                "seed" if value.bytes().all(|byte| byte.is_ascii_digit()) => {
+                    seed = value.parse().map_err(|_| "expected seed=NUMBER")?;
+                    continue;
+                }
+                "upgraded" => {
+                    upgraded = value.parse().map_err(|_| "expected upgraded=COUNT")?;
+                    continue;
+                }
+                "memory" if value == "short" => {
+                    is_short = true;
+                    continue;
+                }
                 "geometry" => {
                     geometry = match value {
                         "small" => Geometry::SMALL,
@@ -381,14 +438,19 @@ impl Script {
             }
             let name = sites.map_or(String::new(), |sites| format!("site{}", node % sites));
             let site = Site::parse(&name).expect("it is short");
-            let config = Config { site, ..config.map_err(|error| error.to_string())? };
+            let mut config = Config { site, ..config.map_err(|error| error.to_string())? };
+            if is_short {
+                shrink_memory(&mut config);
+            }
             Ok(Plan { config, skew_nanos, bugs: self.bugs, upgraded_from: &[] })
         };
         let plans = skews.into_iter().enumerate().map(plan).collect::<Result<_, String>>()?;
-        let mut world = World::new(1, plans, nodes, links).with_geometry(geometry);
+        let mut world = World::new(seed, plans, nodes, links).with_geometry(geometry);
+        world.is_traced = self.is_traced;
+        world.violations = self.world.take().map(|earlier| earlier.violations).unwrap_or_default();
         world.hosts.iter_mut().for_each(|host| host.limits = limits);
         for node in 0..nodes {
-            world.hosts[node].frame_versions = versions;
+            world.hosts[node].frame_versions = if node < upgraded { FrameVersions::OWN } else { versions };
             world.start(node);
         }
         world.run_for(SETTLE);
@@ -499,7 +561,7 @@ impl Script {
                     argument.split_once('=').ok_or("expected 'configure NODE setting=value'")?;
                 world.hosts[node].configure(setting, value)?;
             }
-            "block-tcp" => world.hosts[node].is_tcp_blocked = argument == "yes",
+            "block-tcp" => world.block_tcp(node, argument == "yes"),
             "fill-disk" => world.hosts[node].fill_disk(argument == "yes"),
             "fsync" => world.hosts[node].fsync_delay = time_of(argument)?,
             "replay" if matches!(argument, "stalls" | "continues") => {

@@ -20,6 +20,7 @@ fn every_scenario_plays_as_written() {
         for file in std::iter::from_fn(next) {
             let text = std::fs::read_to_string(&file).expect("it can be read");
             let played = play(&text).unwrap_or_else(|why| panic!("{}: {why}", file.display()));
+            assert!(!played.contains("\n  FAILED: "), "{}:\n{played}", file.display());
             expect_test::expect_file![file].assert_eq(&played);
         }
     };

@@ -23,6 +23,7 @@ pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
         timeline: None,
         trouble,
         is_traced: false,
+        shrinks: false,
         geometry: Geometry::SMALL,
         bugs: Bugs::default(),
     }

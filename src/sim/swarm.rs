@@ -15,7 +15,6 @@
 //! - After a clock has been shifted or frozen, they check expiry only to within that shift.
 
 mod aftermath;
-mod expiry;
 mod items;
 mod load;
 mod moves;
@@ -27,11 +26,14 @@ mod strict;
 mod sync;
 mod used;
 
+pub(crate) use settings::shrink_memory;
+
 use super::Bugs;
 use super::checker::{self, Findings, Model, Violation};
 use super::fault_log::{Strain, Window};
 use super::faults::{self, Fault, Tally};
 use super::features::{Draw, Features};
+use super::generator::{self, Cluster};
 use super::history::OpId;
 use super::host::{Host, Plan};
 use super::profile::{FaultProfile, Variant};
@@ -43,7 +45,7 @@ use crate::config::{Config, Consistency, CutFrames, RecordFormat, Values, WriteR
 use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
-use settings::{config_of, draw_timeouts, limits_of, shrink_memory};
+use settings::{config_of, draw_timeouts, limits_of};
 use sick::Sickness;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,6 +100,8 @@ pub struct Options {
     pub trouble: Duration,
     /// Every event is printed.
     pub is_traced: bool,
+    /// A generated script that fails is shrunk.
+    pub shrinks: bool,
     /// The segment size of the logs.
     pub geometry: Geometry,
     /// Planted bugs (test builds only).
@@ -141,6 +145,9 @@ pub struct Run {
 #[must_use]
 pub fn run(options: &Options) -> Run {
     let (profile, nodes, rng) = cast(options);
+    if profile.is_scripted() {
+        return generator::run(options, profile);
+    }
     let mut stage = Stage::new(options, profile, nodes, rng);
     let trouble = options.timeline.as_ref().map_or(options.trouble, |timeline| timeline.time());
     stage.suffer(trouble.max(stage.trouble_min()));
@@ -167,16 +174,12 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
         return (FaultProfile::Timeline, timeline.nodes(), rng);
     }
     let profile = options.profile.unwrap_or(FaultProfile::draw(&mut rng));
+    if profile.is_scripted() {
+        return (profile, Cluster::draw(options, profile).nodes, rng);
+    }
     let nodes = options.size.map(|size| size.of_run(options.seed));
     // Each node that has to be filled costs time, and a node that returns alone serves only its own share of the keys.
-    let sizes = if matches!(
-        profile,
-        FaultProfile::Expiry | FaultProfile::Restarts | FaultProfile::Sick | FaultProfile::Congested
-    ) {
-        2
-    } else {
-        6
-    };
+    let sizes = if matches!(profile, FaultProfile::Sick | FaultProfile::Congested) { 2 } else { 6 };
     let least = if profile == FaultProfile::Crowded { 10 } else { 3 };
     let nodes = nodes.unwrap_or((Features::of(options, profile).backups + 2).max(least) + rng.index(sizes));
     (profile, nodes, rng)
@@ -187,21 +190,29 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
 pub fn panicked(options: &Options, story: String) -> Run {
     let (profile, nodes, _) = cast(options);
     let violations = vec![Violation { claim: "nothing panics", story }];
-    Run {
-        seed: options.seed,
-        profile,
-        nodes,
-        features: Features::of(options, profile),
-        findings: Findings { violations, ..Findings::default() },
-        counts: Counts::default(),
-        batch_frames: Default::default(),
-        oversized: 0,
-        tally: Tally::default(),
-        datagrams: 0,
-        simulated: Duration::ZERO,
-        rested_after: Duration::ZERO,
-        trace_hash: 0,
-        script: String::new(),
+    let findings = Findings { violations, ..Findings::default() };
+    Run { findings, ..Run::blank(options.seed, profile, nodes, Features::of(options, profile)) }
+}
+
+impl Run {
+    /// A run in which nothing has happened.
+    pub(crate) fn blank(seed: u64, profile: FaultProfile, nodes: usize, features: Features) -> Self {
+        Self {
+            seed,
+            profile,
+            nodes,
+            features,
+            findings: Findings::default(),
+            counts: Counts::default(),
+            batch_frames: Default::default(),
+            oversized: 0,
+            tally: Tally::default(),
+            datagrams: 0,
+            simulated: Duration::ZERO,
+            rested_after: Duration::ZERO,
+            trace_hash: 0,
+            script: String::new(),
+        }
     }
 }
 
@@ -236,8 +247,8 @@ impl Stage {
             config.gossip = timeline.gossip();
         }
         let mut limits = limits_of(options.seed, &mut config);
-        if matches!(profile, FaultProfile::Sick | FaultProfile::Restores) {
-            // Their deadlines apply under load, and hold only if the healthy nodes shed nothing.
+        if profile == FaultProfile::Sick {
+            // Its deadlines apply under load, and hold only if the healthy nodes shed nothing.
             config.pending_max = Config::default().pending_max;
         }
         let features = Features::of(options, profile);
@@ -366,13 +377,10 @@ impl Stage {
             FaultProfile::Rolling => self.roll(until),
             FaultProfile::Used if self.is_strict() => self.roll(until),
             FaultProfile::Used => self.join_used_nodes(until),
-            FaultProfile::Expiry => self.delete_under_churn(until),
-            FaultProfile::Restarts => self.restart_after_expiry(until),
             FaultProfile::Congested => self.flood_links(until),
             FaultProfile::Crowded => self.crowd_and_pause(until),
             FaultProfile::Sick => self.keep_one_sick(),
             FaultProfile::Full => self.operate_nearly_full(until),
-            FaultProfile::Restores => self.restore_backups(until),
             FaultProfile::Sync => self.cut_power_at_replies(until),
             FaultProfile::Moves => self.change_addresses(until),
             FaultProfile::Clocks => self.restart_with_wrong_clocks(until),
@@ -431,6 +439,7 @@ impl Stage {
             | FaultProfile::Moves
             | FaultProfile::Sync
             | FaultProfile::Used
+            | FaultProfile::Scripts
             | FaultProfile::Expiry
             | FaultProfile::Restarts
             | FaultProfile::Congested
@@ -534,6 +543,7 @@ impl Stage {
         if let Some(story) = self.world.self_addressed.take() {
             self.fail("no frame is addressed to its sender", story);
         }
+        self.violations.append(&mut self.world.violations);
         self.violations.append(&mut self.world.snapshots.violations);
         let mut findings = if self.is_strict() {
             self.check_strictly()
@@ -542,6 +552,7 @@ impl Stage {
         };
         let world = &self.world;
         findings.snapshots = world.snapshots.checked;
+        findings.pruned = world.prune_audit.checked;
         findings.evictions = world.history.floors.evictions;
         if let Some(load) = &world.verbs {
             checker::verbs::check(&load.keys, &world.history, &self.model(), &mut findings);

@@ -26,6 +26,7 @@ pub(super) fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         timeline: None,
         trouble: Duration::from_secs(6),
         is_traced: false,
+        shrinks: false,
         geometry: Geometry::SMALL,
         bugs: Bugs::default(),
     }

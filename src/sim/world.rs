@@ -5,6 +5,7 @@
 
 mod background;
 mod bulk;
+mod checked;
 mod cold_reads;
 mod cpu;
 mod datagrams;
@@ -22,6 +23,7 @@ mod tcp;
 
 pub use background::Stream;
 
+use super::checker::Violation;
 use super::client::{Client, ClientDatagram};
 use super::disk::{Harm, Spot};
 use super::fault_log::{Outage, OutageKind, Window};
@@ -31,6 +33,7 @@ use super::host::{DiskState, Host, Plan, Plane, Preemption, Process, Report, Sta
 use super::item_load::ItemLoad;
 use super::message_count;
 use super::network::{Network, Place};
+use super::prune_audit::PruneAudit;
 use super::trace;
 use super::verbs::VerbLoad;
 use crate::backup::message::Request;
@@ -88,6 +91,12 @@ pub struct World {
     pub self_addressed: Option<String>,
     /// What the bulk transport has carried between nodes.
     pub bulk_bytes: u64,
+    /// The requests that the oracle checks.
+    pub checked: checked::Checked,
+    /// The check of pruned records.
+    pub prune_audit: PruneAudit,
+    /// The first violation of each claim that those two have found.
+    pub violations: Vec<Violation>,
     cpu: Option<cpu::Cpu>,
     streams: streams::Connections,
     send_buffers: tcp::SendBuffers,
@@ -134,6 +143,9 @@ impl World {
             verbs: None,
             self_addressed: None,
             bulk_bytes: 0,
+            checked: checked::Checked::default(),
+            prune_audit: PruneAudit::default(),
+            violations: Vec::new(),
             cpu: None,
             streams: BTreeMap::new(),
             send_buffers: BTreeMap::new(),
@@ -165,6 +177,7 @@ impl World {
     /// Starts a process that knows only of itself and one other, as when a node is added.
     pub fn join(&mut self, node: usize, via: usize) {
         self.write_down(format!("join n{node} via n{via}"));
+        self.history.faults.membership_changes.push(self.now);
         self.hosts[node].members = vec![self.hosts[node].address, self.hosts[via].address];
         self.launch(node);
     }
@@ -185,12 +198,9 @@ impl World {
         if self.hosts[node].state == State::Up {
             self.history.faults.end_outage(node, self.now);
         }
-        let is_old = |host: &Host| {
-            host.process
-                .as_ref()
-                .is_some_and(|it| it.node.link().key().newest() < crate::peer::SESSIONS_SINCE)
-        };
-        if is_old(&self.hosts[node]) {
+        let frames = self.hosts[node].process.as_ref().map(|it| it.node.link().key().newest());
+        self.history.faults.frame_versions.extend(frames);
+        if frames.is_some_and(|newest| newest < crate::peer::SESSIONS_SINCE) {
             self.history.faults.old_release_starts.push(self.now);
         }
         for plane in [Plane::Data, Plane::Control, Plane::Disk, Plane::Backups] {
@@ -202,6 +212,7 @@ impl World {
     pub fn leave(&mut self, node: usize) -> bool {
         self.note("leave", node as u64, 0);
         self.write_down(format!("leave n{node}"));
+        self.history.faults.membership_changes.push(self.now);
         let host = &self.hosts[node];
         let process = host.process.as_ref().filter(|_| host.state == State::Up);
         process.is_some_and(|process| process.node.begin_leaving().is_ok())
@@ -281,6 +292,7 @@ impl World {
 
     fn end_by(&mut self, node: usize, end: impl FnOnce(&mut Host)) -> Vec<OpId> {
         self.note("crash", node as u64, 0);
+        self.prune_audit.observe(&self.hosts, node);
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         if self.hosts[node].durable_within() != Some(Duration::ZERO) {
@@ -389,6 +401,13 @@ impl World {
         Ok(())
     }
 
+    /// Records a violation, unless its claim is broken already.
+    pub fn fail(&mut self, claim: &'static str, story: String) {
+        if self.violations.iter().all(|violation| violation.claim != claim) {
+            self.violations.push(Violation { claim, story });
+        }
+    }
+
     fn write_down(&mut self, command: String) {
         self.journal.push((self.now, command));
     }
@@ -414,6 +433,7 @@ impl World {
             let Some(Reverse(Entry { at, event, .. })) = self.events.pop() else { break };
             self.now = self.now.max(at);
             self.monitor_partitions();
+            self.prune_audit.poll(self.now, &self.hosts);
             match event {
                 Event::Arrive { from, to, bytes } => self.arrive(from, to, bytes),
                 Event::Wake { node, plane } => {
@@ -433,6 +453,7 @@ impl World {
                 Event::Session { index, reply } => {
                     self.step_session(index, reply);
                     self.end_flushes();
+                    self.end_checked(index);
                 }
                 Event::Verbs => self.verbs.take().into_iter().for_each(|load| self.add_verbs(load)),
                 Event::Stream(stream) => self.write_stream(stream),
@@ -539,6 +560,7 @@ impl World {
             if is_planned {
                 self.hosts[node].is_gone = true;
                 self.history.faults.planned.push((node, self.now));
+                self.history.faults.left.push((node, self.now));
                 self.history.lost_by_leaving.extend(lost);
             }
         }
@@ -556,6 +578,9 @@ impl World {
     /// Sends what a node wants sent.
     fn dispatch(&mut self, node: usize, leaves_at: Instant) {
         self.history.floors.observe(self.now, &self.hosts[node]);
+        if let Some(violation) = self.prune_audit.check(self.now, &self.hosts, node) {
+            self.fail(violation.claim, violation.story);
+        }
         self.hosts[node].process.iter_mut().for_each(Process::seal);
         self.note_self_addressed(node);
         self.start_cold_reads(node, leaves_at);

@@ -96,6 +96,7 @@ impl Host {
         let Planes { node, mut control } =
             Control::start_with(&self.plan.config, &boot, Arc::clone(&metrics), &inject);
         node.replica().set_limits(self.limits);
+        node.replica().watch_pruning();
         let mut keeper = None;
         if let Some(log) = boot.log {
             let flush_after = Duration::from_millis(self.plan.config.flush_ms);

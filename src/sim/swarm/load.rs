@@ -22,6 +22,7 @@ impl Stage {
             FaultProfile::Tombstones
             | FaultProfile::Full
             | FaultProfile::Used
+            | FaultProfile::Scripts
             | FaultProfile::Expiry
             | FaultProfile::Restarts
             | FaultProfile::Sick
@@ -132,7 +133,7 @@ impl Stage {
     }
 
     /// Starts a request from a client of its own, and does not wait for the reply.
-    pub(super) fn send_once(&mut self, key: usize, action: Action, via: usize) {
+    fn send_once(&mut self, key: usize, action: Action, via: usize) {
         let (client, world) = (self.add_probe_client(), &mut self.world);
         world.clients[client].begin(world.now, key, action, via, &mut world.history);
         world.poke(client);

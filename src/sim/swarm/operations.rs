@@ -1,15 +1,14 @@
-//! Runs in which an operator acts, one step at a time: on nearly full nodes, with old backups, and with wrong clocks.
+//! Runs in which an operator acts, one step at a time: on nearly full nodes and with wrong clocks.
 
 use super::{REST_WITHIN, Stage};
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::sim::checker::Violation;
 use crate::sim::client::key_of;
+use crate::sim::convergence;
 use crate::sim::fault_log::Window;
-use crate::sim::history::Action;
 use crate::sim::host::State;
 use crate::sim::world::BEGIN;
-use crate::sim::{convergence, faults};
 use crate::time::{Duration, Instant};
 use violet_client::{Key, Value};
 
@@ -140,7 +139,7 @@ impl Stage {
     }
 
     /// Gives write groups some time before memory is short. They form only after the first reply window.
-    pub(super) fn run_write_groups(&mut self) {
+    fn run_write_groups(&mut self) {
         let has_room = self.world.hosts[0].process.as_ref().is_some_and(|it| !it.node.replica().is_short());
         if has_room && self.features.entry.has_batches() && !self.features.evicts && !self.is_strict() {
             self.world.run_for(2 * Duration::from_millis(self.config.reply_window_ms));
@@ -148,7 +147,7 @@ impl Stage {
     }
 
     /// Writes old records directly to their replicas until one node is this full, or a flush drops them.
-    pub(super) fn add_ballast(&mut self, percent: usize) -> Vec<Key> {
+    fn add_ballast(&mut self, percent: usize) -> Vec<Key> {
         let mut keys = Vec::new();
         let version = Version { time: (BEGIN - DETECTED_WITHIN).as_nanos(), writer: 0 };
         while self.world.hosts.iter().all(|host| host.fill_percent() < percent) && !self.has_dropped_records()
@@ -186,50 +185,6 @@ impl Stage {
             node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
             WriteOutcome::Applied
         );
-    }
-
-    pub(super) fn restore_backups(&mut self, until: Instant) {
-        let client = self.add_probe_client();
-        while self.world.now < until && self.settle() {
-            // The other clients soon overwrite their keys, which would hide a revived value.
-            let first = self.world.history.keys.len();
-            let cold: Vec<usize> = (first..first + 12)
-                .map(|number| self.world.history.key(key_of(&format!("cold{number}"))))
-                .collect();
-            let (via, mut restored) = (self.any_living(), vec![self.any_living(), self.any_living()]);
-            restored.dedup();
-            restored.truncate(self.world.living().len() - 1);
-            for &key in &cold {
-                self.ask(
-                    client,
-                    key,
-                    Action::Put { value: format!("cold {key} ").into_bytes(), version: 0 },
-                    via,
-                );
-            }
-            self.wait_up_to(2);
-            restored.iter().for_each(|node| self.world.back_up(*node));
-            for &key in cold.iter().step_by(2) {
-                self.ask(client, key, Action::Remove, via);
-            }
-            self.wait_up_to(60);
-            match self.rng.index(3) {
-                0 => self.join_spare(),
-                1 => faults::revive(&mut self.world, via),
-                _ => {}
-            }
-            self.settle();
-            restored.iter().for_each(|node| self.world.restore(*node));
-            for node in restored {
-                self.tally.crashes += 1;
-                self.wait_up_to(4);
-                faults::revive(&mut self.world, node);
-                if self.rng.chance(300_000) {
-                    self.world.run_for(self.rng.time(Duration::ZERO, 3 * STEP));
-                    self.world.start(node);
-                }
-            }
-        }
     }
 
     pub(super) fn restart_with_wrong_clocks(&mut self, until: Instant) {

@@ -32,15 +32,14 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
             config.forget_after_ms = 2_000;
             config.replicas = 2 + rng.index(2);
         }
-        FaultProfile::Restores | FaultProfile::Clocks => {
+        FaultProfile::Clocks => {
             config.hint_keep_s = 10;
             config.forget_after_ms = [2_000, 8_000][rng.index(2)];
         }
         FaultProfile::Moves => {
             config.forget_after_ms = [8_000, 300_000][rng.index(2)];
         }
-        FaultProfile::Expiry => config.forget_after_ms = [2_000, 8_000][rng.index(2)],
-        FaultProfile::Restarts | FaultProfile::Sick => config.await_members_s = 2,
+        FaultProfile::Sick => config.await_members_s = 2,
         FaultProfile::Forget | FaultProfile::Churn => config.forget_after_ms = 2_000 + rng.below(3_000),
         FaultProfile::Rolling => config.forget_after_ms = 2_000 + rng.below(8_000),
         FaultProfile::Tombstones => {
@@ -65,6 +64,10 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         | FaultProfile::Crowded
         | FaultProfile::Upgrades
         | FaultProfile::Used
+        | FaultProfile::Scripts
+        | FaultProfile::Expiry
+        | FaultProfile::Restarts
+        | FaultProfile::Restores
         | FaultProfile::Timeline => {}
     }
     if profile != FaultProfile::Skewed && rng.chance(100_000) {
@@ -75,7 +78,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
 }
 
 /// Leaves one chunk of 2 MiB for records.
-pub(super) fn shrink_memory(config: &mut Config) {
+pub(crate) fn shrink_memory(config: &mut Config) {
     config.memory_mib = 12;
     if config.data.is_some() {
         // The log's buffers and the caches' larger share come on top.

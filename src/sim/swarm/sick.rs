@@ -80,7 +80,7 @@ impl Stage {
         match sickness {
             Sickness::Disk(state) => self.world.set_disk(node, state),
             Sickness::SlowFsync => self.world.hosts[node].fsync_delay = Duration::from_secs(1),
-            Sickness::BlockedTcp => self.world.hosts[node].is_tcp_blocked = true,
+            Sickness::BlockedTcp => self.world.block_tcp(node, true),
             Sickness::FullDisk => {
                 self.world.hosts[node].fill_disk(true);
                 self.world.hosts[node].segments().resize(Some(0));
@@ -105,7 +105,8 @@ impl Stage {
             self.check_round(&ward, &keys, &Action::Remove, "a full node can shrink");
         }
         let host = &mut self.world.hosts[node];
-        (host.fsync_delay, host.is_tcp_blocked) = (Duration::ZERO, false);
+        host.fsync_delay = Duration::ZERO;
+        self.world.block_tcp(node, false);
     }
 
     /// Writes until a key is refused, and returns the keys.

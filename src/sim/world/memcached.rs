@@ -19,7 +19,7 @@ const PAUSE_POLL: Duration = Duration::from_millis(10);
 /// A client's connection.
 #[derive(Debug)]
 pub struct Session {
-    node: usize,
+    pub(super) node: usize,
     boot: u32,
     connection: Connection,
     wake_at: Instant,

@@ -33,6 +33,16 @@ impl World {
         self.log_partition();
     }
 
+    /// A firewall drops a machine's TCP traffic, or ends that.
+    pub fn block_tcp(&mut self, node: usize, is_blocked: bool) {
+        self.hosts[node].is_tcp_blocked = is_blocked;
+        let blocks = &mut self.history.faults.tcp_blocks;
+        for (_, window) in blocks.iter_mut().filter(|(blocked, _)| *blocked == node) {
+            window.until = window.until.min(self.now);
+        }
+        blocks.extend(is_blocked.then_some((node, Window { since: self.now, until: Instant::FAR })));
+    }
+
     /// Drops datagrams with more than `bytes` of payload from the senders to the receivers.
     pub fn drop_above(&mut self, bytes: usize, senders: &[usize], receivers: &[usize]) {
         self.write_down(format!("drop-above {bytes} {}>{}", names(senders), names(receivers)));

@@ -1,0 +1,132 @@
+//! The cluster of a generated script: its size, mode, memory, sites, links, clocks and releases.
+//!
+//! Invariant: each dimension has its own random numbers. A draw that the mode rules out gets the default, and shifts no other.
+
+use crate::config::{Consistency, Durability, PeerEncryption, Values};
+use crate::sim::features::{Draw, Entry, Features};
+use crate::sim::profile::FaultProfile;
+use crate::sim::release::Release;
+use crate::sim::swarm::Options;
+use violet_link::Rng;
+
+/// The setting that leaves the nodes nearly full.
+const SHORT_MEMORY: &str = "memory=short";
+
+/// What the `nodes` command of a script says.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// The first members. There is also one spare.
+    pub nodes: usize,
+    /// The features, which decide what faults the cluster must survive.
+    pub features: Features,
+    /// The settings that a script stays valid without.
+    pub(super) optional: Vec<String>,
+    seed: u64,
+}
+
+impl Cluster {
+    /// The cluster of a seed.
+    #[must_use]
+    pub fn draw(options: &Options, profile: FaultProfile) -> Self {
+        let (seed, features) = (options.seed, draw_features(options, profile));
+        let usual = pick(seed, "nodes", &[3, 3, 3, 4, 4, 5]).max(features.backups + 2);
+        let nodes = options.size.map_or(usual, |size| size.of_run(seed));
+        let is_short = profile == FaultProfile::Expiry || pick(seed, "memory", &[true, true, false]);
+        let is_impatient = profile == FaultProfile::Restarts || pick(seed, "barrier", &[true, false, false]);
+        let skew = pick(seed, "skew", &["+300ms", "-300ms", "+4s", "-4s"]);
+        let clock = format!("n{}={skew}", Rng::of_part(seed, "wrong clock", 0).index(nodes));
+        let mut optional = vec![
+            if is_short { SHORT_MEMORY } else { "" },
+            if is_impatient { "await-members-s=2" } else { "" },
+            if features.values == Values::Disk { "values=disk" } else { "" },
+            if features.evicts { "when-full=evict" } else { "" },
+            pick(seed, "sites", &["", "", "sites=2", "sites=3"]),
+            pick(seed, "delay", &["", "", "", "delay=30ms", "delay=30ms jitter=20ms"]),
+            pick(seed, "loss", &["", "", "", "", "loss=1%"]),
+            pick(seed, "clock", &["", "", "", &clock]),
+            pick(seed, "eviction", &["", "forget-after-ms=2000"]),
+            pick(seed, "hints", &["", "hint-keep-s=10"]),
+            pick(seed, "large", &["", "", "", "small-cluster=2"]),
+            pick(seed, "pruning", &["", "", "", "discards-per-tick=16"]),
+        ];
+        if features.consistency == Consistency::Available && options.draw != Draw::Plain {
+            let rule = pick(
+                seed,
+                "rule",
+                &[
+                    "write-rule=quorum read-rule=quorum",
+                    "write-rule=quorum",
+                    "write-rule=one",
+                    "read-rule=quorum",
+                ],
+            );
+            optional.extend([
+                pick(seed, "rules", &["", "", "", rule]),
+                pick(seed, "replicas", &["", "", "", "", "replicas=2"]),
+            ]);
+        }
+        let optional = optional.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect();
+        Self { nodes, features, optional, seed }
+    }
+
+    /// Whether the nodes are nearly full.
+    pub(super) fn is_short(&self) -> bool {
+        self.optional.iter().any(|setting| setting == SHORT_MEMORY)
+    }
+
+    /// The `nodes` command.
+    pub(super) fn command(&self) -> String {
+        let Self { nodes, features, optional, seed } = self;
+        let mut words = vec![format!("nodes {nodes} spares=1 seed={seed} format=2")];
+        words.extend(features.durability.map(|_| "data=yes geometry=small".into()));
+        words.extend((features.durability == Some(Durability::Sync)).then(|| "durability=sync".into()));
+        words.extend((features.consistency == Consistency::Strict).then(|| "consistency=strict".into()));
+        words.extend((0 < features.backups).then(|| format!("backups={}", features.backups)));
+        let upgraded = Rng::of_part(*seed, "upgraded", 0).index(*nodes);
+        words.extend(features.releases.iter().map(|it| format!("release={} upgraded={upgraded}", it.name)));
+        [&words[..], optional].concat().join(" ")
+    }
+}
+
+/// Most scripts have the default mode and `durability=sync`, where nodes prune and no crash excuses a loss.
+fn draw_features(options: &Options, profile: FaultProfile) -> Features {
+    use Durability::{Buffered, Sync};
+    let seed = options.seed;
+    let one_in =
+        |scripts, name| options.draw != Draw::Plain && Rng::of_part(seed, name, 0).index(scripts) == 0;
+    let backups_max = options.size.map_or(usize::MAX, |size| size.of_run(seed).saturating_sub(2));
+    let (consistency, backups) = match options.draw {
+        Draw::All if one_in(6, "strict") => {
+            (Consistency::Strict, pick(seed, "backups", &[0, 0, 1, 2]).min(backups_max))
+        }
+        Draw::All | Draw::WithinMode | Draw::Plain => (options.consistency, options.backups),
+    };
+    let durability = match consistency {
+        // With buffered writes, a strict cluster needs an operator after a power cut.
+        Consistency::Strict => Some(Sync),
+        Consistency::Available if one_in(8, "no data") && !profile.needs_disks() => None,
+        Consistency::Available => Some(pick(seed, "durability", &[Sync, Sync, Buffered])),
+    };
+    let is_on_disk = one_in(6, "values") && durability.is_some() && backups == 0;
+    let (_, releases) = Release::split();
+    let release = releases.len() - pick(seed, "release", &[1, 1, 1, 2, 3]);
+    Features {
+        consistency,
+        backups,
+        durability,
+        values: if is_on_disk { Values::Disk } else { Values::Memory },
+        evicts: one_in(12, "cache") && consistency == Consistency::Available && !is_on_disk,
+        verbs: Vec::new(),
+        entry: Entry::Memcached,
+        encryption: PeerEncryption::Auto,
+        releases: if one_in(5, "mixed") && profile != FaultProfile::Restores {
+            &releases[release..=release]
+        } else {
+            &[]
+        },
+    }
+}
+
+fn pick<T: Copy>(seed: u64, dimension: &str, choices: &[T]) -> T {
+    choices[Rng::of_part(seed, dimension, 0).index(choices.len())]
+}

@@ -1,0 +1,187 @@
+//! The oracle of scripts: which states a key may have after the `write` commands so far.
+//!
+//! A read may return the state that one of the key's writes has left, unless a later write must have superseded that. Each
+//! value is unique and a key gets few writes, so no overwrite hides a loss.
+//!
+//! Invariant: a verdict follows from the settings, the injected faults and the clients' replies, never from a node's state.
+
+mod exceptions;
+#[cfg(test)]
+mod tests;
+
+pub use exceptions::Exceptions;
+
+use super::checker::Violation;
+use super::fault_log::Window;
+use super::world::BEGIN;
+use crate::time::{Duration, Instant};
+use std::fmt::{self, Display, Formatter};
+
+/// At rest, a key lacks its last acknowledged value.
+pub const NO_LOSS: &str = "acknowledged writes persist";
+/// At rest, a key has a value that a delete or an expired item has replaced.
+pub const NO_REVIVAL: &str = "deleted keys stay deleted";
+/// A read has missed a write, although the model was regular.
+pub const REGULAR: &str = "reads are regular";
+/// A read has returned an item after its expiry.
+pub const NO_EXPIRED_ITEM: &str = "an expired item is not served";
+
+/// The TTL of [`Verb::Expire`].
+pub const TTL: Duration = Duration::from_secs(1);
+/// An item is readable for this long after its expiry: the documented 0.1 s, and the error of the median clock on slow links.
+const HIDDEN_WITHIN: Duration = Duration::from_millis(250);
+
+/// What a write does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// Stores a lasting item.
+    Set,
+    /// Stores an item that expires after [`TTL`].
+    Expire,
+    /// Deletes the key.
+    Delete,
+}
+
+impl Verb {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Set, Self::Expire, Self::Delete];
+
+    /// Its name in scripts.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Set => "set",
+            Self::Expire => "expire",
+            Self::Delete => "delete",
+        }
+    }
+}
+
+/// The reply to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// Success.
+    Done,
+    /// A delete has found nothing.
+    Missing,
+    /// "Out of space".
+    Refused,
+    /// Another error, or none so far. The write may take effect at any later time.
+    Unknown,
+}
+
+/// One write. Its value is its index among the writes of its key.
+#[derive(Clone, Copy, Debug)]
+pub struct Write {
+    /// What it does.
+    pub verb: Verb,
+    /// Until its reply.
+    pub window: Window,
+    /// That reply.
+    pub reply: Reply,
+}
+
+/// One read that was answered.
+#[derive(Clone, Copy, Debug)]
+pub struct Read {
+    /// The node that was asked.
+    pub via: usize,
+    /// Until its reply.
+    pub window: Window,
+    /// The value, unless it was a miss.
+    pub found: Option<usize>,
+    /// All faults had ended, and the cluster had converged.
+    pub is_final: bool,
+}
+
+/// Checks a read against the writes of its key that have begun.
+#[must_use]
+pub fn check(key: &str, writes: &[Write], read: Read, exceptions: &Exceptions<'_>) -> Option<Violation> {
+    let claim = KeyOracle { writes, read, exceptions }.broken_claim()?;
+    let found = read.found.map_or("nothing".into(), |value| format!("#{value}"));
+    let past: Vec<_> = writes.iter().enumerate().map(|(value, write)| format!("#{value} {write}")).collect();
+    let at = read.window.since.since(BEGIN);
+    let story = format!("key {key}: n{} returned {found} at +{at:.3?}, after {}", read.via, past.join(", "));
+    Some(Violation { claim, story })
+}
+
+struct KeyOracle<'a> {
+    writes: &'a [Write],
+    read: Read,
+    exceptions: &'a Exceptions<'a>,
+}
+
+impl KeyOracle<'_> {
+    fn broken_claim(&self) -> Option<&'static str> {
+        let is_allowed = match self.read.found.map(|value| self.writes.get(value)) {
+            None => self.may_be_absent(),
+            Some(None | Some(Write { verb: Verb::Delete, .. })) => {
+                return Some("reads return only written values");
+            }
+            Some(Some(write)) if self.exceptions.is_void(write) => {
+                return Some(super::checker::REFUSAL_IS_FINAL);
+            }
+            Some(Some(write)) if self.has_expired(write) => return Some(NO_EXPIRED_ITEM),
+            Some(Some(write)) => self.may_be_last(write) || self.may_be_revived(write),
+        };
+        let is_removed = self.visible().last().is_some_and(|write| write.verb != Verb::Set);
+        (!is_allowed).then_some(match (self.read.is_final, is_removed) {
+            (false, _) => REGULAR,
+            (true, false) => NO_LOSS,
+            (true, true) => NO_REVIVAL,
+        })
+    }
+
+    /// The writes that the read must reflect.
+    fn visible(&self) -> impl Iterator<Item = &Write> {
+        self.writes.iter().filter(|write| {
+            let between = Window { since: write.window.since, ..self.read.window };
+            write.window.until <= self.read.window.since
+                && self.exceptions.must_persist(write)
+                && (self.read.is_final || self.exceptions.is_regular(between))
+        })
+    }
+
+    fn may_be_last(&self, write: &Write) -> bool {
+        !self.exceptions.is_void(write)
+            && !self.visible().any(|later| self.exceptions.is_ordered(write, later))
+    }
+
+    fn may_be_absent(&self) -> bool {
+        self.exceptions.may_evict()
+            || self.visible().next().is_none()
+            || self.last_removals().next().is_some()
+    }
+
+    fn may_be_revived(&self, write: &Write) -> bool {
+        self.last_removals().any(|removal| self.exceptions.may_revive(write, removal, self.writes))
+    }
+
+    /// The writes that may have left the key absent.
+    fn last_removals(&self) -> impl Iterator<Item = &Write> {
+        let latest_clock = self.read.window.until + self.exceptions.clock_error() + HIDDEN_WITHIN;
+        self.writes.iter().filter(|write| self.may_be_last(write)).filter(move |write| match write.verb {
+            Verb::Set => false,
+            Verb::Expire => write.window.since + TTL <= latest_clock,
+            Verb::Delete => true,
+        })
+    }
+
+    fn has_expired(&self, write: &Write) -> bool {
+        (write.verb, write.reply) == (Verb::Expire, Reply::Done)
+            && TTL + HIDDEN_WITHIN + self.exceptions.clock_error()
+                < self.read.window.since.since(write.window.until)
+    }
+}
+
+impl Display for Write {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Window { since, until } = self.window;
+        write!(f, "{} at +{:.3?}", self.verb.name(), since.since(BEGIN))?;
+        if until == Instant::FAR {
+            Ok(())
+        } else {
+            write!(f, " ({:?} in {:.0?})", self.reply, until.since(since))
+        }
+    }
+}
