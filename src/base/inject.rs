@@ -224,6 +224,24 @@ pub struct Bugs {
     pub restarts_close_gaps: bool,
     /// The same once the replicas that could fill the gap are removed from the layout.
     pub evictions_close_gaps: bool,
+    /// A receipt also covers old values that arrived after it was taken.
+    pub late_values_are_covered: bool,
+    /// A copy keeps its receipts although it has lost values.
+    pub losses_keep_receipts: bool,
+    /// A new replica has no receipts for the members that were absent when it was filled.
+    pub receipts_are_not_inherited: bool,
+    /// The receipts for the source of a transfer do not cover the copied values.
+    pub lineages_are_not_inherited: bool,
+    /// Any answer of a member gives a receipt for its values.
+    pub tallies_always_match: bool,
+    /// Receipts do not advance under steady writes.
+    pub tallies_give_no_receipts: bool,
+    /// Stored receipts outlive a run of an older release.
+    pub older_releases_keep_receipts: bool,
+    /// Repair copies a value back although a receipt shows that it was deleted.
+    pub deleted_values_are_copied_back: bool,
+    /// A listing that fails counts as an empty one.
+    pub failed_listings_are_empty: bool,
     /// A data directory is trusted regardless of its age.
     pub outdated_directory_is_trusted: bool,
     /// A returning member also discards data that its peers never had.

@@ -86,6 +86,8 @@ impl History {
             | Entry::Strict { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => None,
         };
@@ -112,7 +114,10 @@ fn accept_loss(files: &mut data::Files, new: &Path, has_backups: bool) -> Result
     }
     let mut log = NewLog::create(&target.staging, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
-    salvage(slots, &mut |entry| log.append(entry))?;
+    // Its receipts would vouch for the records that are lost.
+    salvage(slots, &mut |entry| {
+        if matches!(entry, Entry::Receipts { .. }) { Ok(()) } else { log.append(entry) }
+    })?;
     log.finish()?;
     target.commit()?;
     let mut lost = found.damaged.clone();
@@ -182,6 +187,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Entry::Cluster { .. } => "cluster state changes",
             Entry::Strict { .. } => "layout register changes",
             Entry::Unreplicated { .. } => "marks of unreplicated writes",
+            Entry::Receipts { .. } | Entry::LateValue { .. } => "receipts",
             Entry::Floor { .. } => "eviction floors",
             Entry::StrictNote { .. } => "partition positions",
             Entry::Number { .. } => "counter results",

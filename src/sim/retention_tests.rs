@@ -21,8 +21,6 @@ breaks! {
     a_foreign_wipeout_refuses_keys: foreign_floors_are_adopted, "merge_wiped", "100 keys on 3 nodes";
     an_unswept_floor_uncovers_keys: floors_fall_before_the_sweep, "merge_flushed", "20 no such key";
     a_confirmed_refusal_loses_keys: wiped_replicas_confirm_handoffs, "wiped_replica_refuses_handoff", "n0 100+0";
-    an_unchecked_member_revives_keys: returning_members_are_not_checked, "return_after_pause", "expired via n2\n  no such";
-    an_unbounded_prune_loses_writes: writes_made_apart_are_pruned, "return_after_partition", "EN; EN; HD; HD";
     an_unsure_node_renews_expired_items: unsure_nodes_serve_expired_items, "items_unsure_time", "END; END; NOT_FOUND";
 }
 

@@ -205,6 +205,7 @@ impl Script {
     /// disk NODE dies|is damaged            its process is killed, too
     /// damage NODE flip|garble|truncate|delete first|last|SEED|at TEXT    harms its log, whether or not it runs
     /// damaged                              the running nodes whose log awaits a repair
+    /// marked                               those whose log marks writes that no other node may have
     /// disk NODE hangs|is read-only|works   its process keeps running
     /// backup NODE / restore NODE           copies its disk / kills its process and puts the copy back
     /// replicas N via NODE / cancel NODE    changes the replica count / cancels a planned leave
@@ -292,7 +293,8 @@ impl Script {
             "recover" => self.recover(rest),
             "let" => self.name_nodes(rest),
             "damage" => self.harm_log(rest),
-            "damaged" => self.list_damaged(),
+            "damaged" => self.list_replicas(|it| it.log_state().is_some_and(|log| log.is_damaged())),
+            "marked" => self.list_replicas(|it| !it.sole_writes().0.is_empty()),
             "flip" | "truncate" | "shorten" | "unlink" | "spoil" => self.damage_segment(command, rest),
             "segment-space" => self.limit_segments(rest),
             "segments" => self.count_segments(rest),

@@ -15,6 +15,7 @@ mod handover_tests;
 mod item_tests;
 mod limit_tests;
 mod memcached_tests;
+mod receipt_tests;
 mod retention_tests;
 mod scan_tests;
 mod script_tests;

@@ -374,10 +374,6 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     check_changes(bug, include_str!("scenarios/power_few_left.txt"));
     let bug = Bugs { outdated_directory_is_trusted: true, ..none };
     check_changes(bug, include_str!("scenarios/power_long_away.txt"));
-    let bug = Bugs { survivors_had_all: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_replicas_off_for_long.txt"));
-    let bug = Bugs { newer_directory_is_discarded: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_lived_on.txt"));
     let bug = Bugs { leftovers_are_served: true, ..none };
     check_changes(bug, include_str!("scenarios/power_leftover.txt"));
     let bug = Bugs { restored_fallback_data_is_ignored: true, ..none };
@@ -445,33 +441,6 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
         (
             Bugs { only_active_backups_are_read: true, ..none },
             include_str!("scenarios/backups_read_only_start.txt"),
-        ),
-    ];
-    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
-}
-
-#[test]
-fn bugs_of_pruning_after_a_restart_are_found() {
-    let (none, sole) = (Bugs::default(), include_str!("scenarios/restart_keeps_sole_writes.txt"));
-    // After a reservation that times out, the write and its mark share an fsync.
-    let unreserved = Bugs { memory_is_not_reserved: true, ..none };
-    // A power cut may keep an entry that was not fsynced, so several are tried.
-    let loses_key = |bugs, seconds| {
-        !play_with(&sole.replace("run 6s", &format!("run {seconds}s")), bugs).unwrap().contains("  alone")
-    };
-    assert!(
-        (6..20)
-            .any(|it| loses_key(Bugs { marks_skip_fsync: true, ..unreserved }, it)
-                && !loses_key(unreserved, it))
-    );
-    let unmarked = Bugs { skipped_writes_are_not_marked: true, ..none };
-    let scenarios = [
-        (unmarked, sole),
-        (unmarked, include_str!("scenarios/restart_twice_keeps_sole_writes.txt")),
-        (unmarked, include_str!("scenarios/restart_keeps_minority_writes.txt")),
-        (
-            Bugs { old_copies_keep_their_marks: true, ..none },
-            include_str!("scenarios/restore_with_sole_writes.txt"),
         ),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));

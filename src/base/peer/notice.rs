@@ -88,6 +88,10 @@ pub enum Notice {
     Absent(Vec<(u64, u64)>),
     /// The answer to the [`Commit`](super::Message::Commit) with this token, if the sender lacks the value.
     NotWitnessed(u64),
+    /// Since version 9: a step of the exchange that advances receipts, encoded by anti-entropy.
+    Receipts(Vec<u8>),
+    /// The receiver has values in these partitions that the sender has had and deleted. Each pull repeats it.
+    Outdated(PartitionSet),
 }
 
 /// A member's statement that it lacks no old write, and has none to deliver to a member that is present.

@@ -32,6 +32,18 @@ impl PartitionSet {
         self.0.get(usize::from(partition / 8)).is_some_and(|byte| byte >> (partition % 8) & 1 == 1)
     }
 
+    /// Adds the partitions of another set.
+    pub fn add_all(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    }
+
+    /// Removes the partitions of another set.
+    pub fn remove_all(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
+        while self.0.pop_if(|byte| *byte == 0).is_some() {}
+    }
+
     /// Its partitions in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         (0..=u16::MAX).take(self.0.len() * 8).filter(|partition| self.contains(*partition))

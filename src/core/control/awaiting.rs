@@ -215,7 +215,7 @@ impl Control {
             self.awaited.members.clear();
             if !missing.is_empty() {
                 self.note_orphans(now, &missing);
-                self.node.defer_directory_check(&missing);
+                self.node.reconciler.defer(&missing);
                 outbox.count(Metric::StartedWithout);
                 let names = self.names_of(&missing);
                 let text = format!("data: starting without {names}; reads may be stale until they return");
@@ -264,15 +264,8 @@ impl Control {
     /// Advances the check of the data directory against the members' GC histories.
     pub(super) fn check_directory(&self, now: Instant, outbox: &mut Outbox) {
         let (view, suspect_after) = (self.node.view(), self.node.suspect_after(now));
-        if let Some(records @ 1..) =
-            self.node.check_directory(&mut Turn { now, view: &view, suspect_after, outbox })
-        {
-            let text = format!(
-                "data: the directory is older than deletes whose tombstones are gone; discarded {records} records \
-                 and will copy the current ones from other replicas"
-            );
-            outbox.say(Level::Warn, "data", text);
-        }
+        let turn = &mut Turn { now, view: &view, suspect_after, outbox };
+        self.node.reconciler.check_directory(turn, |member| self.node.may_return(now, member));
     }
 
     /// Whether this process has data that may be older than that of others, and waits for them.

@@ -8,12 +8,12 @@
 
 use super::Node;
 use super::delivery::{FsyncAge, basis_of};
-use super::sweep::DEPARTURE_MARGIN;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
 use crate::peer::HANDOVERS_SINCE;
 use crate::peer::notice::{Delivery, Notice};
+use crate::replica::reconcile::DEPARTURE_MARGIN;
 use crate::sorted::VecMap;
 use crate::storage::Tombstone;
 use crate::time::{Duration, Instant};

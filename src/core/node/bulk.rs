@@ -5,7 +5,8 @@ use crate::ids::MemberId;
 use crate::log::ReadSlot;
 use crate::peer::transfer::{REPLICAS, TIME, WATCH};
 use crate::replica::log_scan::{LOG_SCAN, source::Source};
-use crate::replica::{listing, prune};
+use crate::replica::receipts::Wrapped;
+use crate::replica::{listing, reconcile};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 use violet_client::members::import::STATUS;
@@ -60,14 +61,13 @@ impl Node {
             response.extend_from_slice(answer.to_string().as_bytes());
             return true;
         }
+        if let Some(wrapped) = Wrapped::decode(request).filter(|_| from != MemberId::PROGRAM) {
+            return self.replica.answer_wrapped(&wrapped, response, |out| {
+                self.answer_listing(from, wrapped.request, read, out)
+            });
+        }
         self.answer_strict(from, request, response)
             || self.answer_import(request, read, response)
-            || prune::answer(
-                &self.replica,
-                |partition, origin| self.vouches_for(partition, origin),
-                request,
-                response,
-            )
             || self.answer_listing(from, request, read, response)
     }
 
@@ -125,9 +125,20 @@ impl Node {
         read: ReadSlot<'_>,
         response: &mut Vec<u8>,
     ) -> bool {
+        if reconcile::answer(
+            &self.replica,
+            |partition, origin| self.vouches_for(partition, origin),
+            request,
+            response,
+        ) {
+            return true;
+        }
         let is_complete = &|partition| self.is_complete(partition);
-        let source = Source { replica: &self.replica, view: &self.view(), is_complete };
-        self.may_share(from)
+        let view = &self.view();
+        let source = Source { replica: &self.replica, view, is_complete };
+        let member = view.index_of(from).map(|index| view.member(index));
+        self.reconciler.may_share(member.map(|it| it.id))
+            && member.is_none_or(|it| self.is_in_scope(it, 0))
             && (source.answer(request, read, response)
                 || listing::answer(&self.replica, is_complete, read, request, response))
     }
@@ -135,6 +146,6 @@ impl Node {
     /// Whether a bulk request reads the log in sequence, so that read-ahead pays.
     #[must_use]
     pub fn reads_in_sequence(request: &[u8]) -> bool {
-        request.first() == Some(&LOG_SCAN)
+        Wrapped::decode(request).map_or(request, |wrapped| wrapped.request).first() == Some(&LOG_SCAN)
     }
 }

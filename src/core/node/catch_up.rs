@@ -71,7 +71,8 @@ impl Node {
         }
         self.announce_timeout(turn, from);
         self.link.on_answer(turn, from, Topic::CatchUp);
-        let pending = hints + u64::from(!self.has_history_of(turn, from, round, (seen_at, outlived)));
+        let pending =
+            hints + u64::from(!self.reconciler.has_history_of(turn, from, round, (seen_at, outlived)));
         let responder = if was_there { Responder::Running } else { Responder::Paused };
         self.states.on_catch_up_answer(
             member.id,

@@ -74,8 +74,10 @@ impl Node {
     /// The partitions that a statement cannot cover; `None` for all.
     fn undelivered(&self, turn: &Turn<'_>, until: u64) -> Option<PartitionSet> {
         let view = turn.view;
-        (view.is_settled() && self.states.condition().is_serving() && self.is_checked_for(self.me))
-            .then_some(())?;
+        (view.is_settled()
+            && self.states.condition().is_serving()
+            && self.reconciler.has_returned_to(self.me))
+        .then_some(())?;
         let mut partitions: PartitionSet =
             (0..view.partitions()).filter(|it| self.states.is_syncing(*it)).collect();
         // A fallback replica gets the deletes only while it stands in for a member.

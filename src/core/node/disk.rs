@@ -8,7 +8,7 @@ mod cleaner;
 use super::Node;
 use super::persisted_state::PersistedState;
 use super::scope::LoggedFloors;
-use crate::config::{Config, Durability, Values};
+use crate::config::{Config, Durability, Values, WriteRule};
 use crate::ids::{Form, RequestKey};
 use crate::log::{
     Damage, Entry, Geometry, Integrity, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError,
@@ -17,8 +17,10 @@ use crate::log::{
 use crate::outbox::Outbox;
 use crate::peer::Write;
 use crate::replica::numbers;
+use crate::replica::receipts::ReplayedReceipts;
 use crate::replica::restore::Restorer;
 pub use crate::replica::restore::{Executor, Inline, ReplayTask};
+use crate::replica::unreplicated::{Period, REVIEW_EVERY};
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::replayed::ReplayedRequests;
 use crate::requests::strict::{Replayed, Unusable, has_backups};
@@ -104,6 +106,7 @@ struct Recovery<'a> {
     requests: ReplayedRequests,
     persisted: PersistedState,
     floors: LoggedFloors,
+    receipts: ReplayedReceipts,
     strict: Replayed,
     restorer: Restorer<'a>,
     superseded: &'a Superseded,
@@ -155,8 +158,16 @@ impl Replay for Recovery<'_> {
             | Entry::Cluster { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. } => {}
+            Entry::Receipts { .. } | Entry::LateValue { .. } => self.receipts.learn(entry),
         }
         self.persisted.learn(entry);
+        if matches!(entry, Entry::Cluster { .. })
+            && self.persisted.gaps.is_none()
+            && !inject!(self.node.replica, older_releases_keep_receipts)
+        {
+            // An older release has run, and has stored or lost records without a note.
+            self.receipts = ReplayedReceipts::default();
+        }
         self.floors.learn(entry, &self.persisted);
         self.entries += 1;
         !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
@@ -194,6 +205,7 @@ impl DiskPlane {
             requests,
             persisted: PersistedState::default(),
             floors: LoggedFloors::default(),
+            receipts: ReplayedReceipts::default(),
             strict: Replayed::default(),
             restorer,
             superseded,
@@ -201,7 +213,7 @@ impl DiskPlane {
             on_progress,
         };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, floors, strict, restorer, entries, .. } = recovery;
+        let Recovery { requests, mut persisted, floors, receipts, strict, restorer, entries, .. } = recovery;
         restorer.finish();
         if 0 < node.replica.usage().keys {
             node.end_join_check();
@@ -234,7 +246,14 @@ impl DiskPlane {
             let latest = loaded.latest().max(loaded.wiped_at());
             persisted.until = Instant::from_nanos(latest);
             node.requests.shared.clock.observe(latest);
-            node.restore_marks(now, &mut persisted);
+            // Earlier releases leave no marks, and the other rules acknowledge a write before they know whom it skips.
+            if persisted.unreplicated.is_none()
+                || node.requests.shared.settings.write_rule != WriteRule::AllLive
+            {
+                let until = (persisted.until + REVIEW_EVERY).as_nanos();
+                persisted.unreplicated.get_or_insert_default().skipping = Period { from: 0, until };
+            }
+            node.replica.restore_unreplicated(now, persisted.unreplicated.unwrap_or_default());
         }
         let times = Times { flush_after, keep_for: window };
         let mut writer = match loaded {
@@ -247,6 +266,13 @@ impl DiskPlane {
         let writer = writer.with_pin_bugs(node.replica.injected());
         let lost_period = lost_period
             .filter(|_| node.strict().is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
+        if 0 < entries {
+            node.replica.restore_receipts(
+                receipts,
+                (persisted.until.as_nanos(), entries),
+                integrity == Integrity::Salvaged,
+            );
+        }
         if let Some(period) = &lost_period {
             node.begin_healing(period.clone(), wiped_at, &mut persisted);
         }

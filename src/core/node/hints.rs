@@ -19,8 +19,10 @@ impl Node {
             if turn.view.is_settled() && !turn.view.is_placed(owner) {
                 // The target's partitions have new replicas, which get this node's copy by handoff.
                 turn.outbox.count_many(Metric::HintsInherited, self.replica.hints.forget_owner(owner) as u64);
-            } else if let Some(to) =
-                turn.view.index_of(owner).filter(|to| turn.is_usable(*to) && self.is_checked_for(owner))
+            } else if let Some(to) = turn
+                .view
+                .index_of(owner)
+                .filter(|to| turn.is_usable(*to) && self.reconciler.has_returned_to(owner))
             {
                 self.deliver_hints_to(turn, to);
             } else if self.replica.is_under_pressure() {

@@ -131,7 +131,6 @@ impl Node {
     fn import_record(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
         // The next load or wipeout must get a later version, even within the same tick.
         self.requests.shared.clock.observe(record.version.time);
-        self.note_foreign_records();
         apply(&self.replica, read, record, self.has_items())
     }
 }

@@ -79,9 +79,16 @@ impl Node {
     pub fn repair(&self, turn: &mut Turn<'_>) -> Verdict {
         self.replica.resume_drops();
         let Some(strict) = self.strict() else {
-            let is_checking = self.check_returns(turn);
+            let (cluster, has_departures) = {
+                let persisted = self.persisted.lock();
+                (persisted.cluster, !persisted.departed.is_empty())
+            };
+            self.reconciler.check_reports(turn);
+            let is_checking = self.reconciler.check_returns(turn, cluster);
             let verdict = self.anti_entropy.tick(turn, is_checking);
-            self.follow_repair(turn, verdict);
+            if self.reconciler.follow_repair(turn, &self.anti_entropy, verdict, has_departures) {
+                self.note_presence(turn.now);
+            }
             return verdict;
         };
         strict.tick_control(turn);
@@ -115,8 +122,7 @@ impl Node {
         match self.strict() {
             Some(strict) => strict.on_bulk(turn, ticket, response),
             None => {
-                self.on_directory_listing(turn, ticket, response);
-                self.on_return_listing(turn, ticket, response);
+                self.reconciler.on_bulk(turn, ticket, response);
                 self.anti_entropy.on_bulk(turn, ticket, response);
             }
         }
@@ -227,6 +233,7 @@ impl Node {
     pub(super) fn persist_all(&self) {
         self.persist(&self.persisted.lock());
         self.replica.persist_floor();
+        self.replica.persist_receipts();
         self.strict().iter().for_each(|strict| strict.persist());
     }
 

@@ -15,9 +15,10 @@ use crate::ids::MemberId;
 use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
 use crate::peer::greeting::IdMode;
 use crate::peer::notice::FlushSchedule;
-use crate::peer::{MemberLists, PartitionSet};
+use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
+use crate::replica::reconcile::StoredDirectory;
 use crate::replica::state::Directory;
 use crate::replica::unreplicated::{Period, Unreplicated};
 use crate::sorted::{CompactSort, VecMap};
@@ -234,9 +235,13 @@ impl Node {
                 schedule,
                 unreplicated,
                 persisted.resumed_at,
-                persisted.gaps.clone().unwrap_or_default(),
             );
-            let extension = postcard::to_extend(&parts, Vec::new());
+            let mut extension = postcard::to_extend(&parts, Vec::new());
+            // The simulator runs older releases by their frame version, and their entries end here.
+            if RECEIPTS_SINCE <= self.link.key().newest() {
+                extension = extension
+                    .and_then(|it| postcard::to_extend(&persisted.gaps.clone().unwrap_or_default(), it));
+            }
             self.replica.note(&Entry::Cluster {
                 name: persisted.cluster,
                 me: persisted.me.0,
@@ -261,7 +266,7 @@ impl Node {
         identity: StoredIdentity,
     ) {
         let (view, time) = (self.view.load(), self.clock().latest(now).as_nanos());
-        let (origins, is_current) = (self.replica.completeness.origins(), self.is_current());
+        let (origins, is_current) = (self.replica.completeness.origins(), self.reconciler.is_current());
         let mut stored = self.persisted.lock();
         let mut persisted = stored.clone();
         let extension = persisted.extension.get_or_insert_default();
@@ -331,6 +336,13 @@ impl Node {
         if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock().time_at(heard_at) }
     }
 
+    /// Whether a member that was absent when this process started is still expected back.
+    pub(crate) fn may_return(&self, now: Instant, member: MemberId) -> bool {
+        let is_forgotten = self.persisted.lock().forgotten().any(|name| name.id == member);
+        now.since(self.states.started_at()) <= self.comes_back_within()
+            && (!is_forgotten || inject!(self.replica, forgotten_members_stay_unchecked))
+    }
+
     /// Records in the log that this node is a member now.
     pub(crate) fn note_presence(&self, now: Instant) {
         if self.states.condition().has_joined() {
@@ -389,6 +401,16 @@ impl Node {
         let (lists, settled) = (persisted.layouts(), Vec::new());
         let heard = ReceivedLayouts { peer: None, lists, settled, pause_round: None, only_placed: false };
         self.received_layouts.lock().push(heard);
+        let stored = StoredDirectory {
+            cluster: persisted.cluster,
+            writer: persisted.me,
+            until: persisted.until,
+            synced_until: persisted.synced_until().unwrap_or(persisted.until),
+            departed: persisted.departed.clone(),
+            marks: persisted.unreplicated.unwrap_or_default(),
+        };
+        drop(persisted);
+        self.reconciler.on_restored(stored);
     }
 }
 

@@ -365,7 +365,6 @@ impl Node {
             self.replica.restore_wiped(wiped_at);
         }
         self.persist_scope();
-        self.note_foreign_records();
         scope.agreed.clear();
         if had_floor {
             self.anti_entropy.start_over();

@@ -3,7 +3,6 @@
 //! Nodes decode their own logs, so the client does not depend on the log format.
 
 use super::Node;
-use crate::ids::MemberId;
 use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot, is_damage};
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
@@ -59,7 +58,7 @@ impl Node {
         };
         let served = match action {
             Action::Pin => {
-                if !self.may_share(MemberId::PROGRAM) {
+                if !self.reconciler.may_share(None) {
                     return Err(Refusal::NotReady);
                 }
                 // Taken first: a copy that becomes complete after the pin may have records that the pin lacks.
@@ -111,7 +110,7 @@ impl Node {
         let shared_until = if sole.is_empty() { u64::MAX } else { sole.from.saturating_sub(1) };
         let is_ignored = inject!(self.replica, snapshots_ignore_absences);
         let shared_until =
-            if is_ignored { u64::MAX } else { shared_until.min(self.apart_since().as_nanos()) };
+            if is_ignored { u64::MAX } else { shared_until.min(self.reconciler.apart_since().as_nanos()) };
         collected_until.min(shared_until).max(self.replica.wiped_at())
     }
 

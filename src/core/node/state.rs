@@ -238,11 +238,6 @@ impl Node {
         (self.budget.used_bytes() + usage.resident_bytes).saturating_sub(usage.held_bytes)
     }
 
-    /// Whether all partitions of this node were in sync at some time since it started.
-    pub(crate) fn has_been_in_sync(&self) -> bool {
-        self.states.condition().fully_synced != FullySynced::Never
-    }
-
     /// Reports to the state machine when all partitions are in sync. Called every tick, because that may not last.
     pub(super) fn note_synced(&self) {
         let round = self.states.round();

@@ -12,23 +12,18 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
 use crate::replica::reclaim::Horizons;
+use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 
 /// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
 const HINT_KEEPS: u32 = 24;
 
-/// What a member had not got for this long before it was last heard is taken for missed: clocks differ.
-pub(super) const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
-
 /// No tombstone of a delete goes sooner. A cache's refresh and a witnessed write can get a version that is seconds old.
 const DELETE_KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// While all members are in sync, the tombstone of an expired item stays until this long after the item was written.
 const EXPIRY_KEPT_FOR: Duration = Duration::from_secs(5);
-
-/// A node whose GC has come this close to a member's departure is short of memory and cannot wait for it, so the member prunes.
-pub(super) const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long tombstones are held for a returning member: at least until it shows that it is syncing, and at most.
 const HELD_FOR_MIN: Duration = Duration::from_secs(2);

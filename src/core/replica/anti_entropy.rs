@@ -8,6 +8,7 @@
 //!   replica, current and former;
 //! - *repair* of missed or lost writes;
 //! - *handoff*: an unassigned partition is dropped once all its replicas confirm that they have its data;
+//! - [*receipts*](super::receipts), by which a returning member tells deleted keys from those that only it has;
 //! - *agreement*: the time up to which all replicas were equal, which bounds [tombstone GC](crate::storage::Engine::agree).
 //!
 //! Invariant: a comparison that began before `State::since` ends no sync. Until all live members use the same layout, a
@@ -22,6 +23,7 @@ mod pulling;
 mod scanning;
 mod summary;
 mod syncing;
+mod tallying;
 mod wipeouts;
 
 use super::Replica;
@@ -31,6 +33,7 @@ use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::ids::MemberId;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::sorted::{VecMap, VecSet};
+use crate::storage::tally::Checkpoint;
 use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use partner::{Item, Partner};
@@ -143,6 +146,9 @@ struct State {
     /// A digest of some partitions at the last housekeeping, which shows whether the data is changing.
     sampled_roots: u64,
     next_ticket: u64,
+    /// The last sealed checkpoint, and the first one that covered every stored value then.
+    sealed: Checkpoint,
+    needed: Checkpoint,
     /// Pulls that are waiting to start.
     pulls_waiting: usize,
     /// The last source of a pull; sources take turns.
@@ -206,6 +212,7 @@ impl AntiEntropy {
                 partner.follow(turn.view.member(index).peer.generation());
                 if std::mem::take(&mut partner.has_restarted) || !turn.is_usable(index) {
                     partner.note_absent(local, turn.now);
+                    partner.tallying.was_apart = true;
                 }
                 if !turn.view.is_up(index) && !inject!(local.replica, repair_after_a_split_is_postponed) {
                     partner.down_at = turn.now;
@@ -213,6 +220,7 @@ impl AntiEntropy {
             }
         }
         state.follow_basis(local, turn);
+        state.seal(local, turn);
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
             state.housekept_at = turn.now;
             state.find_leftovers(local, turn);
@@ -239,6 +247,7 @@ impl AntiEntropy {
             state.resume_pulls(local, turn);
             state.begin_scans(local, turn);
             state.begin_pulls(local, turn);
+            state.send_tallies(local, turn);
         }
         // A node that has withdrawn and given up its place may never finish a sync, and serves nothing.
         let is_out = local.states.condition().is_ejected()
@@ -379,6 +388,7 @@ impl State {
         self.since = None;
         self.make_items(local, turn);
         if new_gap {
+            self.partners.values_mut().for_each(|partner| partner.tallying.was_apart = true);
             let others = (0..turn.view.partitions()).filter(|partition| !self.owned.contains(partition));
             others.for_each(|partition| local.states.release(round, partition));
         }
@@ -399,6 +409,10 @@ impl State {
                     item.due = item.due.min(turn.now);
                 }
                 let partner = self.partners.entry(member).or_default();
+                if known.is_none() && self.owned.contains(&partition) {
+                    // A former replica's receipts must be inherited before it drops the partition.
+                    partner.tallying.next_round = Checkpoint::ZERO;
+                }
                 partner.items.insert(partition, item);
                 partner.due = Instant::ZERO;
             }

@@ -25,7 +25,7 @@ impl Replica {
         let allowance = self.drops.0.load(Relaxed);
         if 0 < allowance {
             self.completeness.note_loss(partition);
-            self.engine.detach_partition(partition);
+            self.losing([partition].into_iter(), || self.engine.detach_partition(partition));
             self.free_dropped(allowance);
         }
         0 < allowance

@@ -93,14 +93,9 @@ pub struct Hints {
     pub keeps_older: std::sync::atomic::AtomicBool,
 }
 
-/// The skipped writes that are remembered singly for each member, in a few KiB.
-const SKIPS_MAX: usize = 256;
-
 #[derive(Debug, Default)]
 struct Kept {
     by_owner: VecMap<MemberId, Owner>,
-    /// The oldest version times of the writes that have skipped each member.
-    skipped: VecMap<MemberId, BTreeSet<u64>>,
     bytes: usize,
 }
 
@@ -143,11 +138,6 @@ impl Hints {
     #[must_use]
     pub fn keep(&self, owner: MemberId, write: &Write<'_>) -> bool {
         let mut kept = self.kept.lock();
-        let skipped = kept.skipped.entry(owner).or_default();
-        skipped.insert(write.version.time);
-        if SKIPS_MAX < skipped.len() {
-            skipped.pop_last();
-        }
         let old = kept.by_owner.get(&owner).and_then(|owner| owner.hints.get(&write.key));
         if crate::inject::IS_ENABLED
             && old.is_some()
@@ -170,23 +160,6 @@ impl Hints {
         kept.bytes = kept.bytes - freed + cost;
         kept.by_owner.entry(owner).or_default().hints.insert(write.key, hint);
         true
-    }
-
-    /// The version times of the writes that have skipped a member, whether or not their hints are still kept: a list of those before
-    /// `last_contact`, and the time from which the list is incomplete. A retry replicates an old record
-    /// again, which says nothing about the records written after it.
-    #[must_use]
-    pub fn skipped(&self, owner: MemberId, last_contact: u64) -> (Vec<u64>, u64) {
-        let kept = self.kept.lock();
-        let Some(times) = kept.skipped.get(&owner) else { return (Vec::new(), u64::MAX) };
-        let from = times.range(last_contact..).next().or(times.last().filter(|_| times.len() == SKIPS_MAX));
-        (times.range(..last_contact).copied().collect(), from.copied().unwrap_or(u64::MAX))
-    }
-
-    /// Forgets that for the members that are in sync and have no hints.
-    pub fn forget_skips(&self, is_in_sync: impl Fn(MemberId) -> bool) {
-        let Kept { skipped, by_owner, .. } = &mut *self.kept.lock();
-        skipped.retain(|owner, _| by_owner.contains_key(owner) || !is_in_sync(*owner));
     }
 
     /// How many hints are kept for a member.

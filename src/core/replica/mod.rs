@@ -17,9 +17,10 @@ mod logging;
 pub mod names;
 pub mod numbers;
 pub mod proofs;
-pub mod prune;
 mod pruned;
+pub mod receipts;
 pub mod reclaim;
+pub mod reconcile;
 mod removals;
 pub mod restore;
 pub mod state;
@@ -67,6 +68,8 @@ pub struct Replica {
     pub completeness: Completeness,
     /// Which partitions have none.
     pub proofs: proofs::Proofs,
+    /// Whose values they have received.
+    pub receipts: receipts::Receipts,
     /// When its items expire.
     pub expiry: Expiry,
     /// The eviction floor.
@@ -111,6 +114,7 @@ impl Replica {
             witnesses,
             completeness: Completeness::default(),
             proofs: proofs::Proofs::default(),
+            receipts: receipts::Receipts::default(),
             expiry: Expiry::new(true),
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
@@ -171,9 +175,14 @@ impl Replica {
         self.engine.prefetch(keys);
     }
 
-    /// Drops a key's record unless it is newer than `version`. Hints stay.
+    /// Drops a key's record unless it is newer than `version`. Hints stay, and the loss of a value voids the receipts.
     pub fn forget_record(&self, partition: u16, key: &Key, version: Version) {
-        self.engine.undo(partition, key, version);
+        if !self.receipts.are_kept() {
+            self.engine.undo(partition, key, version);
+        } else if let Some(held) = self.engine.meta(partition, key).filter(|held| held.version <= version) {
+            let lost = (!held.removed).then_some(partition);
+            self.losing(lost.into_iter(), || _ = self.engine.undo(partition, key, held.version));
+        }
     }
 
     /// Drops all records and hints, and rejects versions up to `floor` from now on. A witnessed write stays until its
@@ -186,7 +195,7 @@ impl Replica {
         if let Some(log) = &self.log {
             log.note_wiped(floor.time);
         }
-        self.engine.wipe();
+        self.losing(0..u16::MAX, || self.engine.wipe());
         self.hints.wipe();
     }
 
@@ -281,7 +290,7 @@ impl Replica {
 
     /// Drops a partition and frees its memory at once. After a handoff, use [`Replica::drop_partition`].
     pub fn forget_partition(&self, partition: u16) {
-        self.engine.forget_partition(partition);
+        self.losing([partition].into_iter(), || self.engine.forget_partition(partition));
     }
 
     /// Applies a missed wipeout: drops a partition's records up to this time.
@@ -298,7 +307,9 @@ impl Replica {
                 }
                 true
             });
-            old.drain(..).for_each(|(key, version)| _ = self.engine.undo(partition, &key, version));
+            self.losing((!old.is_empty()).then_some(partition).into_iter(), || {
+                old.drain(..).for_each(|(key, version)| _ = self.engine.undo(partition, &key, version));
+            });
         }
     }
 

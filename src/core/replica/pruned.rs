@@ -20,7 +20,7 @@ impl Replica {
         {
             pruned.lock().push((*key, meta));
         }
-        self.forget_record(partition, key, version);
+        self.engine.undo(partition, key, version);
     }
 
     /// Lists every pruned record from now on. The caller must [take](Self::take_pruned) them after each handler.

@@ -191,6 +191,8 @@ impl Replay for Restorer<'_> {
             | Entry::Strict { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => return false,
         };

@@ -7,6 +7,7 @@
 //! Invariant: a partition ends as [`Outcome::Complete`] only if its listing reached the end and no record was refused.
 
 use super::Replica;
+use super::receipts::{Match, Purpose, Statement, Wrapped};
 use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
@@ -14,6 +15,7 @@ use crate::peer::{Write, WriteOutcome};
 use crate::sorted::VecMap;
 use crate::storage::Tombstone;
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
+use crate::storage::tally::Checkpoint;
 use std::collections::VecDeque;
 use violet_client::Key;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
@@ -57,6 +59,10 @@ pub struct Transfer {
     may_stream: bool,
     /// The source's records up to this version time were here once, so a key that is missing was deleted.
     deleted_until: u64,
+    /// The source still has such a key.
+    pub has_deleted_values: bool,
+    /// The two copies and the local tally when the pull began; `None` once the source has had a loss.
+    began: Option<(Match, Option<u64>)>,
 }
 
 /// One transfer in progress, from one source.
@@ -65,6 +71,10 @@ pub struct Pull {
     partitions: VecMap<u16, Transfer>,
     /// The source runs a release that pages its listings.
     is_paged: bool,
+    /// It also sends a statement with each response. These are the first one and the latest of the others.
+    has_statements: bool,
+    first: Option<Statement>,
+    latest: Option<Statement>,
     /// Partitions and their leaves to stream, and then those to list.
     to_stream: VecDeque<(u16, u32)>,
     to_list: VecDeque<(u16, u32)>,
@@ -102,13 +112,64 @@ impl Pull {
     }
 
     /// Keeps the pull from copying back what this node has collected up to `purged_until`. `copied_until` is the version time up
-    /// to which it has had all records that the source holds of a partition.
+    /// to which it has had all records that the source holds of a partition. With statements, receipts decide that instead.
     pub fn skip_deleted(&mut self, purged_until: u64, copied_until: impl Fn(u16) -> Option<u64>) {
         self.purged_until = purged_until;
         for (partition, transfer) in &mut self.partitions {
             transfer.deleted_until =
                 copied_until(*partition).filter(|until| *until < purged_until).unwrap_or(0);
         }
+    }
+
+    /// Asks for a statement with each response, and returns the new first request.
+    pub fn with_statements(&mut self, first_request: &[u8]) -> Vec<u8> {
+        self.has_statements = true;
+        self.wrap(Purpose::Compare, first_request)
+    }
+
+    fn wrap(&self, purpose: Purpose, request: &[u8]) -> Vec<u8> {
+        Wrapped { purpose, partitions: self.partitions.keys().copied().collect(), request }.encode()
+    }
+
+    /// Takes the statement off a response.
+    fn take_statement<'a>(&mut self, replica: &Replica, response: &'a [u8]) -> Option<&'a [u8]> {
+        let (statement, rest) = Statement::take_from(response)?;
+        for (&partition, transfer) in &mut self.partitions {
+            let theirs = statement.copy(partition)?;
+            if self.first.is_none() {
+                let (own, tally) = replica.tally(partition, statement.checkpoint());
+                transfer.began = Some((Match { partition, own, theirs }, tally));
+            }
+            transfer.began.take_if(|(began, _)| began.theirs != theirs);
+            if !inject!(replica, deleted_values_are_copied_back) {
+                transfer.deleted_until =
+                    replica.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
+            }
+        }
+        *(if self.first.is_none() { &mut self.first } else { &mut self.latest }) = Some(statement);
+        Some(rest)
+    }
+
+    /// At the end, takes a receipt for each partition that was copied whole. `each` gets it with the source's tally and the local one.
+    pub fn take_receipts(
+        &self,
+        replica: &Replica,
+        mut each: impl FnMut(Match, Checkpoint, Option<(u64, u64)>),
+    ) {
+        let Some(first) = &self.first else { return };
+        let whole =
+            self.partitions.values().filter(|it| it.outcome == Outcome::Complete && !it.has_wiped_values);
+        let mut matches = Vec::new();
+        for (found, tally_before) in whole.filter_map(|transfer| transfer.began) {
+            let tally = replica.tally(found.partition, first.checkpoint()).1.or(tally_before);
+            each(
+                found,
+                first.checkpoint(),
+                first.sums(found.partition).and_then(|(_, theirs)| theirs.zip(tally)),
+            );
+            matches.push(found);
+        }
+        replica.take_receipts(&matches, first.checkpoint(), Some(first));
     }
 
     /// Its partitions.
@@ -125,6 +186,8 @@ impl Pull {
 
     /// Processes the response to the last request.
     pub fn on_answer(&mut self, replica: &Replica, bytes: &[u8]) -> Step {
+        let body = if self.has_statements { self.take_statement(replica, bytes) } else { Some(bytes) };
+        let Some(bytes) = body else { return Step::Broken };
         let taken = match self.stage {
             Stage::Digests => self.take_digests(replica, bytes),
             Stage::Stream => self.take_stream(replica, bytes),
@@ -136,6 +199,13 @@ impl Pull {
 
     /// Decides on the next request.
     pub fn next_step(&mut self, replica: &Replica) -> Step {
+        match self.plan_step(replica) {
+            Step::Ask(request) if self.has_statements => Step::Ask(self.wrap(Purpose::Copy, &request)),
+            step => step,
+        }
+    }
+
+    fn plan_step(&mut self, replica: &Replica) -> Step {
         self.skip_what_cannot_be_stored(replica);
         let limits = replica.limits();
         let is_batch_ready = self.to_list.is_empty() || limits.records_per_request <= self.wanted.len();
@@ -199,7 +269,13 @@ impl Pull {
         }
     }
 
-    fn lacks(&self, replica: &Replica, listed: &Listed) -> bool {
+    /// Whether a value of the source, whose key is missing here, was here once.
+    fn was_deleted(&mut self, partition: u16, time: u64) -> bool {
+        let transfer = self.partitions.get_mut(&partition).filter(|transfer| time <= transfer.deleted_until);
+        transfer.map(|transfer| transfer.has_deleted_values = true).is_some()
+    }
+
+    fn lacks(&mut self, replica: &Replica, listed: &Listed) -> bool {
         let time = listed.version.time;
         if time <= replica.eviction.floor() {
             return false;
@@ -219,9 +295,7 @@ impl Pull {
                 }
                 !is_collected
             }
-            None => {
-                self.partitions.get(&listed.partition).is_none_or(|transfer| transfer.deleted_until < time)
-            }
+            None => !self.was_deleted(listed.partition, time),
         }
     }
 
@@ -297,16 +371,27 @@ impl Pull {
 
     /// Applies the records of a response and returns how many of the requested items it finishes.
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
+        replica.expect_copies(bytes, self.latest.as_ref())?;
         transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set } = *record;
             let form = Form::of(is_set, value);
+            let is_covered =
+                self.partitions.get(&partition).is_some_and(|it| version.time <= it.deleted_until);
+            if is_covered
+                && value.is_some()
+                && replica.meta(partition, &key).is_none()
+                && self.was_deleted(partition, version.time)
+            {
+                return;
+            }
             if let Some(cold) = form.is_set().then(|| replica.cold(partition, &key)).flatten()
                 && !replica.is_unreadable(&cold)
             {
                 self.to_load.push(ColdRead { waiter: None, key, value: cold });
                 return self.wanted.push_back((partition, key));
             }
-            match replica.replace(partition, &Write { key, version, value, form, request: RequestKey(0) }) {
+            match replica.store_copy(partition, &Write { key, version, value, form, request: RequestKey(0) })
+            {
                 WriteOutcome::Applied => self.copied += 1,
                 WriteOutcome::NoSpace => {
                     self.is_full = true;

@@ -1,16 +1,22 @@
-//! Logs which acknowledged writes other replicas may lack, so that a [prune](super::prune) after a restart keeps them.
+//! Logs which acknowledged writes other replicas may lack. A node that [prunes](super::reconcile) without receipts keeps them, and
+//! so does release `f78e63c` after a rollback.
 //!
 //! A key that only this node has was either deleted elsewhere or never left this node. Hints tell the two apart, but they
 //! end with the process. All times are cluster times in nanoseconds.
 //!
 //! Invariant: a write that skipped a replica is acknowledged only after a mark that covers it, which in sync mode is fsynced.
-//! So a log without a mark proves that all replicas had the writes that this node acknowledged.
+//! While a mark says that this node may have the only copy of a write, the log's time is at most [`REVIEW_EVERY`] old.
 
 use super::Replica;
+use super::anti_entropy::AntiEntropy;
+use super::completeness::REPAIRED_WITHIN;
+use crate::cluster::Turn;
 use crate::log::Entry;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+/// How often the marks are compared with the progress of repair.
+pub const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// A mark covers the writes of this much further time, so that an outage adds few entries to the log.
 const PRECISION: u64 = Duration::from_millis(50).as_nanos() as u64;
 /// A series of skipping writes ends with a gap of this length. Members notice a longer outage without marks.
@@ -128,6 +134,29 @@ impl Replica {
             let next = Unreplicated { sole: Period::default(), ..marks.logged };
             self.log_marks(&mut marks, next);
         }
+    }
+
+    /// Clears the marks once repair has replicated their writes, and returns whether they remain. `settled_for` is how long the
+    /// cluster has been in sync.
+    pub(super) fn review_marks(&self, turn: &Turn<'_>, repair: &AntiEntropy, settled_for: Duration) -> bool {
+        let (sole, added_at) = self.sole_writes();
+        if sole.is_empty() || self.is_behind() {
+            return false;
+        }
+        // Under steady writes, digests may never be equal.
+        let is_overdue = REPAIRED_WITHIN <= settled_for.min(turn.now.since(added_at));
+        let is_alone = turn.view.current().ids().len() == 1;
+        let differing = repair.unconfirmed_since(turn, added_at, is_overdue);
+        if differing.is_empty() && turn.view.is_settled() && (is_overdue || !is_alone) {
+            self.mark_replicated(added_at);
+            return false;
+        }
+        // The comparisons of the sync may have preceded hinted handoff, and the next routine one is seconds away.
+        // Reviews are slightly more than an interval apart, so a window of one could fall between two.
+        if !settled_for.is_zero() && settled_for < 2 * REVIEW_EVERY {
+            differing.into_iter().for_each(|partition| repair.compare_soon(partition));
+        }
+        true
     }
 
     fn log_marks(&self, marks: &mut Marks, next: Unreplicated) {

@@ -21,6 +21,19 @@ impl Replica {
         may_use_reserve: bool,
         only_if_present: bool,
     ) -> (WriteOutcome, bool) {
+        self.apply_by(partition, write, only_if_present, |record| {
+            self.engine.write(partition, &write.key, record, may_use_reserve)
+        })
+    }
+
+    #[inline(always)]
+    fn apply_by(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        only_if_present: bool,
+        store: impl Fn(&Record<'_>) -> Written,
+    ) -> (WriteOutcome, bool) {
         let floor = self.wipe_floor.load(Ordering::Acquire);
         if write.version.time <= floor {
             // A conditional delete from before the wipeout has nothing left to delete.
@@ -46,10 +59,10 @@ impl Replica {
                 .write_if(partition, &write.key, record, &mut has_value)
                 .unwrap_or(Written::Older { existed: false })
         } else {
-            self.engine.write(partition, &write.key, &record, may_use_reserve)
+            store(&record)
         };
         while written == Written::NoSpace && self.make_room(partition) {
-            written = self.engine.write(partition, &write.key, &record, may_use_reserve);
+            written = store(&record);
         }
         if form == Form::Item || has_items {
             self.after_write(partition, write, written);
@@ -148,7 +161,18 @@ impl Replica {
 
     /// Applies a write that other replicas have too. If it does not fit, drops the old record so that it is not read stale.
     pub fn replace(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
-        let (outcome, _) = self.apply(partition, write, true, false);
+        self.drop_if_refused(partition, write, self.apply(partition, write, true, false).0)
+    }
+
+    /// The same for a record of a transfer whose page was [expected](Self::expect_copies).
+    pub(super) fn store_copy(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
+        let (outcome, _) = self.apply_by(partition, write, false, |record| {
+            self.engine.write_copy(partition, &write.key, record)
+        });
+        self.drop_if_refused(partition, write, outcome)
+    }
+
+    fn drop_if_refused(&self, partition: u16, write: &Write<'_>, outcome: WriteOutcome) -> WriteOutcome {
         // A set may hold siblings that no other replica has.
         let is_merge =
             || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());

@@ -143,6 +143,8 @@ pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage
         | Entry::Strict { .. }
         | Entry::Floor { .. }
         | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

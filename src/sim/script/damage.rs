@@ -1,7 +1,8 @@
-//! The commands for damaged logs.
+//! The commands that damage and inspect logs.
 
 use super::{Output, Script};
 use crate::sim::disk::{Harm, Spot};
+use violet_core::replica::Replica;
 
 const USAGE: &str = "expected 'damage NODE flip|garble|truncate|delete first|last|SEED|at TEXT'";
 
@@ -21,12 +22,12 @@ impl Script {
         Ok(if self.world()?.harm_log(node, harm, spot) { Vec::new() } else { vec!["not in the log".into()] })
     }
 
-    pub(super) fn list_damaged(&mut self) -> Output {
+    /// The running nodes whose replica satisfies a predicate.
+    pub(super) fn list_replicas(&mut self, is_listed: fn(&Replica) -> bool) -> Output {
         let hosts = self.world()?.hosts.iter().enumerate();
-        let logs =
-            hosts.filter_map(|(node, host)| Some((node, host.process.as_ref()?.node.replica().log_state()?)));
-        let names: Vec<String> =
-            logs.filter(|(_, log)| log.is_damaged()).map(|(node, _)| format!("n{node}")).collect();
+        let listed =
+            hosts.filter(|(_, host)| host.process.as_ref().is_some_and(|it| is_listed(it.node.replica())));
+        let names: Vec<String> = listed.map(|(node, _)| format!("n{node}")).collect();
         Ok(vec![if names.is_empty() { "none".into() } else { names.join(" ") }])
     }
 }

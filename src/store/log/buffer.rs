@@ -122,6 +122,8 @@ impl Buffer {
             | Entry::Strict { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => (0, false),
         };

@@ -32,6 +32,8 @@ const FLOOR: u8 = 9;
 const NUMBER: u8 = 10;
 const STRICT_NOTE: u8 = 11;
 const UNREPLICATED: u8 = 12;
+const RECEIPTS: u8 = 13;
+const LATE_VALUE: u8 = 14;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
@@ -137,6 +139,20 @@ pub enum Entry<'a> {
         /// The first and last version times of the writes that reached no other node; zeros if there are none.
         sole: [u64; 2],
     },
+    /// A change of the node's receipts, which older releases skip.
+    Receipts {
+        /// Encoded by the node. It is read back with the entry's padding.
+        note: &'a [u8],
+    },
+    /// A value follows that the receipts of other members do not cover, although its version is old enough.
+    LateValue {
+        /// The partition of its key.
+        partition: u16,
+        /// The last checkpoint for which receipts may exist.
+        sealed: u32,
+        /// The checkpoint before its version.
+        after: u32,
+    },
 }
 
 /// Why an entry with a valid checksum cannot be decoded.
@@ -217,6 +233,15 @@ impl<'a> Entry<'a> {
                 out.extend(skipping.into_iter().chain(sole).flat_map(u64::to_le_bytes));
                 (UNREPLICATED, OPTIONAL)
             }
+            Self::Receipts { note } => {
+                out.extend_from_slice(note);
+                (RECEIPTS, OPTIONAL)
+            }
+            Self::LateValue { partition, sealed, after } => {
+                out.extend_from_slice(&partition.to_le_bytes());
+                out.extend([sealed, after].into_iter().flat_map(u32::to_le_bytes));
+                (LATE_VALUE, OPTIONAL)
+            }
             Self::Floor { time } => {
                 out.extend_from_slice(&time.to_le_bytes());
                 (FLOOR, 0)
@@ -281,6 +306,8 @@ impl<'a> Entry<'a> {
             RECORD | ITEM => Self::decode_record(kind, flags, &mut fields),
             FLOOR => take_u64(&mut fields).map(|time| Self::Floor { time }),
             UNREPLICATED => Self::decode_unreplicated(&mut fields),
+            RECEIPTS => Some(Self::Receipts { note: fields }),
+            LATE_VALUE => Self::decode_late_value(&mut fields),
             NUMBER => Self::decode_number(&mut fields),
             GONE => take_key(&mut fields).map(|key| Self::Gone { key }),
             FORGOTTEN => Self::decode_forgotten(&mut fields),
@@ -328,6 +355,12 @@ impl<'a> Entry<'a> {
         let request = RequestKey(u128::from_le_bytes(take(fields)?));
         let (time, status) = (take_u64(fields)?, u32::from_le_bytes(take(fields)?));
         Some(Self::Done { request, time, status })
+    }
+
+    fn decode_late_value(fields: &mut &'a [u8]) -> Option<Self> {
+        let partition = u16::from_le_bytes(take(fields)?);
+        let [sealed, after] = [take(fields)?, take(fields)?].map(u32::from_le_bytes);
+        Some(Self::LateValue { partition, sealed, after })
     }
 
     fn decode_unreplicated(fields: &mut &'a [u8]) -> Option<Self> {
@@ -418,6 +451,8 @@ mod tests {
             record(key(&[1; 32]), value(&items[2]), Form::Item),
             Entry::Floor { time: 3 },
             Entry::Unreplicated { skipping: [1, 4], sole: [2, 3] },
+            Entry::Receipts { note: b"note" },
+            Entry::LateValue { partition: 1, sealed: 3, after: 2 },
             Entry::StrictNote { note: &[5; 28] },
             Entry::Number { partition: 1, request: RequestKey(2), time: 3, number: 4 },
             record(key(b"k"), value(b""), Form::Plain),

@@ -167,6 +167,8 @@ impl Entry<'_> {
             | Self::Strict { .. }
             | Self::Floor { .. }
             | Self::Unreplicated { .. }
+            | Self::Receipts { .. }
+            | Self::LateValue { .. }
             | Self::StrictNote { .. }
             | Self::Number { .. } => None,
         }

@@ -41,6 +41,8 @@ impl Superseded {
                     | Entry::Strict { .. }
                     | Entry::Floor { .. }
                     | Entry::Unreplicated { .. }
+                    | Entry::Receipts { .. }
+                    | Entry::LateValue { .. }
                     | Entry::StrictNote { .. }
                     | Entry::Number { .. } => {}
                 }

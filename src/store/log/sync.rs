@@ -37,6 +37,8 @@ impl SyncState {
             | Entry::Strict { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => return,
         };

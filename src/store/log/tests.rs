@@ -55,6 +55,8 @@ fn apply(contents: &mut Contents, entry: &Entry<'_>, epoch: u64) {
         | Entry::Strict { .. }
         | Entry::Floor { .. }
         | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     }

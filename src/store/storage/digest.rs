@@ -58,10 +58,11 @@ impl Digest {
         &self.leaves
     }
 
-    /// Counts a record in.
-    pub fn add(&mut self, key: &Key, meta: &Meta) {
+    /// Counts a record in, and returns its [hash](hash_of).
+    pub fn add(&mut self, key: &Key, meta: &Meta) -> u64 {
         let (leaf, contribution) = contribution(xxh3_64(key.as_bytes()), meta);
         self.leaves[leaf] = self.leaves[leaf].wrapping_add(contribution);
+        contribution
     }
 
     /// Counts a record out that was counted in.
@@ -70,12 +71,13 @@ impl Digest {
         self.leaves[leaf] = self.leaves[leaf].wrapping_sub(contribution);
     }
 
-    /// Replaces a record that was counted in, hashing the key only once.
+    /// Replaces a record that was counted in, hashing the key only once. Returns the new record's [hash](hash_of).
     #[inline(always)]
-    pub fn replace(&mut self, key: &Key, old: &Meta, new: &Meta) {
+    pub fn replace(&mut self, key: &Key, old: &Meta, new: &Meta) -> u64 {
         let key_hash = xxh3_64(key.as_bytes());
         let ((leaf, old), (_, new)) = (contribution(key_hash, old), contribution(key_hash, new));
         self.leaves[leaf] = self.leaves[leaf].wrapping_sub(old).wrapping_add(new);
+        new
     }
 
     /// One number for all: equal if the leaves are, and 0 exactly if all of them are 0, which they are
@@ -99,6 +101,12 @@ impl Digest {
         let pairs = self.leaves.iter().zip(&other.leaves).enumerate();
         pairs.filter(|(_, (mine, theirs))| mine != theirs).fold(0, |set, (leaf, _)| set | 1 << leaf)
     }
+}
+
+/// What a record adds to its leaf.
+#[must_use]
+pub fn hash_of(key: &Key, meta: &Meta) -> u64 {
+    contribution(xxh3_64(key.as_bytes()), meta).1
 }
 
 /// A record's leaf and what it adds to that leaf. The key comes in as its hash, which is needed for the

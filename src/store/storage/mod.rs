@@ -8,6 +8,7 @@ mod cold;
 pub mod digest;
 pub mod ram;
 pub mod siblings;
+pub mod tally;
 mod tombstone;
 
 pub use cold::ColdValue;
@@ -213,6 +214,18 @@ pub type Visitor<'a> = &'a mut dyn FnMut(&Key, &Meta, Result<&[u8], ColdValue>) 
 pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Stores a record if it is newer. `may_use_reserve` lets an overwrite or delete use the memory reserve.
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written;
+
+    /// The same for a record of a partition transfer. It may use the reserve, and is not [reported as late](Self::seal).
+    fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written;
+
+    /// From now on, a value that this checkpoint covers is late. Returns the late values since the last call.
+    fn seal(&self, checkpoint: tally::Checkpoint) -> tally::Arrivals;
+
+    /// A partition's tally, which starts with the first call.
+    fn tally(&self, partition: u16) -> tally::Tally;
+
+    /// Starts it again. Call it after the partition has lost values that nothing supersedes.
+    fn restart_tally(&self, partition: u16);
 
     /// Checks, versions and writes a record atomically; `None` if the precondition declined. The precondition runs under
     /// the key's lock, and may call no engine method but [`is_short`](Self::is_short).

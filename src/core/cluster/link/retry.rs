@@ -96,7 +96,9 @@ pub enum Topic {
     Compare,
     /// The writes that it has delivered.
     Delivery,
-    /// A partition transfer, after one has failed.
+    /// The tallies of its copies.
+    Receipts,
+    /// A partition transfer or listing, after one has failed.
     Transfer,
 }
 

@@ -166,7 +166,7 @@ impl Local {
         COMPARE_EVERY - Duration::from_nanos(passed)
     }
 
-    fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+    pub(super) fn send(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         self.link.send(turn.now, turn.view, to, message, turn.outbox);
     }
 

@@ -22,6 +22,7 @@ pub(super) struct Partner {
     /// Its last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
     pub(super) summaries: super::summary::Summaries,
+    pub(super) tallying: super::tallying::Tallying,
     pub(super) wanted: VecSet<u16>,
     /// Partitions of which it has records that could not be copied, and when that is retried.
     pub(super) uncopied: VecSet<u16>,
@@ -70,6 +71,7 @@ pub(super) struct Item {
     pub(super) nothing_new: Option<(u64, u64)>,
     /// The roots (local, remote) if they differed at the last comparison, and when those were first seen.
     pub(super) differed: Option<((u64, u64), Instant)>,
+    pub(super) tallied: super::tallying::Tallied,
 }
 
 impl Partner {
@@ -90,6 +92,7 @@ impl Partner {
     pub(super) fn forget_results(&mut self) {
         (self.scanning, self.summaries.asked) = (None, None);
         self.has_restarted = self.supports_proofs;
+        self.tallying = Default::default();
         self.offered.clear();
         self.copied_until.clear();
         self.tombstones_from = 0;

@@ -13,7 +13,8 @@ use crate::cluster::link::retry::Topic;
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::peer::{NOTICES_SINCE, Roots};
+use crate::peer::notice::Notice;
+use crate::peer::{Message, NOTICES_SINCE, PartitionSet, RECEIPTS_SINCE, Roots};
 use crate::replica::proofs::Proof;
 use crate::replica::transfer::{Outcome, Pull, Step};
 use crate::sorted::{CompactSort, VecSet};
@@ -60,7 +61,7 @@ pub(super) struct Running {
     /// When the request in flight was sent; `None` while the pull waits for the disk.
     pub(super) asked_at: Option<Instant>,
     stalled_after: Duration,
-    pull: Pull,
+    pub(super) pull: Pull,
     /// It has applied a record.
     has_copied: bool,
 }
@@ -178,10 +179,13 @@ impl State {
             let partitions = free
                 .take(limits.partitions_per_pull)
                 .map(|partition| (partition, local.may_stream(partition)));
-            let (mut pull, request) =
+            let (mut pull, mut request) =
                 Pull::begin(partitions, local.link.speaks(&turn.view.member(index).peer, NOTICES_SINCE));
             if pull.partitions().is_empty() {
                 continue;
+            }
+            if local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE) {
+                request = pull.with_statements(&request);
             }
             pull.skip_deleted(local.replica.purged_until(), |partition| {
                 let until = partner
@@ -290,6 +294,11 @@ impl Partner {
     fn finish(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, running: &Running) {
         let mut covered = Vec::new();
         self.has_failed = false;
+        running.pull.take_receipts(&local.replica, |found, until, tallies| {
+            if let Some(item) = self.items.get_mut(&found.partition) {
+                item.tallied.advance(found, until, tallies);
+            }
+        });
         for (&partition, transfer) in running.pull.partitions() {
             let (mine, theirs) = (local.replica.digest(partition).root(), transfer.root);
             let outcome = if mine == theirs { Outcome::Complete } else { transfer.outcome };
@@ -315,12 +324,18 @@ impl Partner {
             }
             // A full node may have collected a tombstone that it has just copied. The source keeps that until the roots are equal.
             let may_have_collected = running.has_copied && 0 < local.replica.purged_until();
-            item.nothing_new = (!refuses_handoff && !may_have_collected).then_some((mine, theirs));
+            item.nothing_new = (!refuses_handoff && !may_have_collected && !transfer.has_deleted_values)
+                .then_some((mine, theirs));
             if mine == theirs {
                 item.equal_at = running.begun;
             }
         }
         local.claim(turn, index, covered);
+        let outdated = running.pull.partitions().iter().filter(|(_, transfer)| transfer.has_deleted_values);
+        let outdated: PartitionSet = outdated.map(|(partition, _)| *partition).collect();
+        if !outdated.is_empty() && local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE) {
+            local.send(turn, index, &Message::Notice(&Notice::Outdated(outdated).encode()));
+        }
     }
 }
 

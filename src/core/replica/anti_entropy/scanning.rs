@@ -8,8 +8,9 @@ use crate::cluster::Turn;
 use crate::ids::{Form, MemberId, RequestKey};
 use crate::metrics::Metric;
 use crate::peer::transfer::{self, Copied};
-use crate::peer::{LOG_SCANS_SINCE, PartitionSet, Write, WriteOutcome};
+use crate::peer::{LOG_SCANS_SINCE, PartitionSet, RECEIPTS_SINCE, Write, WriteOutcome};
 use crate::replica::log_scan::{LogScan, RESUME_EVERY};
+use crate::replica::receipts::{Purpose, Statement, Wrapped};
 use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Scanning {
     ticket: u64,
     scan: LogScan,
+    /// The source sends a statement with each response.
+    has_statements: bool,
     /// When it last had a response or waited for the local log.
     advanced_at: Instant,
 }
@@ -72,7 +75,10 @@ impl State {
                 (self.next_ticket, count) = (self.next_ticket + 1, count + 1);
                 partner.offered.extend(partitions.iter());
                 let scan = LogScan::new(partitions);
-                partner.scanning = Some(Scanning { ticket: self.next_ticket, scan, advanced_at: turn.now });
+                let peer = turn.view.index_of(*member).map(|index| &turn.view.member(index).peer);
+                let has_statements = peer.is_some_and(|peer| local.link.speaks(peer, RECEIPTS_SINCE));
+                partner.scanning =
+                    Some(Scanning { ticket: self.next_ticket, scan, has_statements, advanced_at: turn.now });
             }
         }
         self.advance_scans(local, turn);
@@ -104,7 +110,7 @@ impl State {
         let mut scanned = Vec::new();
         for (member, partner) in &mut self.partners {
             let Some(mut scanning) = partner.scanning.take() else { continue };
-            let Scanning { ticket, scan, advanced_at } = &mut scanning;
+            let Scanning { ticket, scan, has_statements, advanced_at } = &mut scanning;
             if scan.is_idle() {
                 *advanced_at = turn.now;
             }
@@ -114,7 +120,15 @@ impl State {
             if scan.is_done() {
                 scanned.extend(scan.partitions().iter());
             } else if let Some(index) = turn.view.index_of(*member).filter(|_| may_continue) {
-                while let Some(request) = scan.next_request(&local.replica) {
+                while let Some(mut request) = scan.next_request(&local.replica) {
+                    if *has_statements {
+                        request = Wrapped {
+                            purpose: Purpose::Copy,
+                            partitions: scan.partitions().clone(),
+                            request: &request,
+                        }
+                        .encode();
+                    }
                     turn.outbox.ask_bulk(turn.view.member(index).address, *member, *ticket, &request);
                 }
                 partner.scanning = Some(scanning);
@@ -150,8 +164,13 @@ impl Partner {
 impl Scanning {
     /// Stores the records of a response. `None` if it is invalid or they do not fit; a pull then finds out what is missing.
     fn apply(&mut self, local: &Local, turn: &Turn<'_>, response: &[u8]) -> Option<()> {
+        let (statement, response) = match self.has_statements {
+            true => Statement::take_from(response).map(|(statement, rest)| (Some(statement), rest))?,
+            false => (None, response),
+        };
         let (records, mut copied, mut fits) = (self.scan.on_response(response)?, 0, true);
         self.advanced_at = turn.now;
+        local.replica.expect_copies(records, statement.as_ref())?;
         transfer::records(records, |&Copied { partition, key, version, value, is_set }| {
             let is_wanted = self.scan.partitions().contains(partition) && local.states.is_syncing(partition);
             if fits
@@ -160,7 +179,7 @@ impl Scanning {
             {
                 let write =
                     Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) };
-                let (outcome, _) = local.replica.apply(partition, &write, true, false);
+                let outcome = local.replica.store_copy(partition, &write);
                 fits = outcome != WriteOutcome::NoSpace;
                 copied += u64::from(outcome == WriteOutcome::Applied);
             }

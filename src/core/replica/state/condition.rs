@@ -198,6 +198,12 @@ impl Condition {
         self.join == Join::Joined
     }
 
+    /// Whether all partitions of this node were in sync at some time since it started.
+    #[must_use]
+    pub fn has_been_in_sync(self) -> bool {
+        self.fully_synced != FullySynced::Never
+    }
+
     /// See [`Condition::fence`].
     #[must_use]
     pub fn is_fenced(self) -> bool {

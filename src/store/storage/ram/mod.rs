@@ -27,6 +27,7 @@ pub use tiered::Tiered;
 
 use super::chunks::Chunks;
 use super::digest::Digest;
+use super::tally::{Arrivals, Checkpoint, Tally};
 use super::{
     Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition, Record,
     Scan, Tombstone, Usage, Visitor, Written,
@@ -168,6 +169,29 @@ impl Engine for Ram {
         let mut shard = shard.lock();
         let old = shard.find(place, key);
         shard.write(place, key, old, record, limit(may_use_reserve), &self.shards)
+    }
+
+    fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written {
+        let (shard, place) = self.locate(partition, key);
+        shard.lock().copying(|shard| {
+            shard.write(place, key, shard.find(place, key), record, Limit::Reserve, &self.shards)
+        })
+    }
+
+    fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
+        let mut arrivals = Arrivals::default();
+        self.shards.iter().for_each(|shard| shard.lock().seal(checkpoint, self.shards.len(), &mut arrivals));
+        arrivals
+    }
+
+    fn tally(&self, partition: u16) -> Tally {
+        let (shard, slot) = self.place(partition);
+        shard.lock().tally(slot)
+    }
+
+    fn restart_tally(&self, partition: u16) {
+        let (shard, slot) = self.place(partition);
+        shard.lock().restart_tally(slot);
     }
 
     fn write_if(

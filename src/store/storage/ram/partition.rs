@@ -78,23 +78,30 @@ impl Partition {
         self.agreed
     }
 
-    /// Adds the record of a new key.
-    pub(super) fn insert(&mut self, hash: u32, key: &Key, head: u32, slabs: &Slabs, hasher: &KeyHasher) {
+    /// Adds the record of a new key, and returns its hash in the digest.
+    pub(super) fn insert(
+        &mut self,
+        hash: u32,
+        key: &Key,
+        head: u32,
+        slabs: &Slabs,
+        hasher: &KeyHasher,
+    ) -> u64 {
         if self.index.is_full() {
             self.rehash(slabs, hasher);
         }
         self.index.insert(hash, head);
         let new = slabs.header(head);
-        self.digest.get_or_insert_default().add(key, &new.meta());
         self.record_bytes += new.cost();
         self.track_tombstone(hash, &new);
+        self.digest.get_or_insert_default().add(key, &new.meta())
     }
 
-    /// Updates the digest and the size for a replaced record.
+    /// Updates the digest and the size for a replaced record. Returns the new one's hash in the digest.
     #[inline(always)]
-    pub(super) fn replace(&mut self, key: &Key, old: &Header, new: &Header) {
-        self.digest.as_mut().expect("there are records").replace(key, &old.meta(), &new.meta());
+    pub(super) fn replace(&mut self, key: &Key, old: &Header, new: &Header) -> u64 {
         self.record_bytes = self.record_bytes + new.cost() - old.cost();
+        self.digest.as_mut().expect("there are records").replace(key, &old.meta(), &new.meta())
     }
 
     pub(super) fn remove(&mut self, hash: u32, key: &Key, position: usize, old: &Header) {

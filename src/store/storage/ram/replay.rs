@@ -93,6 +93,8 @@ fn apply(
         | Entry::Strict { .. }
         | Entry::Floor { .. }
         | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     }

@@ -2,6 +2,7 @@
 
 mod evict;
 mod gc;
+mod intake;
 mod located;
 mod scan;
 mod tier;
@@ -70,6 +71,7 @@ pub(super) struct Shard {
     /// The version time of the newest tombstone that was garbage-collected.
     purged_until: u64,
     usage: Usage,
+    intake: intake::Intake,
     /// Set for `values=disk`.
     tier: Option<Box<Tier>>,
 }
@@ -118,6 +120,7 @@ impl Shard {
             has_held_sets: false,
             losses: 0,
             usage: Usage::default(),
+            intake: intake::Intake::default(),
             tier: None,
         }
     }
@@ -133,6 +136,7 @@ impl Shard {
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
         successor.departures = std::mem::take(&mut self.departures);
+        successor.intake = std::mem::take(&mut self.intake);
         successor.tier = self.tier.take().map(Tier::emptied);
         std::mem::replace(self, successor)
     }

@@ -15,6 +15,7 @@ use super::{Ram, limit};
 use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
+use crate::storage::tally::{Arrivals, Checkpoint, Tally};
 use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
     Record, Scan, Tombstone, Usage, Visitor, Written,
@@ -163,6 +164,25 @@ impl Engine for Tiered {
         let mut shard = shard.lock();
         let old = shard.find(place, key);
         shard.write_in_tier(place, key, old, record, limit(may_use_reserve), &self.ram.shards)
+    }
+
+    fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written {
+        let (shard, place) = self.ram.locate(partition, key);
+        shard.lock().copying(|shard| {
+            shard.write_in_tier(place, key, shard.find(place, key), record, limit(true), &self.ram.shards)
+        })
+    }
+
+    fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
+        self.ram.seal(checkpoint)
+    }
+
+    fn tally(&self, partition: u16) -> Tally {
+        self.ram.tally(partition)
+    }
+
+    fn restart_tally(&self, partition: u16) {
+        self.ram.restart_tally(partition);
     }
 
     fn write_if(

@@ -67,6 +67,8 @@ fn replay_sequentially(disk: &mut Disk) -> BTreeMap<Vec<u8>, Expected> {
         | Entry::Strict { .. }
         | Entry::Floor { .. }
         | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

@@ -202,6 +202,8 @@ fn partition_of(view: &ClusterView, entry: &Entry<'_>) -> Option<u16> {
         | Entry::Strict { .. }
         | Entry::StrictNote { .. }
         | Entry::Floor { .. }
-        | Entry::Unreplicated { .. } => None,
+        | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. } => None,
     }
 }

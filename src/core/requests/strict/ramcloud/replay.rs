@@ -277,6 +277,8 @@ impl Strict {
             | Entry::Strict { .. }
             | Entry::Floor { .. }
             | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
             | Entry::StrictNote { .. }
             | Entry::Number { .. } => {}
         }

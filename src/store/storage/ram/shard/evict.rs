@@ -129,7 +129,7 @@ impl Shard {
         match old {
             Some(old) => self.overwrite(place, key, old, new, bytes),
             None => self.insert(place, key, new, bytes),
-        }
+        };
         // No budget covers the buffer of a large value.
         if !new.is_large() {
             self.tier().scratch = field;

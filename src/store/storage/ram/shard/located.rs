@@ -7,6 +7,7 @@ use super::tier::{State, Weight, is_evictable};
 use super::write::limit_for;
 use super::{Found, Shard, entry_of};
 use crate::log::Location;
+use crate::storage::digest::hash_of;
 use crate::storage::ram::layout::Header;
 use crate::storage::ram::pool::Limit;
 use crate::storage::ram::{LockedShard, Place};
@@ -39,7 +40,7 @@ impl Shard {
                 Some(old) if cold.is_none() && (record.form.is_set() || old.header.is_set()) => {
                     self.join(place, key, old, record, limit)
                 }
-                Some(old) if !is_newer && !is_repair => return Written::Older { existed: old.is_value() },
+                Some(old) if !is_newer && !is_repair => return self.reject_older(place, key, old, record),
                 _ => self.put_in_tier(place, key, old, record, limit),
             };
             if written != Written::NoSpace
@@ -70,6 +71,10 @@ impl Shard {
         let state = if is_evictable(&plain) { State::Unwritten } else { State::Resident { tag: None } };
         let value = record.value.unwrap_or_default().bytes;
         let written = self.store(place, key, old, (plain, value), (state, Location::default()));
+        if written != Written::NoSpace && record.value.is_some() {
+            self.note_arrival(place.slot, record.version);
+            self.count_value(place.slot, record.version, || hash_of(key, &plain.meta()));
+        }
         if let Some(log) = self.log.as_ref().filter(|_| written != Written::NoSpace) {
             log.append_from(self.number, &entry_of(key, record));
         }

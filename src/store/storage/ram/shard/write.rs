@@ -29,7 +29,7 @@ impl Shard {
                     self.join(place, key, old, record, limit)
                 }
                 Some(old) if record.version <= old.header.version => {
-                    return Written::Older { existed: old.is_value() };
+                    return self.reject_older(place, key, old, record);
                 }
                 // This copy of `put` is compiled without the branches for sets and items.
                 _ if record.form == Form::Plain && old.is_none_or(|old| old.header.is_plain()) => {
@@ -179,13 +179,19 @@ impl Shard {
             self.pool.give(promised);
             return Written::NoSpace;
         }
+        if record.value.is_some() {
+            self.note_arrival(place.slot, record.version);
+        }
         if let Some(log) = &self.log {
             new = new.in_epoch(log.append_from(self.number, &entry_of(key, record)));
         }
         let value = record.value.unwrap_or_default().bytes;
-        match old {
+        let hash = match old {
             Some(old) => self.overwrite(place, key, old, new, value),
             None => self.insert(place, key, new, value),
+        };
+        if record.value.is_some() {
+            self.count_value(place.slot, record.version, || hash);
         }
         self.has_held_sets |= record.form.is_set();
         self.count_in(&new);
@@ -196,17 +202,25 @@ impl Shard {
         Written::Stored { existed: old.is_some_and(Found::is_value) }
     }
 
+    /// Like [`Self::overwrite`], it returns the record's hash in the digest.
     #[inline(never)]
-    pub(super) fn insert(&mut self, place: Place, key: &Key, new: Header, value: &[u8]) {
+    pub(super) fn insert(&mut self, place: Place, key: &Key, new: Header, value: &[u8]) -> u64 {
         let head = self.slabs.insert(&new, key, value);
         self.change(place.slot, |partition, slabs, hasher| {
             partition.insert(place.hash, key, head, slabs, hasher)
-        });
+        })
     }
 
     #[inline(always)]
-    pub(super) fn overwrite(&mut self, place: Place, key: &Key, old: Found, new: Header, value: &[u8]) {
-        self.partitions[place.slot].replace(key, &old.header, &new);
+    pub(super) fn overwrite(
+        &mut self,
+        place: Place,
+        key: &Key,
+        old: Found,
+        new: Header,
+        value: &[u8],
+    ) -> u64 {
+        let hash = self.partitions[place.slot].replace(key, &old.header, &new);
         self.count_out(&old.header);
         if new.has_layout_of(&old.header) {
             self.slabs.overwrite(old.head, &old.header, &new, value);
@@ -221,6 +235,7 @@ impl Shard {
                 partition.track_tombstone(place.hash, &new);
             });
         }
+        hash
     }
 
     pub(super) fn take_quota(&self, bytes: usize, limit: Limit) -> bool {

@@ -33,6 +33,8 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
         | Entry::Strict { .. }
         | Entry::Floor { .. }
         | Entry::Unreplicated { .. }
+        | Entry::Receipts { .. }
+        | Entry::LateValue { .. }
         | Entry::StrictNote { .. }
         | Entry::Number { .. } => {}
     };

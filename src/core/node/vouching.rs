@@ -1,0 +1,153 @@
+//! Answers the members that [check their data](crate::replica::reconcile): which tombstones are gone, and which partitions this
+//! node can list.
+//!
+//! Invariant: a member without receipts relies on the answer alone, so it is offered only copies without a gap.
+
+use super::Node;
+use crate::cluster::Turn;
+use crate::ids::MemberId;
+use crate::peer::notice::{Copies, CopiesQuery, GcHistory, Notice, ReturnHistory, ReturnQuery};
+use crate::peer::scan::Coverage;
+use crate::peer::{PartitionSet, RECEIPTS_SINCE};
+use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
+use crate::time::Instant;
+
+impl Node {
+    /// Answers the check of `asker`, and holds the tombstones that it needs. A check `is_late` if that node serves already.
+    pub(super) fn answer_directory_check(
+        &self,
+        turn: &Turn<'_>,
+        asker: MemberId,
+        (cluster, writer): (u64, MemberId),
+        synced_until: u64,
+        is_late: bool,
+    ) -> GcHistory {
+        self.horizon.hold(turn.now);
+        let mut history = self.gc_history(asker, (cluster, writer), Instant::from_nanos(synced_until));
+        if history.is_live {
+            self.hold_tombstones(turn.now, asker, synced_until, history.purged_until);
+            // Such a node counts as back from its first frame, which can precede its check.
+            if is_late && history.seen_at == 0 {
+                history.seen_at = self.persisted.lock().returned.get(&writer).map_or(0, |at| at.as_nanos());
+            }
+            // A quick restart leaves no record of an absence, but the last contact shows whether the directory is an old copy.
+            if history.seen_at == 0
+                && let Some(heard_at) = turn
+                    .view
+                    .index_of(writer)
+                    .and_then(|index| turn.view.member(index).peer.predecessor_heard_at())
+                && Instant::from_nanos(synced_until) + DEPARTURE_MARGIN < self.last_contact(heard_at)
+            {
+                history.seen_at = self.last_contact(heard_at).as_nanos();
+            }
+        }
+        history
+    }
+
+    /// This node's answer about a directory that `member` of `cluster` wrote.
+    fn gc_history(
+        &self,
+        asker: MemberId,
+        (cluster, member): (u64, MemberId),
+        synced_until: Instant,
+    ) -> GcHistory {
+        let persisted = self.persisted();
+        let (is_live, own_until) =
+            (self.reconciler.is_current(), persisted.synced_until().unwrap_or_default());
+        let extension = persisted.extension.unwrap_or_default();
+        // Clusters that merge take the lower ID, so the current one may come from that very directory.
+        let had_this_id = cluster == persisted.cluster
+            && extension.merged_at <= (synced_until + DEPARTURE_MARGIN).as_nanos();
+        if cluster == 0 || !(had_this_id || cluster == extension.former_cluster) {
+            return GcHistory::default();
+        }
+        let was_in_sync = !is_live || synced_until <= self.states.in_sync_until(self.clock());
+        let vouched = self.offered_to(asker, |partition| {
+            self.vouches_for(partition, synced_until.as_nanos())
+                && (was_in_sync || self.states.is_current(partition))
+        });
+        let departed_at = persisted.departed.get(&member).copied();
+        let (purged_until, seen_at) = if is_live {
+            (self.purged_until(), departed_at.unwrap_or_default())
+        } else {
+            (extension.purged_until, departed_at.unwrap_or(own_until).min(own_until))
+        };
+        // A full node collects tombstones ahead of the horizon.
+        let horizon = self.horizon.highest().max(purged_until + COLLECTING_WITHIN.as_nanos() as u64);
+        GcHistory { is_live, horizon, purged_until, seen_at: seen_at.as_nanos(), vouched }
+    }
+
+    /// The answer for a member of release `5895255`, which does not send its directory's age: the last contact, and the
+    /// vouched partitions if the horizon has passed that.
+    pub(super) fn legacy_gc_history(&self, member: MemberId) -> (u64, PartitionSet) {
+        let persisted = self.persisted();
+        let Some(seen_at) = persisted.departed.get(&member) else { return Default::default() };
+        let history = self.gc_history(member, (persisted.cluster, member), *seen_at);
+        if history.seen_at < history.horizon {
+            (history.seen_at, history.vouched)
+        } else {
+            Default::default()
+        }
+    }
+
+    pub(super) fn on_check_return(&self, turn: &mut Turn<'_>, from: u16, query: ReturnQuery) {
+        let (member, since) = (turn.view.member(from).id, Instant::from_nanos(query.since));
+        let mut history = ReturnHistory {
+            began: query.began,
+            wiped_at: self.replica.wiped_at(),
+            ..ReturnHistory::default()
+        };
+        if let Some(absence) = self.reconciler.on_return_query(turn, member, Instant::from_nanos(query.began))
+        {
+            if !absence.was_paused {
+                history.purged_until = self.purged_here();
+                self.hold_tombstones(turn.now, member, query.since, history.purged_until);
+            }
+            (history.was_paused, history.is_exact) = (absence.was_paused, absence.is_exact);
+            history.seen_until = absence.seen_until.as_nanos();
+            history.vouched = self.offered_to(member, |partition| self.vouches_for(partition, query.since));
+        } else {
+            let stored = self.gc_history(member, (query.cluster, member), since);
+            (history.purged_until, history.seen_until, history.vouched) =
+                (stored.purged_until, stored.seen_at, stored.vouched);
+        }
+        self.send_notice(turn, from, &Notice::ReturnHistory(history));
+    }
+
+    pub(super) fn on_check_copies(&self, turn: &mut Turn<'_>, from: u16, query: CopiesQuery) {
+        let cluster = if query.cluster == 0 { self.persisted.lock().cluster } else { query.cluster };
+        let (asker, completeness) = (turn.view.member(from).id, &self.replica.completeness);
+        let history = self.gc_history(
+            asker,
+            (cluster, MemberId(query.member)),
+            Instant::from_nanos(query.synced_until),
+        );
+        // A directory names no copies if its loss was accepted, or if its cluster was stopped just after it had formed.
+        let is_unknown = self.states.restored_at().is_some() && completeness.origins().is_empty();
+        let is_good = |partition: &u16| {
+            (is_unknown || completeness.origin(*partition).is_some())
+                && self.copy_status(*partition).contents != Coverage::Orphaned
+        };
+        let (lost_period, damaged) = self.reconciler.damage().unzip();
+        let partitions = damaged.unwrap_or_else(|| (0..turn.view.partitions()).filter(is_good).collect());
+        self.send_notice(turn, from, &Notice::Copies(Copies { partitions, lost_period, history }));
+    }
+
+    /// Whether this node's copy descends from one that existed at this time, and has no known gap.
+    pub(super) fn vouches_for(&self, partition: u16, origin_max: u64) -> bool {
+        self.replica.completeness.origin(partition).is_some_and(|origin| {
+            (origin <= origin_max && self.copy_status(partition).has_no_gap())
+                || inject!(self.replica, survivors_had_all)
+        })
+    }
+
+    /// The partitions that a member should list: those that this node `vouches` for, and those with receipts if it reads them.
+    fn offered_to(&self, asker: MemberId, vouches: impl Fn(u16) -> bool) -> PartitionSet {
+        let view = self.view.load();
+        let reads_receipts =
+            view.index_of(asker).is_some_and(|it| self.link.speaks(&view.member(it).peer, RECEIPTS_SINCE));
+        let mut partitions = if reads_receipts { self.replica.receipted() } else { PartitionSet::default() };
+        partitions.extend((0..view.partitions()).filter(|partition| vouches(*partition)));
+        partitions
+    }
+}

@@ -1,0 +1,359 @@
+//! Advances the [receipts](crate::replica::receipts) for the other replicas' copies.
+//!
+//! Equal digests or a complete pull give the first receipt, and fix the difference between the two
+//! [tallies](crate::storage::tally). From then on one sum over all shared partitions proves each further checkpoint, also under
+//! steady writes. If it differs, the partitions are compared one by one, and those that still differ are pulled.
+//!
+//! Invariant: an idle cluster sends nothing, and a difference that keeps returning costs a bounded share of the CPU.
+
+use super::partner::partner_of;
+use super::pulling::{IN_FLIGHT_MAX, usable_index};
+use super::{AntiEntropy, Item, Local, Partner, State};
+use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
+use crate::peer::notice::Notice;
+use crate::peer::{Message, PartitionSet, RECEIPTS_SINCE};
+use crate::replica::receipts::{CopyId, Match, Purpose, Statement};
+use crate::sorted::VecSet;
+use crate::storage::tally::Checkpoint;
+use serde::{Deserialize, Serialize};
+
+/// In a large cluster, the rounds with each member are one checkpoint apart for this many members.
+const MEMBERS_PER_CHECKPOINT: u32 = 10;
+/// The statement of so many partitions takes about one datagram.
+const PARTITIONS_PER_STATEMENT: usize = 48;
+const QUERIES_IN_FLIGHT_MAX: usize = 4;
+/// The pulls for receipts list about this many keys per checkpoint, over all members.
+const LISTED_PER_CHECKPOINT: usize = 50_000;
+/// The longest backoff between such pulls, in checkpoints.
+const BACKOFF_MAX: u32 = 32;
+
+/// The body of a [`Notice::Receipts`].
+#[derive(Debug, Serialize, Deserialize)]
+enum Step {
+    /// Also names the checkpoint that covers all the sender's values, for which the receiver needs receipts too.
+    Ask(Query, Checkpoint),
+    /// The sum of the IDs and tallies of the copies.
+    Sum {
+        serial: u64,
+        checkpoint: Checkpoint,
+        sum: u64,
+    },
+    Statement {
+        serial: u64,
+        statement: Statement,
+    },
+    /// The sender is a fallback replica with new values in these partitions. Only a pull can give a receipt for them.
+    Offer(PartitionSet),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Query {
+    serial: u64,
+    partitions: PartitionSet,
+    wants_statement: bool,
+}
+
+/// The exchange with one member.
+#[derive(Debug, Default)]
+pub(super) struct Tallying {
+    /// The member needs receipts up to here.
+    needed: Checkpoint,
+    pub(super) next_round: Checkpoint,
+    /// The unanswered queries of this round.
+    queries: Vec<Query>,
+    /// The member may have taken receipts that this node has missed.
+    pub(super) was_apart: bool,
+    /// The last sum differed. A write that was merely slow makes no second one differ.
+    has_differed: bool,
+    /// When partitions may be pulled or offered again, and the last backoff.
+    next_pull: Checkpoint,
+    backoff: u32,
+}
+
+/// The progress for one partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tallied {
+    until: Checkpoint,
+    basis: Option<Basis>,
+    next: Next,
+    /// For a leftover partition, its tally when it was last offered.
+    offered: u64,
+}
+
+/// Two copies, and by how much the member's tally exceeded the local one when this node had all its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Basis {
+    own: CopyId,
+    theirs: CopyId,
+    difference: u64,
+}
+
+/// What the next receipt needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Next {
+    Sum,
+    #[default]
+    Statement,
+    /// Another statement, and a pull if that differs too.
+    Pull,
+}
+
+impl Tallied {
+    /// Records a receipt, with the member's tally and the local one at its checkpoint.
+    pub(super) fn advance(
+        &mut self,
+        Match { own, theirs, .. }: Match,
+        until: Checkpoint,
+        tallies: Option<(u64, u64)>,
+    ) {
+        self.basis = tallies.map(|(their_tally, tally)| Basis {
+            own,
+            theirs,
+            difference: their_tally.wrapping_sub(tally),
+        });
+        self.next = if self.basis.is_some() { Next::Sum } else { Next::Pull };
+        self.until = self.until.max(until);
+    }
+}
+
+impl State {
+    /// Seals the checkpoint whose writes should have reached all their replicas by now.
+    pub(super) fn seal(&mut self, local: &Local, turn: &Turn<'_>) {
+        let due = Checkpoint::before((local.clock.latest(turn.now) - IN_FLIGHT_MAX / 2).as_nanos());
+        if self.sealed < due && local.states.condition().has_joined() {
+            (self.sealed, self.needed) = local.replica.seal(due);
+            let is_older = |index| !local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE);
+            let mut usable = self.partners.keys().filter_map(|member| usable_index(turn, *member));
+            if usable.any(|index| turn.view.member(index).peer.newest_frames() != 0 && is_older(index)) {
+                local.replica.note_untracked(due.plus(2));
+            }
+        }
+    }
+
+    /// Begins the rounds that are due, and sends their queries.
+    pub(super) fn send_tallies(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        let Self { partners, owned, sealed, needed, next_ticket, .. } = self;
+        let (members, sources) = (turn.view.members().len() as u32, partners.len());
+        for (member, partner) in partners.iter_mut().filter(|_| Checkpoint::ZERO < *sealed) {
+            let speaks = |index: &u16| local.link.speaks(&turn.view.member(*index).peer, RECEIPTS_SINCE);
+            let Some(index) = usable_index(turn, *member).filter(speaks) else { continue };
+            if partner.tallying.queries.is_empty() && partner.tallying.next_round <= *sealed {
+                // Each member has its own phase, so that a large cluster sends no bursts.
+                let interval = (members / MEMBERS_PER_CHECKPOINT).max(1);
+                partner.tallying.next_round = sealed.plus(interval - sealed.plus(index.into()).0 % interval);
+                partner.begin_round(owned, (*sealed, *needed), next_ticket);
+                let offered = partner.new_leftovers(local, owned, *sealed);
+                if !offered.is_empty() {
+                    partner.tallying.next_pull = sealed.plus(1 + local.listing_time(offered.iter(), sources));
+                    local.send_step(turn, index, &Step::Offer(offered));
+                }
+            }
+            if !partner.tallying.queries.is_empty() && local.link.may_ask(turn, index, Topic::Receipts) {
+                for query in partner.tallying.queries.iter().take(QUERIES_IN_FLIGHT_MAX) {
+                    local.send_step(turn, index, &Step::Ask(query.clone(), *needed));
+                }
+            }
+        }
+    }
+}
+
+impl Partner {
+    fn begin_round(
+        &mut self,
+        owned: &VecSet<u16>,
+        (sealed, needed): (Checkpoint, Checkpoint),
+        serial: &mut u64,
+    ) {
+        let (was_apart, needed) =
+            (std::mem::take(&mut self.tallying.was_apart), needed.max(self.tallying.needed));
+        let (mut summed, mut stated) = (PartitionSet::default(), Vec::new());
+        for (partition, item) in self.items.iter_mut().filter(|(partition, _)| owned.contains(partition)) {
+            if was_apart && item.tallied.next == Next::Sum {
+                item.tallied.next = Next::Statement;
+            }
+            let awaits_pull = || {
+                item.has_wiped_values
+                    || self.uncopied.contains(partition)
+                    || self.wanted.contains(partition)
+                    || self.running.iter().any(|running| running.pull.partitions().contains_key(partition))
+            };
+            match item.tallied.next {
+                Next::Sum => summed.extend((item.tallied.until < needed).then_some(*partition)),
+                Next::Pull if sealed < self.tallying.next_pull => {}
+                Next::Statement | Next::Pull => stated.extend((!awaits_pull()).then_some(*partition)),
+            }
+        }
+        let statements =
+            stated.chunks(PARTITIONS_PER_STATEMENT).map(|it| (it.iter().copied().collect(), true));
+        for (partitions, wants_statement) in
+            (!summed.is_empty()).then_some((summed, false)).into_iter().chain(statements)
+        {
+            *serial += 1;
+            self.tallying.queries.push(Query { serial: *serial, partitions, wants_statement });
+        }
+    }
+
+    /// The leftover partitions that have received values since they were last offered. A former replica receives none.
+    fn new_leftovers(&mut self, local: &Local, owned: &VecSet<u16>, sealed: Checkpoint) -> PartitionSet {
+        let is_due = self.tallying.next_pull <= sealed;
+        let has_changed = |(partition, item): (&u16, &mut Item)| {
+            let tally = local.replica.tally(*partition, sealed).1?;
+            let was_replica = item.tallied.basis.take().is_some();
+            item.tallied.next = Next::Statement;
+            (std::mem::replace(&mut item.tallied.offered, tally) != tally && !was_replica)
+                .then_some(*partition)
+        };
+        let leftovers = self.items.iter_mut().filter(|(partition, _)| is_due && !owned.contains(partition));
+        leftovers.filter_map(has_changed).collect()
+    }
+
+    fn on_sum(&mut self, local: &Local, partitions: &PartitionSet, checkpoint: Checkpoint, sum: u64) {
+        let (mut expected, mut matches) = (Some(0_u64), Vec::new());
+        for partition in partitions.iter() {
+            let (own, tally) = local.replica.tally(partition, checkpoint);
+            let basis =
+                self.items.get(&partition).and_then(|item| item.tallied.basis).filter(|it| it.own == own);
+            expected =
+                expected.zip(tally).zip(basis).map(|((sum, tally), Basis { theirs, difference, .. })| {
+                    matches.push(Match { partition, own, theirs });
+                    sum.wrapping_add(tally).wrapping_add(difference).wrapping_add(theirs.0)
+                });
+        }
+        let is_equal = expected == Some(sum) || inject!(local.replica, tallies_always_match);
+        let has_differed = std::mem::replace(&mut self.tallying.has_differed, !is_equal);
+        for (_, item) in self.items.iter_mut().filter(|(partition, _)| partitions.contains(**partition)) {
+            if is_equal {
+                item.tallied.until = item.tallied.until.max(checkpoint);
+            } else if has_differed {
+                item.tallied.next = Next::Statement;
+            }
+        }
+        if is_equal && !inject!(local.replica, tallies_give_no_receipts) {
+            local.replica.take_receipts(&matches, checkpoint, None);
+        }
+    }
+
+    /// Takes the receipts that a statement proves, and returns the partitions that need a pull.
+    fn on_statement(&mut self, local: &Local, partitions: &PartitionSet, statement: &Statement) -> Vec<u16> {
+        let (checkpoint, mut matches, mut differing) = (statement.checkpoint(), Vec::new(), Vec::new());
+        for partition in partitions.iter() {
+            let Some(Item { tallied, .. }) = self.items.get_mut(&partition) else { continue };
+            let Some((theirs, (root, their_tally))) =
+                statement.copy(partition).zip(statement.sums(partition))
+            else {
+                continue;
+            };
+            let (own, tally) = local.replica.tally(partition, checkpoint);
+            let has_same_writes = their_tally.zip(tally).is_some_and(|(their_tally, tally)| {
+                let difference = their_tally.wrapping_sub(tally);
+                difference == 0 || tallied.basis == Some(Basis { own, theirs, difference })
+            });
+            if has_same_writes || root == 0 || root == local.replica.digest(partition).root() {
+                let found = Match { partition, own, theirs };
+                tallied.advance(found, checkpoint, their_tally.zip(tally));
+                matches.push(found);
+            } else if std::mem::replace(&mut tallied.next, Next::Pull) == Next::Pull {
+                differing.push(partition);
+            }
+        }
+        local.replica.take_receipts(&matches, checkpoint, Some(statement));
+        differing
+    }
+}
+
+impl Tallying {
+    /// Delays further pulls after some that take this many checkpoints of the budget.
+    fn note_pulls(&mut self, sealed: Checkpoint, cost: u32) {
+        if self.next_pull <= sealed {
+            let is_recurring = sealed <= self.next_pull.plus(2 * self.backoff);
+            self.backoff = if is_recurring { 2 * self.backoff } else { 0 }.clamp(2, BACKOFF_MAX);
+            self.next_pull = sealed.plus(self.backoff);
+        }
+        self.next_pull = self.next_pull.plus(cost);
+    }
+
+    fn take_query(&mut self, serial: u64) -> Option<PartitionSet> {
+        self.queries.extract_if(.., |query| query.serial == serial).next().map(|query| query.partitions)
+    }
+}
+
+impl AntiEntropy {
+    /// Handles a [`Notice::Receipts`]. `None` if it is invalid or outdated.
+    pub fn on_receipts(&self, turn: &mut Turn<'_>, from: u16, body: &[u8]) -> Option<()> {
+        let (local, step, mut state) = (&self.local, postcard::from_bytes(body).ok()?, self.state.lock());
+        let State { partners, owned, sealed, .. } = &mut *state;
+        let sources = partners.len();
+        match step {
+            Step::Ask(query, needed) => {
+                if let Some(partner) = partner_of(partners, turn, from) {
+                    partner.tallying.needed = partner.tallying.needed.max(needed);
+                }
+                // The asker's tick may have come before this node's.
+                state.seal(local, turn);
+                let sealed = state.sealed;
+                drop(state);
+                local.send_step(turn, from, &local.answer(&query, sealed, turn.view.partitions())?);
+            }
+            Step::Offer(partitions) => {
+                let member = turn.view.member(from);
+                let partner = partners.entry(member.id).or_default();
+                partner.follow(member.peer.generation());
+                partner.wanted.extend(
+                    partitions.iter().filter(|it| owned.contains(it) && !partner.uncopied.contains(it)),
+                );
+            }
+            Step::Sum { serial, checkpoint, sum } => {
+                let partner = partner_of(partners, turn, from)?;
+                let partitions = partner.tallying.take_query(serial)?;
+                local.link.on_answer(turn, from, Topic::Receipts);
+                partner.on_sum(local, &partitions, checkpoint, sum);
+            }
+            Step::Statement { serial, statement } => {
+                let partner = partner_of(partners, turn, from)?;
+                let partitions = partner.tallying.take_query(serial)?;
+                local.link.on_answer(turn, from, Topic::Receipts);
+                let differing = partner.on_statement(local, &partitions, &statement);
+                if !differing.is_empty() {
+                    partner
+                        .tallying
+                        .note_pulls(*sealed, local.listing_time(differing.iter().copied(), sources));
+                    partner.wanted.extend(differing.into_iter().filter(|it| owned.contains(it)));
+                }
+            }
+        }
+        Some(())
+    }
+}
+
+impl Local {
+    fn answer(&self, query: &Query, sealed: Checkpoint, partition_count: u16) -> Option<Step> {
+        let Query { serial, ref partitions, wants_statement } = *query;
+        if wants_statement {
+            (partitions.iter().count() <= PARTITIONS_PER_STATEMENT).then_some(())?;
+            return Some(Step::Statement {
+                serial,
+                statement: self.replica.statement(partitions, Purpose::Compare)?,
+            });
+        }
+        let add = |sum: u64, partition: u16| {
+            let (copy, tally) =
+                (partition < partition_count).then(|| self.replica.tally(partition, sealed))?;
+            Some(sum.wrapping_add(tally?).wrapping_add(copy.0))
+        };
+        // Without a sum the asker needs statements, which it requests after a sum that differs.
+        Some(Step::Sum { serial, checkpoint: sealed, sum: partitions.iter().try_fold(0, add).unwrap_or(0) })
+    }
+
+    /// The checkpoints for which a listing of these partitions uses up the budget of one of so many members.
+    fn listing_time(&self, partitions: impl Iterator<Item = u16>, sources: usize) -> u32 {
+        let records: usize = partitions.map(|partition| self.replica.records_in(partition)).sum();
+        ((records * sources + LISTED_PER_CHECKPOINT / 2) / LISTED_PER_CHECKPOINT) as u32
+    }
+
+    fn send_step(&self, turn: &mut Turn<'_>, to: u16, step: &Step) {
+        let notice =
+            Notice::Receipts(postcard::to_extend(step, Vec::new()).expect("a vector takes any length"));
+        self.send(turn, to, &Message::Notice(&notice.encode()));
+    }
+}

@@ -1,0 +1,221 @@
+//! Which receipts cover the values of one local copy.
+//!
+//! A receipt names a copy and a checkpoint. It says nothing about a *late* value, which has an older version but arrived after
+//! that checkpoint was sealed: by a hint, a transfer, a merge or a `load`. The receipts for the copy's *ancestors* count too: those
+//! of earlier processes on this directory, and the copy from which it was filled.
+//!
+//! Invariant: [`Lineage::covered_by`] may return too early a checkpoint, but never too late a one.
+
+use super::CopyId;
+use crate::storage::tally::Checkpoint;
+use serde::{Deserialize, Serialize};
+
+/// Further bounds of one ancestor are merged into wider ones.
+const BOUNDS_MAX: usize = 4;
+/// A restart adds two ancestors. Above this number, the oldest and the newest are kept.
+const ANCESTORS_MAX: usize = 16;
+
+/// A bound on the versions of some late values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct LateValues {
+    /// Receipts after this checkpoint cover them.
+    sealed: Checkpoint,
+    /// None is older than this.
+    oldest: Checkpoint,
+    /// None was older than this many checkpoints when it arrived.
+    age: u32,
+}
+
+impl LateValues {
+    fn merged(self, other: Self) -> Self {
+        Self {
+            sealed: self.sealed.max(other.sealed),
+            oldest: self.oldest.min(other.oldest),
+            age: self.age.max(other.age),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Ancestor {
+    copy: CopyId,
+    /// It has had all local values before this checkpoint.
+    until: Checkpoint,
+    /// The values that were late there, in the order of their arrival.
+    late: Vec<LateValues>,
+}
+
+impl Ancestor {
+    fn add_late(&mut self, new: LateValues) {
+        if self.late.iter().any(|known| known.merged(new) == *known) {
+            return;
+        }
+        self.late.retain(|known| known.merged(new) != new);
+        self.late.insert(self.late.partition_point(|known| *known < new), new);
+        let precision_lost = |at: &usize| {
+            let (first, second) = (self.late[at - 1], self.late[*at]);
+            first.oldest.0.abs_diff(second.oldest.0).min(first.age.max(second.age))
+        };
+        if BOUNDS_MAX < self.late.len()
+            && let Some(at) = (1..self.late.len()).min_by_key(precision_lost)
+        {
+            let second = self.late.remove(at);
+            self.late[at - 1] = self.late[at - 1].merged(second);
+        }
+    }
+
+    /// The checkpoint before which it has received no value since `receipt` was sealed.
+    fn unchanged_since(&self, receipt: Checkpoint) -> Checkpoint {
+        let later = self.late.iter().filter(|late| receipt <= late.sealed);
+        later.map(|late| late.oldest.max(receipt.minus(late.age))).fold(receipt, Ord::min)
+    }
+}
+
+/// One copy and its ancestors.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Lineage {
+    own: Ancestor,
+    /// The oldest first.
+    ancestors: Vec<Ancestor>,
+}
+
+impl Lineage {
+    pub(super) fn new(copy: CopyId) -> Self {
+        Self { own: Ancestor { copy, until: Checkpoint::MAX, late: Vec::new() }, ancestors: Vec::new() }
+    }
+
+    pub(super) fn copy(&self) -> CopyId {
+        self.own.copy
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Ancestor> {
+        self.ancestors.iter().chain([&self.own])
+    }
+
+    fn find(&self, copy: CopyId) -> Option<&Ancestor> {
+        self.all().find(|ancestor| ancestor.copy == copy)
+    }
+
+    pub(super) fn descends_from(&self, other: &Self) -> bool {
+        self.find(other.copy()).is_some()
+    }
+
+    /// The checkpoint before which the holder of these receipts has had all local values; `None` if none of them applies.
+    pub(super) fn covered_by(
+        &self,
+        receipts: impl Iterator<Item = (CopyId, Checkpoint)>,
+    ) -> Option<Checkpoint> {
+        receipts
+            .filter_map(|(copy, until)| self.find(copy).map(|it| it.unchanged_since(until).min(it.until)))
+            .max()
+    }
+
+    /// The checkpoint before which no value has arrived since `since` was sealed.
+    pub(super) fn unchanged_since(&self, since: Checkpoint) -> Checkpoint {
+        self.all().map(|it| it.unchanged_since(since)).fold(since, Ord::min)
+    }
+
+    /// Values from `oldest` on arrive while `sealed` is the last checkpoint. They come from a copy with this lineage, if known.
+    pub(super) fn note_late(&mut self, sealed: Checkpoint, oldest: Checkpoint, source: Option<&Self>) {
+        self.own.add_late(LateValues { sealed, oldest, age: sealed.0.saturating_sub(oldest.0) });
+        for ancestor in self.ancestors.iter_mut().filter(|ancestor| oldest < ancestor.until) {
+            match source.and_then(|source| source.find(ancestor.copy)).filter(|theirs| oldest < theirs.until)
+            {
+                Some(theirs) => {
+                    ancestor.until = ancestor.until.min(theirs.until);
+                    theirs.late.iter().for_each(|late| ancestor.add_late(*late));
+                }
+                None => ancestor.until = oldest,
+            }
+        }
+    }
+
+    /// All values before `until` come from a copy with this lineage.
+    pub(super) fn inherit(&mut self, source: &Self, until: Checkpoint) {
+        for theirs in source.all() {
+            if self.find(theirs.copy).is_none() {
+                self.add(Ancestor { until: theirs.until.min(until), ..theirs.clone() });
+            }
+        }
+    }
+
+    /// Continues under a new ID after a restart. `until` covers all stored values.
+    pub(super) fn restart(&mut self, copy: CopyId, until: Checkpoint) {
+        let earlier = std::mem::replace(&mut self.own, Self::new(copy).own);
+        self.add(Ancestor { until, ..earlier });
+    }
+
+    /// Continues under the next ID after a loss. Receipts for the old one, if there are any, cover the rest up to `until`.
+    pub(super) fn note_loss(&mut self, until: Option<Checkpoint>) {
+        if let Some(until) = until {
+            self.add(Ancestor { until, ..self.own.clone() });
+        }
+        self.own.copy.0 = self.own.copy.0.wrapping_add(1);
+    }
+
+    fn add(&mut self, ancestor: Ancestor) {
+        if ANCESTORS_MAX <= self.ancestors.len() {
+            self.ancestors.remove(ANCESTORS_MAX / 2);
+        }
+        self.ancestors.push(ancestor);
+    }
+
+    /// Forgets what matters only to receipts before this checkpoint.
+    pub(super) fn forget_before(&mut self, checkpoint: Checkpoint) {
+        self.ancestors.retain(|ancestor| checkpoint <= ancestor.until);
+        if let Some(&LateValues { sealed, .. }) = self.own.late.iter().rfind(|late| late.sealed < checkpoint)
+        {
+            self.own.add_late(LateValues { sealed, oldest: Checkpoint::ZERO, age: sealed.0 });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn covered(lineage: &Lineage, copy: u64, until: u32) -> Option<u32> {
+        lineage.covered_by([(CopyId(copy), Checkpoint(until))].into_iter()).map(|it| it.0)
+    }
+
+    #[test]
+    fn merged_bounds_cover_no_late_value_and_a_steady_delay_costs_only_itself() {
+        let mut lineage = Lineage::new(CopyId(1));
+        let arrivals: Vec<_> =
+            [(100, 0)].into_iter().chain((200..900).map(|at| (at, at - 1 - at % 3))).collect();
+        for &(sealed, oldest) in &arrivals {
+            lineage.note_late(Checkpoint(sealed), Checkpoint(oldest), None);
+        }
+        assert!(lineage.own.late.len() <= BOUNDS_MAX);
+        for receipt in 0..1_000 {
+            let exact = arrivals
+                .iter()
+                .filter(|(sealed, _)| receipt <= *sealed)
+                .map(|it| it.1)
+                .fold(receipt, u32::min);
+            assert!(
+                (exact.saturating_sub(3)..=exact).contains(&covered(&lineage, 1, receipt).unwrap()),
+                "{receipt}"
+            );
+        }
+    }
+
+    #[test]
+    fn many_restarts_keep_the_oldest_and_the_newest_ancestors() {
+        let mut lineage = Lineage::new(CopyId(0));
+        (1..=100).for_each(|run| lineage.restart(CopyId(run.into()), Checkpoint(10 * run)));
+        assert_eq!(lineage.ancestors.len(), ANCESTORS_MAX);
+        assert_eq!([0, 50, 99].map(|copy| covered(&lineage, copy, 5_000)), [Some(10), None, Some(1_000)]);
+    }
+
+    #[test]
+    fn a_value_that_was_late_at_the_source_of_a_transfer_is_late_here() {
+        let (mut source, mut lineage) = (Lineage::new(CopyId(1)), Lineage::new(CopyId(2)));
+        lineage.inherit(&source, Checkpoint(90));
+        lineage.note_late(Checkpoint(90), Checkpoint(10), Some(&source));
+        assert_eq!((covered(&lineage, 1, 80), covered(&lineage, 2, 90)), (Some(80), Some(10)));
+        source.note_late(Checkpoint(90), Checkpoint(30), None);
+        lineage.note_late(Checkpoint(90), Checkpoint(10), Some(&source));
+        assert_eq!(covered(&lineage, 1, 80), Some(30));
+    }
+}

@@ -1,0 +1,291 @@
+//! Receipts: the proof that a copy of a partition has had the values of another. See "Life of a deleted key" in
+//! docs/internals/repair.md.
+//!
+//! A *copy* is one partition in one process, from the start or the last loss of a value to the next. A node *seals* a
+//! [`Checkpoint`] every second. Another member takes a receipt for it once [anti-entropy](super::anti_entropy) has shown that it
+//! has all values that the checkpoint covers, and inherits that copy's own receipts.
+//!
+//! Invariant: a copy has each value that its receipts cover, unless a later write, delete, expiry or flush has removed that value.
+//! A receipt is logged after the values that it covers, and voided before one of them is lost. Clocks only decide how far
+//! receipts lag.
+
+mod lineage;
+mod statement;
+mod stored;
+mod table;
+#[cfg(test)]
+pub(super) mod tests;
+
+pub use statement::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
+pub use stored::ReplayedReceipts;
+
+use super::Replica;
+use crate::peer::{PartitionSet, transfer};
+use crate::sorted::VecMap;
+use crate::storage::digest::ALL_LEAVES;
+use crate::storage::tally::Checkpoint;
+use crate::storage::{Cursor, Scan};
+use lineage::Lineage;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use stored::Note;
+use table::{Receipt, Table};
+
+/// Names a copy among those of its partition: a random number of its process, plus its losses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CopyId(pub u64);
+
+/// The receipts of one node. The default, for strict mode, keeps none. Locked after anti-entropy and before the engine.
+#[derive(Debug, Default)]
+pub struct Receipts {
+    book: Option<Mutex<Book>>,
+    /// Off without a log, and in a simulated older release.
+    is_logged: bool,
+}
+
+#[derive(Debug, Default)]
+struct Book {
+    /// The ID with which all copies of this process start.
+    run: CopyId,
+    sealed: Checkpoint,
+    /// The first checkpoint that covers every stored value.
+    needed: Checkpoint,
+    /// See [`Replica::untracked_until`].
+    untracked_until: Checkpoint,
+    table: Table,
+    /// By partition.
+    lineages: Vec<Arc<Lineage>>,
+    /// The copies whose current ID another member may know.
+    published: PartitionSet,
+    /// The sealed checkpoint in the log; `None` until the log has this process's state.
+    logged: Option<Checkpoint>,
+}
+
+/// A local copy that was found to have all values of another member's.
+#[derive(Clone, Copy, Debug)]
+pub struct Match {
+    /// The partition.
+    pub partition: u16,
+    /// The local ID before the comparison.
+    pub own: CopyId,
+    /// The member's.
+    pub theirs: CopyId,
+}
+
+impl Receipts {
+    pub(super) fn are_kept(&self) -> bool {
+        self.book.is_some()
+    }
+
+    /// The state of an empty node. `seed` is new at every start.
+    #[must_use]
+    pub fn new(partitions: u16, seed: u64, is_logged: bool) -> Self {
+        let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
+        let lineage = Arc::new(Lineage::new(run));
+        let book = Book { run, lineages: vec![lineage; partitions.into()], ..Book::default() };
+        Self { book: Some(Mutex::new(book)), is_logged }
+    }
+}
+
+impl Book {
+    fn lineage(&self, partition: u16) -> &Lineage {
+        &self.lineages[usize::from(partition)]
+    }
+
+    fn partitions(&self) -> std::ops::Range<u16> {
+        0..self.lineages.len() as u16
+    }
+
+    /// Changes a lineage, and returns whether it differs now.
+    fn change(&mut self, partition: u16, change: impl FnOnce(&mut Lineage)) -> bool {
+        let (at, mut lineage) = (usize::from(partition), self.lineage(partition).clone());
+        change(&mut lineage);
+        let differs = lineage != *self.lineages[at];
+        if differs {
+            // Neighbours mostly have the same history, and then share its memory.
+            let equal = self.lineages[..at].last().filter(|neighbour| ***neighbour == lineage).cloned();
+            self.lineages[at] = equal.unwrap_or_else(|| Arc::new(lineage));
+        }
+        differs
+    }
+}
+
+impl Replica {
+    fn book(&self) -> Option<MutexGuard<'_, Book>> {
+        self.receipts.book.as_ref().map(Mutex::lock)
+    }
+
+    /// The book, with the late values so far, and sealed at least up to a checkpoint.
+    fn sealed_book(&self, checkpoint: Checkpoint) -> Option<MutexGuard<'_, Book>> {
+        let mut book = self.book()?;
+        let (before, mut changed) = (book.sealed, Vec::new());
+        book.sealed = before.max(checkpoint);
+        let arrivals = self.engine.seal(book.sealed);
+        book.needed = book.needed.max(arrivals.newest.plus(1));
+        for (partition, oldest) in
+            arrivals.late.into_iter().filter(|_| !inject!(self, late_values_are_covered))
+        {
+            book.needed = book.needed.max(before.plus(1));
+            changed
+                .extend(book.change(partition, |it| it.note_late(before, oldest, None)).then_some(partition));
+        }
+        // The engine has logged them too, so that they survive one damaged batch.
+        self.log_lineages(&mut book, &changed);
+        Some(book)
+    }
+
+    /// Seals a checkpoint. Returns the last sealed one, and the first that covers every stored value. The caller must exclude
+    /// [transfers](Self::expect_copies).
+    pub(super) fn seal(&self, checkpoint: Checkpoint) -> (Checkpoint, Checkpoint) {
+        let Some(mut book) = self.sealed_book(checkpoint) else { return Default::default() };
+        self.log_seal(&mut book);
+        (book.sealed, book.needed)
+    }
+
+    /// A copy's ID, and its tally at a checkpoint.
+    pub(super) fn tally(&self, partition: u16, checkpoint: Checkpoint) -> (CopyId, Option<u64>) {
+        let read = |book: MutexGuard<'_, Book>| {
+            (book.lineage(partition).copy(), self.engine.tally(partition).at(checkpoint))
+        };
+        self.book().map(read).unwrap_or_default()
+    }
+
+    /// Takes receipts for the copies that have had no loss since their comparison, and inherits those of a statement.
+    pub(super) fn take_receipts(&self, matches: &[Match], until: Checkpoint, statement: Option<&Statement>) {
+        let Some(mut book) = self.book() else { return };
+        let valid: Vec<_> = matches.iter().filter(|it| book.lineage(it.partition).copy() == it.own).collect();
+        let mut new = Table::default();
+        valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until));
+        if let Some(statement) = statement.filter(|_| !inject!(self, receipts_are_not_inherited)) {
+            let inherited = statement.receipts_for(valid.iter().map(|it| it.partition)).0.into_iter();
+            new.0.extend(inherited.map(|row| Receipt { until: row.until.min(until), ..row }));
+            book.untracked_until = book.untracked_until.max(statement.untracked_until());
+        }
+        new.0.retain(|row| book.table.raise(row.clone()));
+        book.untracked_until = book.untracked_until.max(book.table.trim());
+        if !new.0.is_empty() {
+            self.log_if_room(&mut book, &Note::Raised(new));
+        }
+    }
+
+    /// Voids the receipts of some partitions, while `lose` drops values that nothing has removed.
+    pub(super) fn losing(&self, partitions: impl Iterator<Item = u16>, lose: impl FnOnce()) {
+        let Some(mut book) = self.book().filter(|_| !inject!(self, losses_keep_receipts)) else {
+            return lose();
+        };
+        let partitions = partitions.take_while(|it| book.partitions().contains(it));
+        let losses: Vec<_> =
+            partitions.map(|it| (it, book.published.contains(it).then_some(book.sealed))).collect();
+        let set: PartitionSet = losses.iter().map(|(partition, _)| *partition).collect();
+        for &(partition, until) in &losses {
+            book.change(partition, |lineage| lineage.note_loss(until));
+        }
+        book.published.remove_all(&set);
+        book.table.void(&set);
+        if !losses.is_empty() {
+            self.log_note(&Note::Lost(losses.clone()));
+        }
+        lose();
+        losses.into_iter().for_each(|(partition, _)| self.engine.restart_tally(partition));
+    }
+
+    /// Accounts for a page of a transfer, before its records are [stored](Self::store_copy). `None` if it is invalid.
+    pub(super) fn expect_copies(&self, page: &[u8], source: Option<&Statement>) -> Option<()> {
+        let mut oldest: VecMap<u16, Checkpoint> = VecMap::new();
+        transfer::records(page, |record| {
+            let known = oldest.entry(record.partition).or_insert(Checkpoint::MAX);
+            *known = record.value.map_or(*known, |_| Checkpoint::before(record.version.time).min(*known));
+        })?;
+        let Some(mut book) = self.sealed_book(source.map_or(Checkpoint::ZERO, Statement::checkpoint)) else {
+            return Some(());
+        };
+        oldest.keys().all(|partition| book.partitions().contains(partition)).then_some(())?;
+        let (sealed, mut changed) = (book.sealed, Vec::new());
+        for (partition, oldest) in oldest.into_iter().filter(|(_, oldest)| *oldest < sealed) {
+            let source = source
+                .and_then(|it| it.lineage(partition))
+                .filter(|_| !inject!(self, lineages_are_not_inherited));
+            let differs = book.change(partition, |lineage| {
+                if !inject!(self, late_values_are_covered) {
+                    lineage.note_late(sealed, oldest, source);
+                }
+                if let Some(source) = source.filter(|source| !lineage.descends_from(source))
+                    && let Some(until) = self.oldest_value_after(partition, oldest)
+                {
+                    lineage.inherit(source, until.min(sealed));
+                }
+            });
+            book.needed = book.needed.max(sealed.plus(1));
+            changed.extend(differs.then_some(partition));
+        }
+        self.log_lineages(&mut book, &changed);
+        Some(())
+    }
+
+    /// The checkpoint before the oldest value of a partition, if that is later than `bound`. Only a copy that is being filled has
+    /// no older value, so the scan is short or ends at once.
+    fn oldest_value_after(&self, partition: u16, bound: Checkpoint) -> Option<Checkpoint> {
+        let (mut oldest, mut next) = (Checkpoint::MAX, Some(Cursor::default()));
+        while let Some(cursor) = next.filter(|_| bound < oldest) {
+            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false };
+            next = self.scan_page(partition, scan, &mut |_, meta, _| {
+                if !meta.removed {
+                    oldest = oldest.min(Checkpoint::before(meta.version.time));
+                }
+                bound < oldest
+            });
+        }
+        (bound < oldest).then_some(oldest)
+    }
+
+    /// The checkpoint before which a member has had every value that this node has stored so far; `None` if it has no receipt.
+    pub(super) fn covered_by(&self, partition: u16, theirs: &Statement) -> Option<Checkpoint> {
+        self.sealed_book(Checkpoint::ZERO)?.lineage(partition).covered_by(theirs.receipts(partition))
+    }
+
+    /// The reverse: the checkpoint before which this node has had every value of that member.
+    pub(super) fn covers(&self, partition: u16, theirs: &Statement) -> Option<Checkpoint> {
+        let book = self.book()?;
+        theirs
+            .lineage(partition)?
+            .covered_by(book.table.of(partition).chain([(book.lineage(partition).copy(), book.sealed)]))
+    }
+
+    /// The version time before which a partition has received no value since this cluster time.
+    pub(super) fn unchanged_since(&self, partition: u16, time: u64) -> u64 {
+        let since = Checkpoint::before(time);
+        let unchanged =
+            self.sealed_book(Checkpoint::ZERO).map(|book| book.lineage(partition).unchanged_since(since));
+        unchanged.filter(|it| *it < since).map_or(time, Checkpoint::time)
+    }
+
+    /// The partitions for which this node has any receipt, or from which another copy may descend.
+    #[must_use]
+    pub fn receipted(&self) -> PartitionSet {
+        let Some(book) = self.book() else { return PartitionSet::default() };
+        let mut partitions = book.published.clone();
+        book.table.0.iter().for_each(|row| partitions.add_all(&row.partitions));
+        partitions
+    }
+
+    /// Values may have been replicated without a receipt until this checkpoint: by an older release, or so long ago that the
+    /// receipt was dropped.
+    pub(super) fn untracked_until(&self) -> Checkpoint {
+        self.book().map_or(Checkpoint::ZERO, |book| book.untracked_until)
+    }
+
+    pub(super) fn note_untracked(&self, until: Checkpoint) {
+        if let Some(mut book) = self.book() {
+            book.untracked_until = book.untracked_until.max(until);
+        }
+    }
+
+    /// Frees the history before a checkpoint, since which all members have been in sync.
+    pub(super) fn forget_lineages(&self, before: Checkpoint) {
+        let Some(mut book) = self.book() else { return };
+        for partition in book.partitions() {
+            book.change(partition, |lineage| lineage.forget_before(before));
+        }
+    }
+}

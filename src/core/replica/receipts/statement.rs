@@ -1,0 +1,206 @@
+//! What a member says about some of its copies, alone or around the response to a bulk request.
+//!
+//! Invariant: the checkpoint and the receipts are read before that response, and the lineages after it. So the receipts hold
+//! for what the response lists, and the lineages for what it carries.
+
+use super::lineage::Lineage;
+use super::table::Table;
+use super::{Book, CopyId};
+use crate::peer::PartitionSet;
+use crate::replica::Replica;
+use crate::storage::tally::Checkpoint;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The first byte of a [`Wrapped`] request.
+const WRAPPED: u8 = 41;
+/// The room that a page of records must leave for its statement. Lineages get half of it, and further ones are omitted.
+pub const STATEMENT_BYTES_MAX: usize = 80 << 10;
+
+/// Selects the parts of a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// Receipts, digests and tallies, from which the asker can take a receipt.
+    Compare,
+    /// Lineages, for the records of a transfer.
+    Copy,
+    /// Receipts, for a listing to prune against.
+    Vouch,
+}
+
+/// A bulk request whose response is to start with a [`Statement`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Wrapped<'a> {
+    /// The parts of the statement.
+    pub purpose: Purpose,
+    /// Its partitions.
+    pub partitions: PartitionSet,
+    /// The request itself.
+    pub request: &'a [u8],
+}
+
+impl<'a> Wrapped<'a> {
+    /// The bytes to send.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self, vec![WRAPPED])
+    }
+
+    /// `None` for any other request.
+    #[must_use]
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        postcard::from_bytes(bytes.strip_prefix(&[WRAPPED])?).ok()
+    }
+}
+
+/// The state of some copies. Its other fields refer to partitions by their position, which keeps them short.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Statement {
+    #[serde(with = "as_set")]
+    partitions: Vec<u16>,
+    checkpoint: Checkpoint,
+    untracked_until: Checkpoint,
+    run: CopyId,
+    /// What each copy's ID adds to `run`.
+    losses: Vec<u64>,
+    receipts: Table,
+    /// Each copy's digest root, and its tally at the checkpoint.
+    sums: Vec<(u64, Option<u64>)>,
+    lineages: Vec<(Lineage, Vec<u16>)>,
+}
+
+impl Statement {
+    /// Splits the response to a [`Wrapped`] request.
+    #[must_use]
+    pub fn take_from(response: &[u8]) -> Option<(Self, &[u8])> {
+        postcard::take_from_bytes(response).ok()
+    }
+
+    /// The member's last sealed checkpoint.
+    #[must_use]
+    pub fn checkpoint(&self) -> Checkpoint {
+        self.checkpoint
+    }
+
+    pub(in crate::replica) fn untracked_until(&self) -> Checkpoint {
+        self.untracked_until
+    }
+
+    fn position(&self, partition: u16) -> Option<u16> {
+        self.partitions.binary_search(&partition).ok().map(|at| at as u16)
+    }
+
+    /// The ID of a copy.
+    #[must_use]
+    pub fn copy(&self, partition: u16) -> Option<CopyId> {
+        Some(CopyId(self.run.0.wrapping_add(*self.losses.get(usize::from(self.position(partition)?))?)))
+    }
+
+    /// Its digest root, and its tally at the checkpoint.
+    #[must_use]
+    pub fn sums(&self, partition: u16) -> Option<(u64, Option<u64>)> {
+        self.sums.get(usize::from(self.position(partition)?)).copied()
+    }
+
+    /// Its receipts, including one for itself.
+    pub(super) fn receipts(&self, partition: u16) -> impl Iterator<Item = (CopyId, Checkpoint)> {
+        let others = self.position(partition).into_iter().flat_map(|at| self.receipts.of(at));
+        others.chain(self.copy(partition).map(|copy| (copy, self.checkpoint)))
+    }
+
+    pub(super) fn receipts_for(&self, partitions: impl Iterator<Item = u16>) -> Table {
+        let pairs: Vec<_> = partitions.filter_map(|it| Some((self.position(it)?, it))).collect();
+        self.receipts.renumbered(pairs.iter().copied())
+    }
+
+    pub(super) fn lineage(&self, partition: u16) -> Option<&Lineage> {
+        let at = self.position(partition)?;
+        self.lineages.iter().find(|(_, positions)| positions.binary_search(&at).is_ok()).map(|(it, _)| it)
+    }
+}
+
+impl Book {
+    /// The distinct lineages of some partitions. Each pair has a partition and the number under which it is listed.
+    pub(super) fn group_lineages(&self, pairs: impl Iterator<Item = (u16, u16)>) -> Vec<(Lineage, Vec<u16>)> {
+        let mut groups: BTreeMap<&Lineage, Vec<u16>> = BTreeMap::new();
+        pairs.for_each(|(partition, number)| groups.entry(self.lineage(partition)).or_default().push(number));
+        groups.into_iter().map(|(lineage, numbers)| (lineage.clone(), numbers)).collect()
+    }
+}
+
+impl Replica {
+    /// A statement without lineages; `None` if a partition does not exist.
+    pub(in crate::replica) fn statement(&self, set: &PartitionSet, purpose: Purpose) -> Option<Statement> {
+        let (mut book, partitions) = (self.book()?, set.iter().collect::<Vec<_>>());
+        partitions.iter().all(|partition| book.partitions().contains(partition)).then_some(())?;
+        book.published.add_all(set);
+        let sums_of = |partition: &u16| {
+            // A value that arrives in between must be in the root if it is in the tally.
+            let tally = self.engine.tally(*partition).at(book.sealed);
+            (self.engine.digest(*partition).root(), tally)
+        };
+        let with_receipts = partitions.iter().copied().zip(0..).take_while(|_| purpose != Purpose::Copy);
+        Some(Statement {
+            checkpoint: book.sealed,
+            untracked_until: book.untracked_until,
+            run: book.run,
+            losses: partitions.iter().map(|it| book.lineage(*it).copy().0.wrapping_sub(book.run.0)).collect(),
+            receipts: book.table.renumbered(with_receipts),
+            sums: partitions.iter().filter(|_| purpose == Purpose::Compare).map(sums_of).collect(),
+            lineages: Vec::new(),
+            partitions,
+        })
+    }
+
+    /// Appends a statement and the response that `answer` appends. A copy that has a loss meanwhile is stated under its new ID
+    /// and without receipts.
+    pub fn answer_wrapped(
+        &self,
+        wrapped: &Wrapped<'_>,
+        out: &mut Vec<u8>,
+        answer: impl FnOnce(&mut Vec<u8>) -> bool,
+    ) -> bool {
+        let start = out.len();
+        let Some(mut statement) = self.statement(&wrapped.partitions, wrapped.purpose) else { return false };
+        let Some(book) = answer(out).then(|| self.sealed_book(Checkpoint::ZERO)).flatten() else {
+            return false;
+        };
+        for (at, partition) in statement.partitions.iter().enumerate() {
+            let losses = book.lineage(*partition).copy().0.wrapping_sub(book.run.0);
+            if std::mem::replace(&mut statement.losses[at], losses) != losses {
+                // The response may predate the new copy, or a part of it.
+                statement.receipts.void(&[at as u16].into_iter().collect());
+                statement.checkpoint = Checkpoint::ZERO;
+            }
+        }
+        if wrapped.purpose == Purpose::Copy && statement.checkpoint != Checkpoint::ZERO {
+            let mut bytes = 0;
+            statement.lineages = book.group_lineages(statement.partitions.iter().copied().zip(0..));
+            statement.lineages.retain(|group| {
+                bytes += encode(group, Vec::new()).len();
+                bytes <= STATEMENT_BYTES_MAX / 2
+            });
+        }
+        drop(book);
+        out.splice(start..start, encode(&statement, Vec::new()));
+        true
+    }
+}
+
+pub(super) fn encode(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, out).expect("a vector takes any length")
+}
+
+/// Encodes ascending partitions as a bitmap.
+mod as_set {
+    use crate::peer::PartitionSet;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(partitions: &[u16], serializer: S) -> Result<S::Ok, S::Error> {
+        partitions.iter().copied().collect::<PartitionSet>().serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u16>, D::Error> {
+        PartitionSet::deserialize(deserializer).map(|set| set.iter().collect())
+    }
+}

@@ -1,0 +1,205 @@
+//! Logs the receipts and lineages, and continues from them after a restart.
+//!
+//! Invariant: every prefix of the log gives a state that is true of that prefix's records. A note that adds proof may be
+//! skipped; one that takes proof away may not.
+
+use super::lineage::Lineage;
+use super::statement::encode;
+use super::table::{Receipt, Table};
+use super::{Book, CopyId};
+use crate::log::Entry;
+use crate::peer::PartitionSet;
+use crate::replica::Replica;
+use crate::storage::tally::Checkpoint;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Keeps a log entry far below its limit.
+const LINEAGES_PER_NOTE: usize = 64;
+
+/// The body of an [`Entry::Receipts`], in `postcard`'s encoding. A note that cannot be decoded voids all earlier ones.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Note {
+    /// Replaces all receipts. The lineages of all partitions and the checkpoint follow.
+    All {
+        partitions: u16,
+        table: Table,
+    },
+    Lineages(Vec<(Lineage, Vec<u16>)>),
+    Sealed {
+        sealed: Checkpoint,
+        untracked_until: Checkpoint,
+    },
+    Raised(Table),
+    /// Partitions that lose values, each with the argument of [`Lineage::note_loss`].
+    Lost(Vec<(u16, Option<Checkpoint>)>),
+}
+
+/// The state according to the log entries so far.
+#[derive(Debug, Default)]
+pub struct ReplayedReceipts {
+    /// `None` before the first [`Note::All`].
+    partitions: Option<u16>,
+    table: Table,
+    lineages: BTreeMap<u16, Arc<Lineage>>,
+    sealed: Checkpoint,
+    untracked_until: Checkpoint,
+    /// The last late values of each partition. A note that follows them may have been written without them.
+    late: BTreeMap<u16, (Checkpoint, Checkpoint)>,
+}
+
+impl ReplayedReceipts {
+    /// Applies an entry, if it concerns receipts.
+    pub fn learn(&mut self, entry: &Entry<'_>) {
+        if let Entry::Receipts { note } = *entry {
+            match postcard::from_bytes(note) {
+                Ok(note) => self.apply(note),
+                Err(_) => *self = Self::default(),
+            }
+        } else if let Entry::LateValue { partition, sealed, after } = *entry {
+            let (sealed, oldest) = (Checkpoint(sealed), Checkpoint(after));
+            self.apply_late(partition);
+            let known = self.late.entry(partition).or_insert((sealed, oldest));
+            *known = (sealed, if known.0 == sealed { known.1.min(oldest) } else { oldest });
+        }
+    }
+
+    fn apply(&mut self, note: Note) {
+        match note {
+            Note::All { partitions, table } => {
+                if self.partitions.replace(partitions) != Some(partitions) {
+                    self.lineages.clear();
+                }
+                (self.table, self.sealed) = (table, Checkpoint::ZERO);
+            }
+            Note::Lineages(groups) => {
+                for (lineage, partitions) in groups {
+                    let lineage = Arc::new(lineage);
+                    self.lineages.extend(partitions.into_iter().map(|it| (it, Arc::clone(&lineage))));
+                }
+            }
+            Note::Sealed { sealed, untracked_until } => {
+                // The lineages were logged when the earlier checkpoints were replaced.
+                self.late.retain(|_, (at, _)| sealed <= *at);
+                (self.sealed, self.untracked_until) = (sealed, untracked_until);
+            }
+            Note::Raised(table) => {
+                table.0.into_iter().for_each(|row| _ = self.table.raise(row));
+                self.untracked_until = self.untracked_until.max(self.table.trim());
+            }
+            Note::Lost(losses) => {
+                self.table.void(&losses.iter().map(|(partition, _)| *partition).collect());
+                for (partition, until) in losses {
+                    self.lineages
+                        .entry(partition)
+                        .and_modify(|lineage| Arc::make_mut(lineage).note_loss(until));
+                }
+            }
+        }
+    }
+
+    fn apply_late(&mut self, partition: u16) {
+        if let Some((lineage, &(sealed, oldest))) =
+            self.lineages.get_mut(&partition).zip(self.late.get(&partition))
+        {
+            Arc::make_mut(lineage).note_late(sealed, oldest, None);
+        }
+    }
+}
+
+impl Replica {
+    /// Continues from a log with this latest time and number of entries. One that has lost entries proves nothing to others.
+    pub fn restore_receipts(
+        &self,
+        mut replayed: ReplayedReceipts,
+        (latest, entries): (u64, usize),
+        is_salvaged: bool,
+    ) {
+        let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
+        let Some(mut book) = self.sealed_book(end) else { return };
+        if replayed.partitions != Some(book.partitions().end) {
+            replayed = ReplayedReceipts { untracked_until: end, ..ReplayedReceipts::default() };
+        }
+        book.partitions().for_each(|partition| replayed.apply_late(partition));
+        // The last process may have run on after this directory was copied, so its ID proves only what the log has sealed. The
+        // directory as it is has an ID too, which every process that starts from it derives alike.
+        let writer = replayed.lineages.get(&0).map_or(book.run, |lineage| lineage.copy());
+        let directory =
+            CopyId(xxh3_64([writer.0, latest, entries as u64].map(u64::to_le_bytes).as_flattened()));
+        let (run, mut own) = (book.run, Table::default());
+        for (&partition, stored) in replayed.lineages.range(book.partitions()) {
+            own.insert(partition, stored.copy(), replayed.sealed);
+            book.change(partition, |lineage| {
+                lineage.clone_from(stored);
+                lineage.restart(directory, end);
+                lineage.restart(run, end);
+            });
+        }
+        if !is_salvaged || inject!(self, losses_keep_receipts) {
+            let held: PartitionSet = self.partitions_held().into_iter().collect();
+            own.0.push(Receipt { copy: directory, until: end, partitions: held.clone() });
+            // Other members list every partition that has a receipt, so those that this node never had get none.
+            let is_unused = |it: &u16| !held.contains(*it) && replayed.table.of(*it).next().is_none();
+            own.void(&book.partitions().filter(is_unused).collect());
+            book.table = replayed.table;
+            own.0.into_iter().for_each(|row| _ = book.table.raise(row));
+        }
+        book.untracked_until = replayed.untracked_until.max(book.table.trim());
+        self.log_book(&mut book);
+    }
+
+    /// Appends the whole state, before compaction frees its entries.
+    pub fn persist_receipts(&self) {
+        if let Some(mut book) = self.sealed_book(Checkpoint::ZERO) {
+            self.log_book(&mut book);
+        }
+    }
+
+    fn log_book(&self, book: &mut Book) {
+        self.log_note(&Note::All { partitions: book.partitions().end, table: book.table.clone() });
+        book.logged = Some(book.sealed);
+        self.log_lineages(book, &book.partitions().collect::<Vec<_>>());
+        self.log_note(&Note::Sealed { sealed: book.sealed, untracked_until: book.untracked_until });
+    }
+
+    /// Logs the sealed checkpoint if it covers more than the last one did.
+    pub(super) fn log_seal(&self, book: &mut Book) {
+        match book.logged {
+            _ if !self.admits_gc() => {}
+            None => self.log_book(book),
+            Some(logged) if logged < book.needed.min(book.sealed) => {
+                book.logged = Some(book.sealed);
+                self.log_note(&Note::Sealed { sealed: book.sealed, untracked_until: book.untracked_until });
+            }
+            Some(_) => {}
+        }
+    }
+
+    pub(super) fn log_lineages(&self, book: &mut Book, partitions: &[u16]) {
+        if partitions.is_empty() || !self.receipts.is_logged {
+            return;
+        }
+        if book.logged.is_none() && self.admits_gc() {
+            return self.log_book(book);
+        }
+        for groups in book.group_lineages(partitions.iter().map(|it| (*it, *it))).chunks(LINEAGES_PER_NOTE) {
+            self.log_note(&Note::Lineages(groups.to_vec()));
+        }
+    }
+
+    /// Logs a note that adds proof. If the log is crowded, the whole state is logged later.
+    pub(super) fn log_if_room(&self, book: &mut Book, note: &Note) {
+        book.logged.take_if(|_| !self.admits_gc());
+        if book.logged.is_some() {
+            self.log_note(note);
+        }
+    }
+
+    pub(super) fn log_note(&self, note: &Note) {
+        if self.receipts.is_logged {
+            self.note(&Entry::Receipts { note: &encode(note, Vec::new()) });
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Receipts between replicas that pull from each other.
+
+use super::*;
+use crate::ids::Version;
+use crate::replica::transfer::{Pull, Step};
+use crate::replica::write::tests::{key, replica_with, set};
+use crate::replica::{listing, reconcile};
+
+/// A replica whose keys are all in partition 0.
+pub(in crate::replica) fn replica(seed: u64) -> Replica {
+    let mut replica = replica_with(8, false);
+    replica.receipts = Receipts::new(64, seed, false);
+    replica
+}
+
+/// Stores a key whose version just follows a checkpoint.
+pub(in crate::replica) fn store(replica: &Replica, number: usize, after: u32) {
+    assert!(set(replica, number, (Checkpoint(after).time() + 2, 0), 1));
+}
+
+/// Deletes a key and collects its tombstone.
+pub(in crate::replica) fn purge(replica: &Replica, number: usize) {
+    assert!(replica.purge(0, &key(number), replica.meta(0, &key(number)).unwrap().version));
+}
+
+pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
+    let answer = |request: &[u8], out: &mut Vec<u8>| {
+        reconcile::answer(source, |_, _| true, request, out)
+            || listing::answer(source, &|_| true, &mut |_, _, _| unreachable!(), request, out)
+    };
+    let mut response = Vec::new();
+    assert!(match Wrapped::decode(request) {
+        Some(wrapped) => source.answer_wrapped(&wrapped, &mut response, |out| answer(wrapped.request, out)),
+        None => answer(request, &mut response),
+    });
+    response
+}
+
+/// Pulls at a checkpoint, and calls `meanwhile` after each response.
+fn pull_while(target: &Replica, source: &Replica, at: u32, meanwhile: impl Fn()) {
+    source.seal(Checkpoint(at));
+    let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
+    let mut step = Step::Ask(pull.with_statements(&request));
+    while let Step::Ask(request) = step {
+        step = pull.on_answer(target, &respond(source, &request));
+        meanwhile();
+    }
+    assert!(matches!(step, Step::Done));
+    pull.take_receipts(target, |_, _, _| {});
+}
+
+pub(in crate::replica) fn pull(target: &Replica, source: &Replica, at: u32) {
+    pull_while(target, source, at, || {});
+}
+
+fn covered(asker: &Replica, voucher: &Replica) -> Option<u32> {
+    let statement = voucher.statement(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
+    asker.covered_by(0, &statement).map(|it| it.0)
+}
+
+#[test]
+fn a_late_value_lowers_what_a_receipt_covers_until_the_next_one() {
+    let [asker, voucher] = [1, 2].map(replica);
+    store(&asker, 0, 10);
+    assert_eq!(covered(&asker, &voucher), None);
+    pull(&voucher, &asker, 100);
+    store(&asker, 1, 100);
+    assert_eq!(covered(&asker, &voucher), Some(100));
+    store(&asker, 2, 40);
+    assert_eq!(covered(&asker, &voucher), Some(40));
+    pull(&voucher, &asker, 101);
+    assert_eq!(covered(&asker, &voucher), Some(101));
+}
+
+#[test]
+fn new_replicas_on_both_sides_inherit_the_proof() {
+    let [asker, voucher, new_asker, new_voucher] = [1, 2, 3, 4].map(replica);
+    store(&asker, 0, 10);
+    pull(&voucher, &asker, 100);
+    store(&new_asker, 1, 150);
+    pull(&new_asker, &asker, 200);
+    pull(&new_voucher, &voucher, 200);
+    assert_eq!(covered(&new_asker, &new_voucher), Some(100));
+}
+
+#[test]
+fn each_kind_of_loss_voids_receipts_and_the_pulls_that_it_interrupts() {
+    let losses: [fn(&Replica); 4] = [
+        |it| it.wipe(Version { time: 1, writer: 1 }),
+        |it| it.forget_partition(0),
+        |it| it.forget_until(0, u64::MAX),
+        |it| it.forget_record(0, &key(0), Version { time: u64::MAX, writer: 1 }),
+    ];
+    for lose in losses {
+        let [asker, after, during, of_loser] = [1, 2, 3, 4].map(replica);
+        store(&asker, 0, 10);
+        pull(&after, &asker, 100);
+        pull_while(&of_loser, &after, 100, || lose(&after));
+        pull_while(&during, &asker, 100, || lose(&during));
+        assert_eq!([after, during, of_loser].map(|voucher| covered(&asker, &voucher)), [None; 3]);
+    }
+}
+
+#[test]
+fn a_deleted_value_is_copied_back_only_if_it_was_loaded_again() {
+    let [stale, current] = [1, 2].map(replica);
+    store(&stale, 0, 10);
+    pull(&current, &stale, 100);
+    purge(&current, 0);
+    pull(&current, &stale, 101);
+    assert_eq!(current.usage().keys, 0);
+    purge(&stale, 0);
+    store(&stale, 0, 10);
+    pull(&current, &stale, 102);
+    assert_eq!(current.usage().keys, 1);
+}
+
+#[test]
+fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_receipts() {
+    let [asker, voucher] = [1, 2].map(replica);
+    store(&asker, 0, 10);
+    pull(&voucher, &asker, 100);
+    let restart = |before: &Replica, first: Option<crate::log::Entry<'_>>, is_salvaged| {
+        let (book, mut replayed) = (before.book().unwrap(), ReplayedReceipts::default());
+        first.inspect(|entry| replayed.learn(entry));
+        for note in [
+            Note::All { partitions: 64, table: book.table.clone() },
+            Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
+            Note::Sealed { sealed: book.sealed, untracked_until: Checkpoint::ZERO },
+        ] {
+            replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
+        }
+        let after = replica(3);
+        after.restore_receipts(replayed, (0, 3), is_salvaged);
+        after
+    };
+    let late = crate::log::Entry::LateValue { partition: 0, sealed: 100, after: 40 };
+    assert_eq!(
+        [None, Some(late)].map(|it| covered(&restart(&asker, it, false), &voucher)),
+        [Some(100), Some(40)]
+    );
+    assert_eq!([false, true].map(|it| covered(&asker, &restart(&voucher, None, it))), [Some(100), None]);
+}
+
+#[test]
+fn a_statement_omits_the_lineages_that_do_not_fit() {
+    let mut source = replica(1);
+    source.receipts = Receipts::new(16_384, 1, false);
+    for partition in 0..16_384 {
+        let oldest = Checkpoint(partition.into());
+        source.book().unwrap().change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));
+    }
+    source.seal(Checkpoint(1 << 30));
+    let (wrapped, mut out) =
+        (Wrapped { purpose: Purpose::Copy, partitions: (0..16_384).collect(), request: &[] }, Vec::new());
+    assert!(source.answer_wrapped(&wrapped, &mut out, |_| true) && out.len() <= STATEMENT_BYTES_MAX);
+    let (statement, _) = Statement::take_from(&out).unwrap();
+    assert!(statement.lineage(0).is_some() && statement.lineage(16_383).is_none());
+    assert!(!replica(2).answer_wrapped(&wrapped, &mut out, |_| true), "those partitions do not exist");
+}

@@ -1,0 +1,242 @@
+//! The check of a data directory after a restart, a restore or a salvage.
+//!
+//! A node that starts with data serves and shares none of it until every reachable member has sent its [`GcHistory`], and it has
+//! pruned against those that may have collected a tombstone that the directory lacks.
+//!
+//! Invariant: the check is repeated with each member that the node had to start without, or that failed during its listing.
+
+use super::prune::{Assumed, Prune};
+use super::salvage::Salvage;
+use super::{DEPARTURE_MARGIN, Local, OTHERS_BEGIN_WITHIN, Reconciler, able_to_list};
+use crate::cluster::Turn;
+use crate::cluster::link::retry::Topic;
+use crate::events::Level;
+use crate::ids::MemberId;
+use crate::peer::notice::{GcHistory, Notice};
+use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::replica::completeness::REPAIRED_WITHIN;
+use crate::replica::state::SyncReason;
+use crate::replica::unreplicated::{Period, Unreplicated};
+use crate::sorted::{VecMap, VecSet};
+use crate::time::Instant;
+
+/// What the log said when this process started. Times are cluster time.
+#[derive(Clone, Debug, Default)]
+pub struct StoredDirectory {
+    /// Its cluster; 0 if unknown.
+    pub cluster: u64,
+    /// The member that wrote it.
+    pub writer: MemberId,
+    /// Its latest time.
+    pub until: Instant,
+    /// When it was last in sync.
+    pub synced_until: Instant,
+    /// The members that were absent, and the last contact with each.
+    pub departed: VecMap<MemberId, Instant>,
+    /// The writes that had skipped replicas.
+    pub marks: Unreplicated,
+}
+
+/// The progress of the check.
+#[derive(Debug, Default)]
+pub(super) struct DirectoryCheck {
+    pub(super) stored: StoredDirectory,
+    pub(super) salvage: Option<Salvage>,
+    /// The members' answers, and those of them that have been evaluated.
+    pub(super) histories: VecMap<MemberId, GcHistory>,
+    evaluated: VecSet<MemberId>,
+    pub(super) prune: Option<Prune>,
+    /// The members with which the check is repeated.
+    pub(super) deferred: VecSet<MemberId>,
+}
+
+impl Reconciler {
+    /// The process has loaded a data directory.
+    pub fn on_restored(&self, stored: StoredDirectory) {
+        self.state.lock().directory.stored = stored;
+    }
+
+    /// Whether a member's answer to a catch-up counts yet. If its history is still needed, this requests it. Release `5895255`
+    /// includes its last contact and its partitions in that answer.
+    pub fn has_history_of(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        round: u64,
+        (seen_at, vouched): (u64, &[u8]),
+    ) -> bool {
+        let (local, member, check) = (&self.local, turn.view.member(from), &mut self.state.lock().directory);
+        if !local.states.condition().is_unverified() || check.histories.contains_key(&member.id) {
+            return true;
+        }
+        if local.link.speaks(&member.peer, NOTICES_SINCE) {
+            check.stored.request_history(local, turn, from, Some(round));
+            return false;
+        }
+        let (horizon, vouched) =
+            (seen_at + DEPARTURE_MARGIN.as_nanos() as u64, PartitionSet::from_bytes(vouched));
+        check.histories.insert(
+            member.id,
+            GcHistory { is_live: false, horizon, purged_until: horizon, seen_at, vouched },
+        );
+        true
+    }
+
+    /// Handles a [`Notice::GcHistory`].
+    pub fn on_gc_history(&self, from: MemberId, history: GcHistory) {
+        let check = &mut self.state.lock().directory;
+        if self.local.states.condition().is_unverified() || check.deferred.contains(&from) {
+            check.histories.entry(from).or_insert(history);
+        }
+    }
+
+    /// The node starts without these members of its previous cluster.
+    pub fn defer(&self, absent: &VecSet<MemberId>) {
+        if self.local.states.condition().is_unverified() {
+            self.state.lock().directory.deferred.extend(absent);
+        }
+    }
+
+    /// Whether this node's data has been checked against all members, and has been in sync.
+    pub fn is_current(&self) -> bool {
+        let condition = self.local.states.condition();
+        condition.has_been_in_sync()
+            && !condition.is_unverified()
+            && self.state.lock().directory.deferred.is_empty()
+    }
+
+    /// Advances the check by a bounded amount of work. It stays deferred only for the members that `may_return`.
+    pub fn check_directory(&self, turn: &mut Turn<'_>, may_return: impl Fn(MemberId) -> bool) {
+        let (local, check) = (&self.local, &mut self.state.lock().directory);
+        if local.states.condition().is_unverified() {
+            return check.advance(local, turn);
+        }
+        check.follow_salvage(local);
+        check.deferred.retain(|member| may_return(*member));
+        check.repeat(local, turn);
+    }
+}
+
+impl DirectoryCheck {
+    fn advance(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        if self.prune.is_none()
+            && local.states.waits_only_for(|member| self.histories.contains_key(member))
+            && self.has_good_copies(local, turn)
+        {
+            self.prune = Some(self.decide(local, turn));
+        }
+        let Some(prune) = self.prune.take_if(|prune| prune.advance(local, turn)) else { return };
+        if let records @ 1.. = prune.dropped {
+            let text = format!(
+                "data: the directory is older than deletes whose tombstones are gone; discarded {records} records \
+                 and will copy the current ones from other replicas"
+            );
+            turn.outbox.say(Level::Warn, "data", text);
+        }
+        for member in prune.unfinished() {
+            self.histories.remove(&member);
+            self.evaluated.remove(&member);
+            self.deferred.insert(member);
+        }
+        // Further members may have answered meanwhile.
+        self.prune = Some(self.decide(local, turn)).filter(|prune| !prune.is_empty());
+        if self.prune.is_none() {
+            local.states.on_directory_verified();
+        }
+    }
+
+    /// Asks the members that appear late. Serving stops only if something may have to be pruned.
+    fn repeat(&mut self, local: &Local, turn: &mut Turn<'_>) {
+        if self.deferred.iter().any(|member| self.histories.contains_key(member)) {
+            self.prune = Some(self.decide(local, turn)).filter(|prune| !prune.is_empty());
+            if let Some(prune) = &mut self.prune {
+                prune.lasts_until = turn.now + OTHERS_BEGIN_WITHIN;
+                local.states.fence(turn.now, SyncReason::OutdatedDirectory, turn.now);
+            }
+        }
+        self.deferred.retain(|id| {
+            let heard = able_to_list(turn, *id).filter(|(_, member)| Instant::ZERO < member.peer.heard_at());
+            let Some((index, member)) = heard else { return true };
+            let can_answer = local.link.speaks(&member.peer, NOTICES_SINCE);
+            if can_answer && local.link.may_ask(turn, index, Topic::Directory) {
+                self.stored.request_history(local, turn, index, None);
+            }
+            can_answer
+        });
+    }
+
+    /// Chooses the vouchers among the members whose answers are new.
+    fn decide(&mut self, local: &Local, turn: &Turn<'_>) -> Prune {
+        let (stored, mut prune) = (&self.stored, Prune::default());
+        let lost_until = self
+            .salvage
+            .as_ref()
+            .map(Salvage::lost_until)
+            .filter(|_| !inject!(local.replica, salvaged_logs_are_not_pruned));
+        let has_missed_tombstones = |history: &GcHistory| {
+            stored.synced_until.as_nanos() < history.horizon
+                && (stored.synced_until - REPAIRED_WITHIN).as_nanos() < history.purged_until
+        };
+        // A live member may have been filled after another one had collected them.
+        let has_missed_any = self.histories.values().filter(|it| it.is_live).any(has_missed_tombstones);
+        self.deferred.retain(|member| !self.histories.contains_key(member));
+        for (member, history) in self.histories.iter().filter(|(member, _)| self.evaluated.insert(**member)) {
+            let mut assumed = stored.assumed_of(local, *member, history);
+            if history.is_live {
+                stored.mark_writes_made_apart(local, turn.now, &assumed);
+            }
+            if !(has_missed_tombstones(history) || (history.is_live && has_missed_any)) {
+                let Some(lost_until) = lost_until else { continue };
+                // A lost tombstone returns by repair, unless the other replicas collect theirs first.
+                let collectable = history.horizon.saturating_add(REPAIRED_WITHIN.as_nanos() as u64);
+                assumed.times.until = assumed.times.until.min(lost_until).min(collectable);
+            }
+            prune.add(local, turn, *member, &history.vouched, assumed);
+        }
+        prune
+    }
+}
+
+impl StoredDirectory {
+    pub(super) fn request_history(&self, local: &Local, turn: &mut Turn<'_>, from: u16, round: Option<u64>) {
+        let (cluster, member, synced_until) = (self.cluster, self.writer.0, self.synced_until.as_nanos());
+        local.send(turn, from, &Notice::CheckDirectory { round, cluster, member, synced_until });
+    }
+
+    fn assumed_of(&self, local: &Local, member: MemberId, history: &GcHistory) -> Assumed {
+        let seen_at =
+            if history.seen_at == 0 { self.synced_until } else { Instant::from_nanos(history.seen_at) };
+        // A log with marks keeps its time current. If its node was heard much later, it is an old copy, and so are its marks.
+        let is_old_copy =
+            self.until + DEPARTURE_MARGIN < seen_at && !inject!(local.replica, old_copies_keep_their_marks);
+        let contact = match self.departed.get(&member) {
+            _ if inject!(local.replica, newer_directory_is_discarded) => Instant::FAR,
+            Some(own) if !is_old_copy => seen_at.min(*own),
+            Some(_) | None => seen_at,
+        };
+        let until = self.until.min(contact - DEPARTURE_MARGIN).as_nanos();
+        Assumed {
+            // A member that stopped with this node may lack its last writes. It has collected no tombstone that supersedes those.
+            times: Period {
+                from: 0,
+                until: if history.is_live { until } else { until.min(history.purged_until) },
+            },
+            except: if is_old_copy { Period::default() } else { self.marks.sole },
+            synced_until: self.synced_until,
+            is_live: history.is_live,
+        }
+    }
+
+    /// The member is about to forget the absence, but this node may restart again before it has those writes.
+    fn mark_writes_made_apart(&self, local: &Local, now: Instant, assumed: &Assumed) {
+        let contact = Instant::from_nanos(assumed.times.until) + DEPARTURE_MARGIN;
+        if contact + DEPARTURE_MARGIN < self.until
+            || contact.as_nanos() < self.marks.skipping.until
+            || local.was_untracked_at(contact)
+        {
+            local
+                .replica
+                .mark_sole(now, Period { from: assumed.times.until + 1, until: self.until.as_nanos() });
+        }
+    }
+}

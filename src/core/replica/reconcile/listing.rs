@@ -1,0 +1,185 @@
+//! Lists the keys of a voucher, page by page. Only keys and versions are transferred.
+//!
+//! Invariant: a [`Listing`] is made only here, and only of a partition that one copy has listed to its end.
+
+use crate::peer::transfer::{self, Listed, Request};
+use crate::replica::receipts::{Purpose, Statement, Wrapped};
+use crate::replica::{Replica, listing};
+use crate::storage::digest::{ALL_LEAVES, LEAVES, leaf_of};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use violet_client::Key;
+use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The first byte of the bulk request. The latest acceptable origin and a [`PageRequest`] follow.
+const VOUCH: u8 = 40;
+
+/// The request that a voucher gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// Each page comes with its receipts.
+    Receipts,
+    /// Each page says whether its copies have no gap and an [origin](crate::replica::completeness) no later than this.
+    Origin(u64),
+    /// The pages of a transfer, for a release without pruning. They say whether its copies are in sync.
+    Paged { must_be_in_sync: bool },
+    /// Whole leaves, for a release without pages.
+    Leaves,
+}
+
+/// The keys that a voucher has in one partition.
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) partition: u16,
+    /// What it said before the first page.
+    pub(super) statement: Option<Arc<Statement>>,
+    /// Sorted once the listing is complete. A collision only keeps a record.
+    hashes: Vec<u64>,
+    is_truncated: bool,
+}
+
+impl Listing {
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.hashes.binary_search(&xxh3_64(key.as_bytes())).is_ok()
+    }
+}
+
+/// The listing of one voucher's partitions. A failed request changes nothing, and is simply repeated.
+#[derive(Debug)]
+pub(super) struct Lister {
+    format: Format,
+    /// The partitions and leaves that are left, and where the first continues.
+    ranges: VecDeque<(u16, u32)>,
+    cursor: u64,
+    partial: Option<Listing>,
+    /// This many partitions are requested one at a time, to find those for which the voucher has stopped vouching.
+    singly: usize,
+}
+
+impl Lister {
+    pub(super) fn new(format: Format, partitions: impl Iterator<Item = u16>) -> Self {
+        let ranges = match format {
+            Format::Leaves => {
+                partitions.flat_map(|it| (0..LEAVES).map(move |leaf| (it, 1 << leaf))).collect()
+            }
+            Format::Receipts | Format::Origin(_) | Format::Paged { .. } => {
+                partitions.map(|it| (it, ALL_LEAVES)).collect()
+            }
+        };
+        Self { format, ranges, cursor: 0, partial: None, singly: 0 }
+    }
+
+    /// The partitions that are left.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {
+        self.ranges.iter().map(|(partition, _)| *partition)
+    }
+
+    pub(super) fn request(&self, ranges_max: usize) -> Vec<u8> {
+        let count = if 0 < self.singly { 1 } else { ranges_max };
+        let ranges = self.ranges.iter().take(count).copied().collect();
+        let page = PageRequest { with_values: false, cursor: self.cursor, ranges };
+        let vouch = |origin_max: u64| [&[VOUCH][..], &origin_max.to_le_bytes(), &page.encode()].concat();
+        match self.format {
+            Format::Receipts => {
+                let partitions = self.partitions().take(count).collect();
+                Wrapped { purpose: Purpose::Vouch, partitions, request: &vouch(0) }.encode()
+            }
+            Format::Origin(origin_max) => vouch(origin_max),
+            Format::Paged { .. } => page.encode(),
+            Format::Leaves => {
+                let mut request = Vec::new();
+                Request::Keys(page.ranges).encode(&mut request);
+                request
+            }
+        }
+    }
+
+    /// Returns the listings that a response completes, with the keys that `counts` accepts; `None` if it is invalid.
+    pub(super) fn on_response(
+        &mut self,
+        response: &[u8],
+        counts: impl Fn(&Listed) -> bool,
+    ) -> Option<Vec<Listing>> {
+        let (statement, page) = self.decode(response)?;
+        let (finished, keys) = transfer::keys(page.body)?;
+        ((0 < finished || page.cursor != 0) && finished <= self.ranges.len()).then_some(())?;
+        let is_same_copy = self.partial.as_ref().is_none_or(|partial| {
+            let [before, now] =
+                [&partial.statement, &statement].map(|it| it.as_ref()?.copy(partial.partition));
+            before == now
+        });
+        if !page.is_complete {
+            self.ranges.drain(..self.singly.min(1));
+            self.singly = self.singly.checked_sub(1).unwrap_or(finished + 1);
+        }
+        if !page.is_complete || !is_same_copy {
+            (self.partial, self.cursor) = (None, 0);
+            return Some(Vec::new());
+        }
+        let mut rest = &keys[..];
+        let take_range = |&(partition, leaves): &(u16, u32)| {
+            let is_in = |it: &&Listed| it.partition == partition && leaves >> leaf_of(&it.key) & 1 == 1;
+            Some((partition, rest.split_off(..rest.iter().take_while(is_in).count())?))
+        };
+        let begun = self.ranges.iter().take(finished + usize::from(page.cursor != 0));
+        let by_range: Vec<_> = begun.map(take_range).collect::<Option<_>>()?;
+        rest.is_empty().then_some(())?;
+        let mut listings = Vec::new();
+        for (at, (partition, keys)) in by_range.into_iter().enumerate() {
+            let new = || Listing {
+                partition,
+                statement: statement.clone(),
+                hashes: Vec::new(),
+                is_truncated: false,
+            };
+            let listing = self.partial.get_or_insert_with(new);
+            listing.hashes.extend(keys.iter().filter(|it| counts(it)).map(|it| xxh3_64(it.key.as_bytes())));
+            listing.is_truncated |= self.format == Format::Leaves && keys.len() == LEGACY_LEAF_KEYS_MAX;
+            if at < finished && self.ranges.get(at + 1).is_none_or(|(next, _)| *next != partition) {
+                listing.hashes.sort_unstable();
+                listings.extend(self.partial.take().filter(|it| !it.is_truncated));
+            }
+        }
+        self.ranges.drain(..finished);
+        (self.cursor, self.singly) = (page.cursor, self.singly.saturating_sub(finished));
+        Some(listings)
+    }
+
+    /// The page counts as complete if the voucher stands by it.
+    fn decode<'a>(&self, response: &'a [u8]) -> Option<(Option<Arc<Statement>>, Page<'a>)> {
+        let unconditional = |bytes| Some(Page { is_complete: true, ..Page::decode(bytes)? });
+        Some(match self.format {
+            Format::Receipts => {
+                let (statement, rest) = Statement::take_from(response)?;
+                (Some(Arc::new(statement)), unconditional(rest)?)
+            }
+            Format::Origin(_) | Format::Paged { must_be_in_sync: true } => (None, Page::decode(response)?),
+            Format::Paged { must_be_in_sync: false } => (None, unconditional(response)?),
+            Format::Leaves => (None, Page { body: response, cursor: 0, is_complete: true }),
+        })
+    }
+
+    /// Support for bug injection.
+    pub(super) fn assume_empty(&mut self) -> Vec<Listing> {
+        let empty =
+            |(partition, _)| Listing { partition, statement: None, hashes: Vec::new(), is_truncated: false };
+        self.ranges.drain(..).map(empty).collect()
+    }
+}
+
+/// The voucher's side: lists keys, and says whether it `vouches` for their partitions with the requested origin. It needs no check
+/// of its own data, because no value leaves. Returns `false` for any other request.
+pub fn answer(
+    replica: &Replica,
+    vouches: impl Fn(u16, u64) -> bool,
+    request: &[u8],
+    out: &mut Vec<u8>,
+) -> bool {
+    let Some((origin_max, page)) = request.strip_prefix(&[VOUCH]).and_then(<[u8]>::split_first_chunk) else {
+        return false;
+    };
+    let is_complete = |partition| vouches(partition, u64::from_le_bytes(*origin_max));
+    PageRequest::decode(page).is_some_and(|page| !page.with_values)
+        && listing::answer(replica, &is_complete, &mut |_, _, _| unreachable!("no value is read"), page, out)
+}

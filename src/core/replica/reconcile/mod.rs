@@ -1,0 +1,114 @@
+//! Keeps a node that has missed collected tombstones from reviving their keys. See "Life of a deleted key" in
+//! docs/internals/repair.md.
+//!
+//! After a restart, a restore or a salvage ([`directory`]), and after a pause or a network partition ([`returns`]), the node asks the
+//! other members which tombstones they have collected. If it may have missed one, they become its *vouchers*, and it
+//! [prunes](prune) against their listings.
+//!
+//! Invariant: while a reachable voucher has yet to answer or to list, the node ends no sync and shares no record. The check with
+//! a voucher that fails is deferred until it returns.
+
+mod absences;
+mod directory;
+mod listing;
+mod prune;
+mod reported;
+mod returns;
+mod salvage;
+#[cfg(test)]
+mod tests;
+
+pub use absences::Absence;
+pub use directory::StoredDirectory;
+pub use listing::answer;
+
+use super::Replica;
+use super::state::ReplicaStates;
+use crate::clock::HybridClock;
+use crate::cluster::link::Link;
+use crate::cluster::{Member, Turn};
+use crate::ids::MemberId;
+use crate::peer::Message;
+use crate::peer::notice::Notice;
+use crate::peer::progress::Impairment;
+use crate::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// A member may have missed the writes of this much time before its last frame.
+pub const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
+/// A node whose GC has come this close to a member's departure is short of memory and cannot wait for it, so the member prunes.
+pub const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
+/// Other outdated nodes get this long to begin their own check, before this node copies from them.
+const OTHERS_BEGIN_WITHIN: Duration = Duration::from_secs(2);
+
+/// The node's components that the reconciler uses.
+#[derive(Debug)]
+struct Local {
+    replica: Arc<Replica>,
+    states: Arc<ReplicaStates>,
+    link: Link,
+    clock: Arc<HybridClock>,
+}
+
+/// The checks of one node.
+#[derive(Debug)]
+pub struct Reconciler {
+    local: Local,
+    /// Locked before the receipts, the engine and the replica states.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    directory: directory::DirectoryCheck,
+    returns: returns::Returns,
+    reported: reported::Reported,
+}
+
+impl Reconciler {
+    /// The state of a starting node.
+    #[must_use]
+    pub fn new(
+        replica: Arc<Replica>,
+        states: Arc<ReplicaStates>,
+        link: Link,
+        clock: Arc<HybridClock>,
+    ) -> Self {
+        Self { local: Local { replica, states, link, clock }, state: Mutex::default() }
+    }
+
+    /// Handles the response to a bulk request, or its failure, if it is a listing's.
+    pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
+        let State { directory, returns, reported } = &mut *self.state.lock();
+        for prune in [&mut directory.prune, &mut returns.prune, &mut reported.prune].into_iter().flatten() {
+            prune.on_bulk(&self.local, turn, ticket, response);
+        }
+    }
+
+    /// Whether a member may have this node's records, or with `None` a client. A client's copy is safe during the check of a
+    /// return, because an outdated node is syncing.
+    pub fn may_share(&self, member: Option<MemberId>) -> bool {
+        let is_checked =
+            |member| self.has_returned_to(member) && !self.state.lock().directory.deferred.contains(&member);
+        !self.local.states.condition().is_unverified() && member.is_none_or(is_checked)
+    }
+}
+
+impl Local {
+    fn send(&self, turn: &mut Turn<'_>, to: u16, notice: &Notice) {
+        self.link.send(turn.now, turn.view, to, &Message::Notice(&notice.encode()), turn.outbox);
+    }
+
+    /// Whether the writes around this cluster time may have been replicated without receipts.
+    fn was_untracked_at(&self, time: Instant) -> bool {
+        (time - DEPARTURE_MARGIN).as_nanos() < self.replica.untracked_until().time()
+    }
+}
+
+/// A member that is reachable, and has not withdrawn because TCP does not reach it.
+fn able_to_list<'a>(turn: &Turn<'a>, id: MemberId) -> Option<(u16, &'a Member)> {
+    let index = turn.view.index_of(id).filter(|index| turn.is_usable(*index))?;
+    let member = turn.view.member(index);
+    (member.peer.withdrawn_for() != Some(Impairment::ReplicationStalled)).then_some((index, member))
+}

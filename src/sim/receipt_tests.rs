@@ -1,0 +1,58 @@
+//! Each rule of pruning is needed: with receipts, and beside a release that keeps none.
+
+use super::Bugs;
+use super::script::{play, play_with};
+
+/// Tests that a scenario passes its checks, and plays differently with one injected bug. `$edit` adapts the scenario.
+macro_rules! needed {
+    ($edit:expr; $($bug:ident: $scenario:literal,)*) => {$(
+        #[test]
+        fn $bug() {
+            let scenario = $edit(include_str!(concat!("scenarios/", $scenario, ".txt")));
+            let played = play(&scenario).unwrap();
+            assert!(!played.contains("FAILED"), "{played}");
+            assert_ne!(play_with(&scenario, Bugs { $bug: true, ..Bugs::default() }).unwrap(), played);
+        }
+    )*};
+}
+
+needed! {
+    String::from;
+    restarts_close_gaps: "gap_outlives_restart",
+    evictions_close_gaps: "gap_outlives_restart",
+    failed_listings_are_empty: "restart_without_tcp",
+    returning_members_are_not_checked: "receipt_return",
+    writes_made_apart_are_pruned: "return_after_partition",
+    late_values_are_covered: "receipt_late_values",
+    losses_keep_receipts: "receipt_after_wipeout",
+    receipts_are_not_inherited: "receipt_new_voucher",
+    lineages_are_not_inherited: "receipt_new_asker",
+    tallies_always_match: "receipt_cut_link",
+    tallies_give_no_receipts: "receipt_under_steady_writes",
+    older_releases_keep_receipts: "receipt_after_rollback",
+    deleted_values_are_copied_back: "receipt_missed_tombstone",
+}
+
+needed! {
+    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c");
+    survivors_had_all: "power_replicas_off_for_long",
+    newer_directory_is_discarded: "restart_after_evicting_all",
+    skipped_writes_are_not_marked: "restart_twice_keeps_sole_writes",
+    old_copies_keep_their_marks: "restore_with_sole_writes",
+}
+
+/// Release `f78e63c` relies on the marks after a rollback.
+#[test]
+fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark() {
+    let is_marked = |marks_skip_fsync, seconds| {
+        let script = format!(
+            "nodes 3 format=2 memory=short data=yes durability=sync\nlet lone a b = k.0 k.1 k.2\nput k=first via a\n\
+             run {seconds}s\npartition a b|lone\nfsync lone 20ms\nput k=alone via lone once\npower lone\nstart lone\nrun 1s\nmarked"
+        );
+        // After a reservation that times out, the write and its mark share an fsync.
+        let bugs = Bugs { marks_skip_fsync, memory_is_not_reserved: true, ..Bugs::default() };
+        !play_with(&script, bugs).unwrap().ends_with("  none\n")
+    };
+    // A power cut may keep an entry that was not fsynced, so several are tried.
+    assert_eq!([false, true].map(|bug| (1..12).all(|seconds| is_marked(bug, seconds))), [true, false]);
+}
