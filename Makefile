@@ -11,6 +11,7 @@ PLAN    ?= smoke
 FLAME_SECONDS ?= 3
 DIR     ?= .violet
 SEEDS   ?= 2000
+SCRIPTS ?= 10000
 SNAPSHOTS ?= 100
 SWARM_SEEDS ?= 20000
 # What `make upgrade` tests against: the oldest compatible commit and each release since, oldest first.
@@ -220,7 +221,7 @@ jar: ## Build the Java client as target/violet-client.jar, in the package violet
 	jar --create --file $(TARGET)/violet-client.jar --main-class violet.client.Violet -C $(TARGET)/java violet
 
 ##@ Changing Violet
-.PHONY: fmt lint lint-scripts test-build instructions instructions-debug flamegraph-check sim-check sim-compare swarm model-check \
+.PHONY: fmt lint lint-scripts test-build instructions instructions-debug flamegraph-check sim-check sim-scripts sim-compare swarm model-check \
   fuzz-build fuzz docs-check pictures
 
 fmt: ## Format the code
@@ -272,6 +273,9 @@ flamegraph-check: build ## Fail if the hot path shows socket set-up, formatting 
 
 sim-check: test-prerequisites ## Run the simulator's swarm tests with all their seeds; `make test` runs a quarter of them
 	@VIOLET_SEEDS=all $(CHECKS) --long --only 'sim::tests::*'
+
+sim-scripts: build ## Check SCRIPTS generated fault scripts from FIRST_SEED on, for at most SIM_BUDGET seconds if that is set; resumes from DIR/scripts.txt after Ctrl-C
+	$(VIOLET) sim --scripts $(SCRIPTS) --seed $(or $(FIRST_SEED),1) --record $(DIR)/scripts.txt $(if $(SIM_BUDGET),--budget $(SIM_BUDGET))
 
 sim-compare: build ## Compare simulator traces and scenario transcripts with those of another binary (OTHER=path); COMPARE_OPTIONS=--help lists the options
 	exec python3 -B tests/compare_traces.py $(or $(OTHER),$(error OTHER is empty; name a violet binary)) $(VIOLET) --cache $(DIR)/sim-compare $(COMPARE_OPTIONS)

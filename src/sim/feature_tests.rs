@@ -138,5 +138,4 @@ macro_rules! found {
 found! {
     replies_to_self_are_sent: Rolling, "no frame is addressed to its sender";
     foreign_floors_are_adopted: Used, "acknowledged writes persist";
-    unsure_nodes_serve_expired_items: Restarts, "an expired item is neither served nor renewed";
 }

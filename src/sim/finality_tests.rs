@@ -2,7 +2,7 @@
 
 use super::Bugs;
 use super::features::Draw;
-use super::profile::FaultProfile::{self, Churn, Expiry, Full, Rolling, Sick};
+use super::profile::FaultProfile::{self, Churn, Full, Rolling, Sick};
 use super::swarm::{self, Options};
 use super::tests::{check_changes_beside, options};
 
@@ -52,10 +52,7 @@ fn check_is_found_at_random(bugs: Bugs, profiles: &[FaultProfile]) {
 #[test]
 #[ignore = "it searches 500 seeds"]
 fn random_seeds_find_rollbacks_long_run() {
-    check_is_found_at_random(
-        Bugs { writes_precede_admission: true, ..Bugs::default() },
-        &[Expiry, Full, Sick],
-    );
+    check_is_found_at_random(Bugs { writes_precede_admission: true, ..Bugs::default() }, &[Full, Sick]);
 }
 
 #[test]
@@ -65,12 +62,6 @@ fn random_seeds_find_missing_handovers_long_run() {
         Bugs { coordinators_do_not_hand_over: true, ..Bugs::default() },
         &[Churn, Rolling],
     );
-}
-
-#[test]
-#[ignore = "it searches 500 seeds"]
-fn random_seeds_find_tombstones_that_go_by_age_long_run() {
-    check_is_found_at_random(Bugs { tombstones_go_by_age: true, ..Bugs::default() }, &[Expiry]);
 }
 
 /// In this run two of four members evict the other two, which notice nothing, and then delete a key.

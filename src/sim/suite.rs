@@ -11,6 +11,7 @@ mod encryption_tests;
 mod feature_tests;
 mod finality_tests;
 mod flow_tests;
+mod generator_tests;
 mod handover_tests;
 mod item_tests;
 mod limit_tests;

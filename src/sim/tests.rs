@@ -53,7 +53,7 @@ fn the_same_seed_is_the_same_run_to_the_byte() {
 fn every_fault_profile_meets_the_frames_of_batches() {
     let profiles =
         if runs_all_seeds() { &FaultProfile::ALL[..] } else { &[FaultProfile::Rough, FaultProfile::Crashes] };
-    for &profile in profiles {
+    for &profile in profiles.iter().filter(|profile| !profile.is_scripted()) {
         let mut missing =
             vec!["Forwards", "Replies", "Reads", "ReadResults", "Writes", "Outcomes", "bundles", "pieces"];
         // These seeds send batches.
@@ -72,7 +72,9 @@ fn every_fault_profile_meets_the_frames_of_batches() {
 fn every_fault_profile_meets_witnessed_sets() {
     let profiles = if runs_all_seeds() { &FaultProfile::ALL[..] } else { &[FaultProfile::Crashes] };
     // With `durability=sync` there are no witnesses.
-    for &profile in profiles.iter().filter(|profile| **profile != FaultProfile::Sync) {
+    for &profile in
+        profiles.iter().filter(|profile| **profile != FaultProfile::Sync && !profile.is_scripted())
+    {
         let has_one = (0..60).any(|seed| {
             let options = Options { draw: Draw::WithinMode, has_items: true, ..options(seed, Some(profile)) };
             let run = swarm::run(&options);
@@ -473,14 +475,12 @@ fn bugs_of_repair_are_found() {
 #[test]
 fn operations_lose_and_revive_nothing() {
     check(FaultProfile::Full, 8);
-    check(FaultProfile::Restores, 8);
     check(FaultProfile::Clocks, 8);
 }
 
 #[test]
 fn bugs_of_operations_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { outdated_directory_is_trusted: true, ..none }, FaultProfile::Restores, 50);
     check_is_found(Bugs { refused_records_are_ignored: true, ..none }, FaultProfile::Full, 50);
     check_is_found(Bugs { any_clock_is_followed: true, ..none }, FaultProfile::Clocks, 50);
     check_is_found(Bugs { gc_uses_local_time: true, ..none }, FaultProfile::Clocks, 50);

@@ -97,11 +97,13 @@ impl Exceptions<'_> {
             && !self.is_disturbed(write.window)
     }
 
-    /// Whether `later` must win. Nodes that are out of contact order writes by their own clocks.
+    /// Whether `later` must win. Nodes that are out of contact order writes by their own clocks, and a read in a cache can
+    /// refresh the older value.
     pub(super) fn is_ordered(&self, earlier: &Write, later: &Write) -> bool {
         let is_in_contact = self.is_regular(Window { since: earlier.window.since, ..later.window });
         let error = if is_in_contact { Duration::ZERO } else { self.clock_error() };
         matches!(earlier.reply, Reply::Done | Reply::Missing)
+            && (!self.may_evict() || self.is_regular(later.window))
             && earlier.window.since < later.window.since
             && earlier.window.until + error <= later.window.since
     }
