@@ -151,9 +151,9 @@ class Resumption(unittest.TestCase):
     def test_only_a_full_check_runs_everything_without_budgets(self):
         (self.tree / "Makefile").write_text("%:\n\t@echo $@$(SIM_BUDGET) >>out/ran\n")
         brief = self.check("")[1]
-        self.assertEqual([name for name in brief if name.startswith("sim-")], ["sim-long45"])
+        self.assertEqual([name for name in brief if name.startswith("sim-")], ["sim-scripts180", "sim-long45"])
         full = self.check("", " -- FULL=1", ["--full"])[1]
-        self.assertEqual([name for name in full if name.startswith("sim-")], ["sim-check", "sim-long"])
+        self.assertEqual([name for name in full if name.startswith("sim-")], ["sim-check", "sim-scripts", "sim-long"])
 
     def test_after_a_fix_only_the_build_and_the_failures_run_again_on_request(self):
         (self.out / "sim-check.sh").write_text("exit 1")
@@ -194,10 +194,11 @@ class Resumption(unittest.TestCase):
         self.assertRaises(ProcessLookupError, os.kill, int((self.out / "builder").read_text()), 0)
 
     def test_a_whole_name_is_no_prefix(self):
-        self.assertEqual(self.check("test,sim", extra=["--full"]), (3, ["test", "sim-check", "sim-long"]))
+        steps = ["test", "sim-check", "sim-scripts", "sim-long"]
+        self.assertEqual(self.check("test,sim", extra=["--full"]), (3, steps))
 
     def test_a_prefix_leaves_out_the_steps_of_a_full_check(self):
-        self.assertEqual(self.check("sim"), (3, ["sim-long"]))
+        self.assertEqual(self.check("sim"), (3, ["sim-scripts", "sim-long"]))
 
     def test_all_steps_must_pass(self):
         self.assertEqual(self.check("nothing"), (2, []))

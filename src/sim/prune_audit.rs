@@ -19,7 +19,7 @@ use violet_client::Key;
 
 /// The claim that it checks.
 pub const PRUNED_IS_OBSOLETE: &str = "only replaced or removed records are pruned";
-/// Even a full node keeps a tombstone for longer.
+/// Even a full node keeps the tombstone of a delete, or an item with a TTL, for longer.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// What has made records obsolete so far.

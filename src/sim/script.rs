@@ -51,7 +51,7 @@ const VERY_SLOW: Duration = Duration::from_millis(500);
 /// How long 'rest' waits.
 const REST_MAX: Duration = Duration::from_secs(90);
 /// Most nodes: more do not fit into the simulated addresses, nor into a person's head.
-const NODES_MAX: usize = 200;
+pub(crate) const NODES_MAX: usize = 200;
 /// Time that a new cluster gets before the first command.
 const SETTLE: Duration = Duration::from_secs(2);
 

@@ -6,6 +6,7 @@ use crate::config::{Consistency, Durability, PeerEncryption, Values};
 use crate::sim::features::{Draw, Entry, Features};
 use crate::sim::profile::FaultProfile;
 use crate::sim::release::Release;
+use crate::sim::script::NODES_MAX;
 use crate::sim::swarm::Options;
 use violet_link::Rng;
 
@@ -30,7 +31,7 @@ impl Cluster {
     pub fn draw(options: &Options, profile: FaultProfile) -> Self {
         let (seed, features) = (options.seed, draw_features(options, profile));
         let usual = pick(seed, "nodes", &[3, 3, 3, 4, 4, 5]).max(features.backups + 2);
-        let nodes = options.size.map_or(usual, |size| size.of_run(seed));
+        let nodes = options.size.map_or(usual, |size| size.of_run(seed).min(NODES_MAX - 1));
         let is_short = profile == FaultProfile::Expiry || pick(seed, "memory", &[true, true, false]);
         let is_impatient = profile == FaultProfile::Restarts || pick(seed, "barrier", &[true, false, false]);
         let skew = pick(seed, "skew", &["+300ms", "-300ms", "+4s", "-4s"]);
