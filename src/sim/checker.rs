@@ -229,8 +229,11 @@ impl KeyChecker<'_> {
     /// Why a request need not reflect a write.
     fn exemption_from(&self, read: &Op, write: OpId) -> Option<Exemption> {
         let may_lose = || read.seen != Seen::Missing && self.history.may_lose_conflict(self.op(write));
+        let is_wiped =
+            || self.op(write).is_lost_by(read.window().until) && self.is_wiped_between(Some(write), read);
         self.exemptions
             .of_read(read, self.op(write))
+            .or_else(|| is_wiped().then_some(Exemption::Wipeout))
             .or_else(|| may_lose().then_some(Exemption::LostConflict))
     }
 

@@ -57,6 +57,10 @@ pub struct Outage {
 pub enum Strain {
     /// Another node takes it for unavailable, or is about to.
     Suspected,
+    /// The same while an injected fault can drop or delay the answer to a ping.
+    WronglySuspected,
+    /// Its release does not ask the other holders before it evaluates a condition after a failover.
+    BlindFailover,
     /// Its release neither hands over nor acknowledges tombstones.
     OlderRelease,
     /// Its memory or disk is nearly full.
@@ -135,8 +139,10 @@ pub struct FaultLog {
     pub separate_clusters: Vec<Window>,
     /// When nodes started a release without sessions.
     pub old_release_starts: Vec<Instant>,
-    /// The processes that ended with acknowledged writes possibly not on disk, as (node, time).
-    pub lossy_ends: Vec<(usize, Instant)>,
+    /// The processes that ended without an fsync. Each window lasts from the first write that may be lost to that end.
+    pub lossy_ends: Vec<(usize, Window)>,
+    /// When which node's disk was lost, damaged or replaced.
+    pub disk_losses: Vec<(usize, Instant)>,
     /// When clocks moved apart, and by how much.
     pub clock_shifts: Vec<(Instant, Duration)>,
     /// A disk was lost, damaged, restored or replaced, or a member was forgotten.
@@ -160,6 +166,40 @@ impl FaultLog {
     pub fn begin_outage(&mut self, node: usize, kind: OutageKind, now: Instant) {
         self.end_outage(node, now);
         self.outages.push(Outage { node, kind, window: Window { since: now, until: Instant::FAR } });
+    }
+
+    /// A process ends, whose disk has each write after this long, if it has a disk.
+    pub fn note_lossy_end(&mut self, node: usize, now: Instant, durable_within: Option<Duration>) {
+        let since = durable_within.map_or(Instant::ZERO, |within| {
+            // A process flushes nothing during an outage.
+            let outages = self.outages.iter().rev().filter(|it| it.node == node).map(|it| it.window);
+            outages.fold(
+                now - within,
+                |since, it| if since <= it.until { since.min(it.since - within) } else { since },
+            )
+        });
+        self.lossy_ends.push((node, Window { since, until: now }));
+    }
+
+    /// A node's disk is lost, damaged or replaced.
+    pub fn note_disk_loss(&mut self, node: usize, now: Instant) {
+        self.has_lost_state = true;
+        self.disk_losses.push((node, now));
+    }
+
+    /// The nodes on which a fault until then may have destroyed what they had `stored` during a window.
+    pub fn losses(&self, stored: Window, until: Instant) -> impl Iterator<Item = usize> {
+        let disks =
+            self.disk_losses.iter().map(|&(node, until)| (node, Window { since: Instant::ZERO, until }));
+        let all = self.lossy_ends.iter().copied().chain(disks);
+        all.filter(move |(_, lost)| lost.overlaps(stored) && lost.until <= until).map(|(node, _)| node)
+    }
+
+    /// When the others may have continued without a node that was still running.
+    pub fn bypasses(&self) -> impl Iterator<Item = (usize, Window)> {
+        let running =
+            self.outages.iter().filter(|it| it.kind != OutageKind::Down).map(|it| (it.node, it.window));
+        running.chain(self.strained(&[Strain::WronglySuspected]))
     }
 
     /// Records or extends a strain.

@@ -238,7 +238,7 @@ impl World {
         let now = self.now;
         self.end_by(node, |host| host.stop(now));
         if self.hosts[node].durable_within().is_some() {
-            self.history.faults.lossy_ends.pop_if(|end| *end == (node, now));
+            self.history.faults.lossy_ends.pop_if(|(ended, lost)| (*ended, lost.until) == (node, now));
         }
     }
 
@@ -264,7 +264,7 @@ impl World {
     pub fn lose_disk(&mut self, node: usize, dies: bool) {
         self.write_down(format!("disk n{node} {}", if dies { "dies" } else { "is damaged" }));
         self.note("disk", node as u64, u64::from(dies));
-        self.history.faults.has_lost_state = true;
+        self.history.faults.note_disk_loss(node, self.now);
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         if dies {
@@ -279,6 +279,7 @@ impl World {
     pub fn harm_log(&mut self, node: usize, harm: Harm, spot: Spot<'_>) -> bool {
         self.write_down(format!("damage n{node} {} {spot}", harm.name()));
         self.note("damage", node as u64, harm as u64);
+        self.history.faults.disk_losses.push((node, self.now));
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         let is_harmed = self.hosts[node].harm_log(harm, spot);
         self.history.note_losses(&at_stake, self.now, &self.hosts);
@@ -296,7 +297,7 @@ impl World {
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         if self.hosts[node].durable_within() != Some(Duration::ZERO) {
-            self.history.faults.lossy_ends.push((node, self.now));
+            self.history.faults.note_lossy_end(node, self.now, self.hosts[node].durable_within());
         }
         let was_running = self.hosts[node].process.is_some();
         end(&mut self.hosts[node]);

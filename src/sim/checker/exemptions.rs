@@ -3,6 +3,9 @@
 //! Invariant: an exemption depends on the settings and on the faults that happened, never on the fault profile. Packet
 //! loss of any kind, timeout settings and controller preemption exempt nothing, unless a running node is suspected.
 //!
+//! No outcome is evidence for `copies-lost` or `two-coordinators`: each needs an injected fault that explains it. What the
+//! simulator observes can only withhold them, for example because a copy has survived.
+//!
 //! From 4 s after the last fault (later on WAN links), a GET may miss only writes that were lost or wiped, or that are
 //! in a separate cluster. Under an exemption an item command may find any earlier state of its key, but never an
 //! expired one.
@@ -20,7 +23,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(500);
 /// A reason why a guarantee does not apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exemption {
-    /// Every copy of the write was destroyed. Reads may miss it.
+    /// Every node with the write has lost its disk, or has stopped before it had to fsync the write. Reads may miss it.
     CopiesLost,
     /// Every node with the write or its completion record is paused, has withdrawn, has a CPU-starved worker, is
     /// unreachable or has been back for under 500 ms. So is a fallback replica without a hint, for 3 s after all
@@ -45,9 +48,8 @@ pub enum Exemption {
     /// On full nodes or caches, a key was written during a network partition. The other side refreshed it by a read, or
     /// wrote it while this side deleted it without having had it before. That side's older value may win, also against a flush.
     LostConflict,
-    /// Concurrent mutations had different coordinators, while a replica had failed, was suspected or ran an earlier release.
-    /// A REMOVE's status, a condition or a
-    /// counter may ignore the other mutation.
+    /// Concurrent mutations had different coordinators, while a replica was paused or wrongly suspected. A crash counts only
+    /// under `quorum` or beside an earlier release. A REMOVE's status, a condition or a counter may ignore the other mutation.
     TwoCoordinators,
     /// A VM has resumed and cannot know of its pause yet. Reads may miss writes made since it was paused, and a queued
     /// retry may get a different reply.
@@ -99,7 +101,8 @@ pub(super) struct Exemptions<'a> {
 impl Exemptions<'_> {
     /// Why `read`, a GET or the status of a REMOVE, need not reflect `write`.
     pub(super) fn of_read(self, read: &Op, write: &Op) -> Option<Exemption> {
-        if write.is_lost_by(read.window().until) {
+        let (until, replicas) = (read.window().until, [&write.replicas[..], &read.replicas]);
+        if write.is_lost_by(until) && self.may_destroy_all(&write.holders, replicas, write.window(), until) {
             return Some(Exemption::CopiesLost);
         }
         if self.model.recovered_by <= read.invoked {
@@ -144,8 +147,43 @@ impl Exemptions<'_> {
             .flat_map(|op| op.replicas.iter().chain(&op.holders).chain(&op.forwarded_to));
         (remove.window().overlaps(other.window())
             && writers.is_some_and(|(a, b)| a != b)
-            && self.may_fail_over(nodes, both))
+            && self.may_have_two_coordinators(nodes, both))
         .then_some(Exemption::TwoCoordinators)
+    }
+
+    /// Whether faults until then may have destroyed every copy that the holders had `stored` during a window. The key's
+    /// `replicas` are those of that time, and the later ones.
+    pub(super) fn may_destroy_all(
+        self,
+        holders: &[usize],
+        replicas: [&[usize]; 2],
+        stored: Window,
+        until: Instant,
+    ) -> bool {
+        let lost: Vec<usize> = self.faults.losses(stored, until).collect();
+        let is_lost = |node: &usize| lost.contains(node);
+        // A node that is no replica drops its copy after a handoff, so that copy shares the fate of the replicas.
+        let is_lost_after_handoff = |node: &usize| {
+            replicas.iter().any(|it| !it.is_empty() && !it.contains(node) && it.iter().all(is_lost))
+        };
+        !lost.is_empty() && holders.iter().all(|node| is_lost(node) || is_lost_after_handoff(node))
+    }
+
+    /// Whether one of these nodes may have coordinated during a window without the writes of another.
+    pub(super) fn may_have_two_coordinators<'a>(
+        self,
+        nodes: impl Iterator<Item = &'a usize> + Clone,
+        window: Window,
+    ) -> bool {
+        let catch_up = CAUGHT_UP_WITHIN + 4 * self.model.round_trip;
+        let applies = |(node, during): (usize, Window)| {
+            during.extended(catch_up).overlaps(window) && nodes.clone().any(|it| *it == node)
+        };
+        let is_failover_blind =
+            self.model.is_quorum || self.faults.strained(&[Strain::BlindFailover]).any(applies);
+        self.faults.bypasses().any(applies)
+            || self.of_division(window).is_some()
+            || (is_failover_blind && self.faults.failovers().any(applies))
     }
 
     /// Whether members may have continued without one of these nodes during a window, although it had not handed over.
@@ -312,13 +350,10 @@ impl Exemptions<'_> {
 
     /// Whether a node may have lost acknowledged writes during a window. A clean stop loses none, nor does a crash with `sync`.
     pub(super) fn may_have_lost(self, node: usize, window: Window) -> bool {
-        let is_lossy =
-            |&(ended, at): &(usize, Instant)| ended == node && (window.since..=window.until).contains(&at);
-        self.faults.lossy_ends.iter().any(is_lossy)
-            || (self.faults.has_lost_state && self.has_outage(node, OutageKind::Down, window))
+        self.faults.losses(window, window.until).any(|lost| lost == node)
     }
 
-    pub(super) fn has_outage(self, node: usize, kind: OutageKind, window: Window) -> bool {
+    fn has_outage(self, node: usize, kind: OutageKind, window: Window) -> bool {
         self.faults.outages.iter().any(|it| it.node == node && it.kind == kind && it.window.overlaps(window))
     }
 

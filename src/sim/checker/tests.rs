@@ -169,3 +169,13 @@ fn a_shed_id_may_execute_only_if_it_had_several_copies() {
         assert_eq!(case.violated().is_empty(), is_allowed);
     }
 }
+
+#[test]
+fn a_lost_write_is_exempt_only_if_a_fault_has_hit_every_copy() {
+    for (crashed, is_allowed) in [(0, false), (2, false), (3, true)] {
+        let mut case = written().request(2_000, 1, Action::Get, Seen::Missing);
+        (case.0.ops[0].holders, case.0.ops[0].lost_at) = (vec![0, 1, 2], Some(at(100)));
+        (0..crashed).for_each(|node| case.0.faults.note_lossy_end(node, at(100), None));
+        assert_eq!(case.violated().is_empty(), is_allowed);
+    }
+}

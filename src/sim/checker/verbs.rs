@@ -8,7 +8,7 @@ mod tests;
 use super::exemptions::Exemptions;
 use super::story::faults_during;
 use super::{EFFECT_WITHIN, Exemption, Findings, Model, Violation};
-use crate::sim::fault_log::{OutageKind, Window};
+use crate::sim::fault_log::Window;
 use crate::sim::history::{Action, History};
 use crate::sim::verbs::history::{Answer, Command, Copies, Form, KeyHistory, Kind, Round};
 
@@ -97,8 +97,9 @@ impl KeyChecker<'_> {
             let is_near = |at: &_| Window { since: *at, until: *at + EFFECT_WITHIN }.overlaps(between);
             return self.history.recoveries.iter().any(is_near).then_some(Exemption::CopiesLost);
         }
-        let has_crashed = |node: &usize| self.exemptions.has_outage(*node, OutageKind::Down, between);
-        if previous.after.holders.iter().any(has_crashed) && round.before.version < previous.after.version {
+        let (holders, replicas) =
+            (&previous.after.holders, [&previous.after.replicas[..], &round.before.replicas]);
+        if self.exemptions.may_destroy_all(holders, replicas, previous.window, round.window.until) {
             return Some(Exemption::CopiesLost);
         }
         let life = Window { since: self.key.rounds[0].window.since, ..round.window };
@@ -131,7 +132,7 @@ impl KeyChecker<'_> {
             (
                 1 < round.coordinators
                     && 1 < writes.count()
-                    && self.exemptions.may_fail_over(round.nodes(), Window { since, ..*window }),
+                    && self.exemptions.may_have_two_coordinators(round.nodes(), Window { since, ..*window }),
                 Exemption::TwoCoordinators,
             ),
         ];

@@ -6,7 +6,7 @@
 //! Lost and restored disks allow nothing, so a script may use them only while the other replicas are complete.
 
 use super::{Reply, Verb, Write};
-use crate::config::{Config, Consistency, Durability, ReadRule, WhenFull, WriteRule};
+use crate::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
 use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
 use crate::sim::fault_log::{FaultLog, OutageKind, Window};
 use crate::time::{Duration, Instant};
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
 /// After a fault has ended, the nodes have delivered their hints and merged their layouts within this time.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(10);
-/// What a buffered write needs beyond `flush-ms` to be fsynced on every replica.
-const FSYNC_MAX: Duration = Duration::from_millis(300);
+/// A witnessed write is in the log of every replica this long after its acknowledgement.
+const IN_FLIGHT_MAX: Duration = Duration::from_millis(300);
 /// Nodes with less memory can be full in a script.
 const AMPLE_MEMORY_MIB: u64 = 64;
 /// Tombstones await an absent member for this many times `hint-keep-s`.
@@ -69,24 +69,10 @@ impl Exceptions<'_> {
     }
 
     fn copies_destroyed(&self, write: &Write) -> usize {
-        let volatile = match (&self.config.data, self.config.durability) {
-            (None, _) => Window { until: Instant::FAR, ..write.window },
-            (Some(_), Durability::Sync) => return 0,
-            (Some(_), Durability::Buffered) => {
-                write.window.extended(Duration::from_millis(self.config.flush_ms) + FSYNC_MAX)
-            }
-        };
-        // A paused process flushes nothing.
-        let was_volatile = |node, at: Instant| {
-            at <= volatile.until
-                || self.outages().any(|(out, it)| {
-                    out == node && it.overlaps(volatile) && at <= it.extended(FSYNC_MAX).until
-                })
-        };
         self.faults
             .lossy_ends
             .iter()
-            .filter(|(node, at)| volatile.since <= *at && was_volatile(*node, *at))
+            .filter(|(_, lost)| lost.overlaps(write.window.extended(IN_FLIGHT_MAX)))
             .count()
     }
 
@@ -110,7 +96,7 @@ impl Exceptions<'_> {
 
     /// "Deleted keys": whether a value can come back after a delete or an expired item has replaced it.
     pub(super) fn may_revive(&self, value: &Write, removal: &Write, writes: &[Write]) -> bool {
-        let may_be_missed = self.is_disturbed(removal.window.extended(FSYNC_MAX + super::TTL));
+        let may_be_missed = self.is_disturbed(removal.window.extended(IN_FLIGHT_MAX + super::TTL));
         if self.is_strict() || !may_be_missed {
             return false;
         }

@@ -1,7 +1,7 @@
 //! Each exception applies to its own faults and settings, and to no others.
 
 use super::*;
-use crate::config::{Config, Durability};
+use crate::config::Config;
 use crate::sim::fault_log::{FaultLog, OutageKind, Partition};
 use Verb::{Delete, Expire, Set};
 
@@ -9,8 +9,8 @@ fn at(second: u64) -> Instant {
     BEGIN + Duration::from_secs(second)
 }
 
-fn config(durability: Durability, memory_mib: u64) -> Config {
-    Config { data: Some("yes".into()), durability, memory_mib, ..Config::default() }
+fn config(memory_mib: u64) -> Config {
+    Config { memory_mib, ..Config::default() }
 }
 
 /// These nodes are down from second 20 to second 50.
@@ -18,7 +18,7 @@ fn crashes(nodes: usize) -> FaultLog {
     let mut faults = FaultLog::default();
     for node in 0..nodes {
         faults.begin_outage(node, OutageKind::Down, at(20));
-        faults.lossy_ends.push((node, at(20)));
+        faults.note_lossy_end(node, at(20), Some(Duration::from_millis(150)));
         faults.end_outage(node, at(50));
     }
     faults
@@ -42,17 +42,9 @@ fn claim_of(
 }
 
 #[test]
-fn a_write_is_lost_only_if_all_replicas_crash_before_its_fsync() {
-    for (durability, crashed, written, claim) in [
-        (Durability::Buffered, 3, 20, ""),
-        (Durability::Buffered, 3, 19, NO_LOSS),
-        (Durability::Buffered, 0, 20, NO_LOSS),
-        (Durability::Sync, 3, 20, NO_LOSS),
-    ] {
-        assert_eq!(
-            claim_of(&config(durability, 512), &crashes(crashed), &[(written, Set)], (100, None)),
-            claim
-        );
+fn a_write_is_lost_only_in_a_crash_before_its_fsync() {
+    for (crashed, written, claim) in [(3, 20, ""), (3, 19, NO_LOSS), (0, 20, NO_LOSS)] {
+        assert_eq!(claim_of(&config(512), &crashes(crashed), &[(written, Set)], (100, None)), claim);
     }
 }
 
@@ -66,14 +58,14 @@ fn a_full_node_revives_only_what_was_written_around_an_absence_and_expired_in_it
         (32, [(16, Set), (30, Set)], NO_LOSS),
         (512, [(16, Set), (30, Expire)], NO_REVIVAL),
     ] {
-        let config = config(Durability::Sync, memory_mib);
+        let config = config(memory_mib);
         assert_eq!(claim_of(&config, &crashes(1), &writes, (100, Some(0))), claim, "{writes:?}");
     }
 }
 
 #[test]
 fn a_network_partition_excuses_a_stale_read_but_no_expired_item() {
-    let (config, mut split) = (config(Durability::Sync, 512), FaultLog::default());
+    let (config, mut split) = (config(512), FaultLog::default());
     split.partitions.push(Partition::new([(0, 1)].into(), at(20)));
     let writes = [(10, Set), (30, Expire)];
     assert_eq!(claim_of(&config, &crashes(2), &writes, (30, Some(0))), REGULAR);

@@ -44,7 +44,7 @@ impl World {
     pub fn clone_disk(&mut self, from: usize, to: usize) {
         self.write_down(format!("clone n{from} n{to}"));
         self.end_if_running(to);
-        self.history.faults.has_lost_state = true;
+        self.history.faults.note_disk_loss(to, self.now);
         let disk = self.hosts[from].copy_disk();
         self.hosts[to].replace_disk(disk);
         self.hosts[to].members = vec![self.hosts[to].address];
@@ -53,7 +53,7 @@ impl World {
     /// Asks a node to forget a machine's member; `false` if it refuses.
     pub fn forget(&mut self, node: usize, via: usize) -> bool {
         self.write_down(format!("forget n{node} via n{via}"));
-        self.history.faults.has_lost_state = true;
+        self.history.faults.note_disk_loss(node, self.now);
         let member = self.hosts[node].id.to_string();
         self.hosts[via].process.as_ref().is_some_and(|process| process.node.forget(&member).0 == DONE)
     }

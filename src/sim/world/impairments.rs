@@ -3,9 +3,10 @@
 //! Invariant: the fault log has a node as out for as long as it has such a disk or has withdrawn.
 
 use super::World;
-use crate::peer::HANDOVERS_SINCE;
+use crate::peer::{HANDOVERS_SINCE, RECEIPTS_SINCE};
 use crate::sim::fault_log::{Outage, OutageKind, Strain, Window};
-use crate::sim::host::{DiskState, Host, State};
+use crate::sim::host::{DiskState, Host, Preemption, State};
+use crate::sim::network::Place;
 use crate::time::{Duration, Instant};
 
 /// A running controller takes a step within this time.
@@ -21,7 +22,8 @@ impl World {
     /// Records the strains that the nodes have now, and so may have had since the previous poll and until the next.
     pub(super) fn monitor_strains(&mut self, previous: Instant, poll_every: Duration) {
         let window = Window { since: previous, until: self.now + poll_every };
-        for (number, host) in self.hosts.iter().enumerate() {
+        for number in 0..self.hosts.len() {
+            let host = &self.hosts[number];
             let Some(node) = host.process.as_ref().map(|process| &process.node) else { continue };
             let suspects = |other: &Host| {
                 let view = other
@@ -37,16 +39,33 @@ impl World {
                 })
             };
             let status = node.link().member_status();
+            let is_suspected = status.joined && !status.stopping && self.hosts.iter().any(suspects);
             let strains = [
-                (Strain::Suspected, status.joined && !status.stopping && self.hosts.iter().any(suspects)),
+                (Strain::Suspected, is_suspected),
+                (Strain::BlindFailover, node.link().key().newest() < RECEIPTS_SINCE),
                 (Strain::OlderRelease, node.link().key().newest() < HANDOVERS_SINCE),
                 (Strain::Short, node.replica().is_short()),
                 (Strain::Slow, host.is_slow() || !self.network.payload_bytes_max.is_empty()),
+                (Strain::WronglySuspected, is_suspected && self.may_miss_pings(number)),
             ];
             for (strain, _) in strains.into_iter().filter(|(_, applies)| *applies) {
                 self.history.faults.note_strain(number, strain, window);
             }
         }
+    }
+
+    /// Whether packet loss, a bandwidth limit or a lack of CPU is injected between a node and some other.
+    fn may_miss_pings(&mut self, node: usize) -> bool {
+        let is_late = |host: &Host| {
+            host.is_slow() || !host.starved_by.is_zero() || !matches!(host.preemption, Preemption::Never)
+        };
+        let mut is_lossy = |from, to| {
+            let link = self.network.settings(Place::Node(from), Place::Node(to));
+            0 < link.loss.average() || 0 < link.corrupt || link.rate.is_some()
+        };
+        self.cpu.is_some()
+            || self.hosts.iter().any(is_late)
+            || (0..self.hosts.len()).any(|peer| is_lossy(node, peer) || is_lossy(peer, node))
     }
 
     /// Extends the outage of a node that is impaired.

@@ -42,7 +42,7 @@ impl World {
     pub fn restore(&mut self, node: usize) {
         self.write_down(format!("restore n{node}"));
         self.note("restore", node as u64, 0);
-        self.history.faults.has_lost_state = true;
+        self.history.faults.note_disk_loss(node, self.now);
         self.history.faults.begin_outage(node, OutageKind::Down, self.now);
         let at_stake = self.history.keys_at_stake(&self.hosts[node]);
         self.hosts[node].restore();

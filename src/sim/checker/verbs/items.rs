@@ -6,7 +6,7 @@
 //! Invariant: in an exempt round each reply must still fit some earlier state, so no fault excuses an expired or invented value.
 
 use super::{Anomaly, KeyChecker};
-use crate::sim::checker::{Findings, REFUSAL_IS_FINAL};
+use crate::sim::checker::{Exemption, Findings, REFUSAL_IS_FINAL};
 use crate::sim::verbs::history::{Answer, Command, Form, Kind, Round};
 use crate::time::Duration;
 use std::collections::BTreeSet;
@@ -43,6 +43,15 @@ impl KeyChecker<'_> {
             round.calls.clone().for_each(|call| self.count(call, exemption, findings));
             states = match exemption {
                 None => self.run_in_order(round, states, &mut past),
+                // Both coordinators have the acknowledged writes of the earlier rounds.
+                Some(Exemption::TwoCoordinators)
+                    if self.writes_in(round).iter().all(|call| round.calls.contains(call)) =>
+                {
+                    let mut recent = states.into_iter().map(|(item, _)| item).collect();
+                    let states = self.run_on_any_copy(round, &mut recent);
+                    past.extend(recent);
+                    states
+                }
                 Some(_) => self.run_on_any_copy(round, &mut past),
             };
             if states.is_empty() {

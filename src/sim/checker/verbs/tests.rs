@@ -1,6 +1,7 @@
 //! Each check of the verb load accepts a right history and rejects a wrong one.
 
 use super::*;
+use crate::sim::fault_log::{OutageKind, Strain};
 use crate::sim::verbs::history::Call;
 use crate::sim::world::BEGIN;
 use crate::time::{Duration, Instant};
@@ -20,7 +21,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let mut key = KeyHistory::new("k".into(), kind);
     for calls in calls.chunk_by(|a, b| a.0 == b.0) {
         let (since, round) = (BEGIN + Duration::from_millis(calls[0].0), key.rounds.len());
-        let copies = || Copies { version: None, holders: vec![0], replicas: vec![0] };
+        let copies = || Copies { version: None, holders: vec![0, 1], replicas: vec![0, 1] };
         key.rounds.push(Round {
             form: <_>::default(),
             calls: key.calls.len()..key.calls.len() + calls.len(),
@@ -28,7 +29,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
             version_time_min: since.as_nanos(),
             before: copies(),
             after: copies(),
-            coordinators: 1,
+            coordinators: calls.len(),
         });
         key.calls.extend(calls.iter().cloned().map(|(_, command, answer)| Call {
             command,
@@ -39,7 +40,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
         }));
     }
     let model = Model {
-        nodes: 1,
+        nodes: 2,
         is_quorum: false,
         round_trip: Duration::ZERO,
         isolation_noticed_after: SECOND,
@@ -128,4 +129,32 @@ fn a_context_replaces_exactly_what_was_read() {
         "a write replaces the siblings that its writer has read",
     );
     check_last(Kind::Siblings, &calls, found(&[3, 2, 9]), "reads return only written values");
+}
+
+#[test]
+fn an_item_may_be_lost_only_if_every_holder_stops_before_its_fsync() {
+    let calls = [(0, Set(None), Done), (5_000, Get, Missing)];
+    for (crashed, durable_within, claim) in
+        [(2, None, ""), (2, Some(2 * SECOND), ""), (2, Some(SECOND / 2), ATOMIC), (1, None, ATOMIC)]
+    {
+        let mut history = History::default();
+        (0..crashed).for_each(|node| history.faults.note_lossy_end(node, BEGIN + SECOND, durable_within));
+        assert_eq!(claim_of(&history, Kind::Lasting, &calls), claim, "{crashed}, {durable_within:?}");
+    }
+}
+
+#[test]
+fn a_crash_excuses_two_coordinators_only_beside_an_earlier_release() {
+    let passes = |kind, strain, number| {
+        let mut history = History::default();
+        history.faults.begin_outage(0, kind, BEGIN);
+        history.faults.note_strain(1, strain, Window { since: BEGIN, until: Instant::FAR });
+        let calls =
+            [(0, Increment, found(&[1])), (1, Increment, found(&[2])), (1, Increment, found(&[number]))];
+        claim_of(&history, Kind::Counter, &calls).is_empty()
+    };
+    assert!(!passes(OutageKind::Down, Strain::Suspected, 2));
+    assert!(passes(OutageKind::Down, Strain::BlindFailover, 2));
+    assert!(passes(OutageKind::Paused, Strain::Suspected, 2));
+    assert!(!passes(OutageKind::Paused, Strain::Suspected, 1), "both coordinators have the first increment");
 }
