@@ -29,12 +29,11 @@ needed! {
     lineages_are_not_inherited: "receipt_new_asker",
     tallies_always_match: "receipt_cut_link",
     tallies_give_no_receipts: "receipt_under_steady_writes",
-    older_releases_keep_receipts: "receipt_after_rollback",
     deleted_values_are_copied_back: "receipt_missed_tombstone",
 }
 
 needed! {
-    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c");
+    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s");
     survivors_had_all: "power_replicas_off_for_long",
     newer_directory_is_discarded: "restart_after_evicting_all",
     skipped_writes_are_not_marked: "restart_twice_keeps_sole_writes",
@@ -55,4 +54,18 @@ fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark()
     };
     // A power cut may keep an entry that was not fsynced, so several are tried.
     assert_eq!([false, true].map(|bug| (1..12).all(|seconds| is_marked(bug, seconds))), [true, false]);
+}
+
+#[test]
+fn older_releases_keep_receipts() {
+    // A simulated older release runs this code, so it needs a bug to lose records without a note, as the real one does.
+    let older = Bugs { losses_keep_receipts: true, ..Bugs::default() };
+    let is_pruned = [false, true].map(|older_releases_keep_receipts| {
+        let played = play_with(
+            include_str!("scenarios/receipt_after_rollback.txt"),
+            Bugs { older_releases_keep_receipts, ..older },
+        );
+        !played.unwrap().ends_with("20 keys on 2 nodes\nsaid n2\n  none\n")
+    });
+    assert_eq!(is_pruned, [false, true]);
 }

@@ -137,7 +137,9 @@ impl Node {
         let view = &self.view();
         let source = Source { replica: &self.replica, view, is_complete };
         let member = view.index_of(from).map(|index| view.member(index));
-        self.reconciler.may_share(member.map(|it| it.id))
+        // Two members may check their data against each other, and keys alone revive nothing.
+        ((member.is_some() && listing::is_for_keys(request))
+            || self.reconciler.may_share(member.map(|it| it.id)))
             && member.is_none_or(|it| self.is_in_scope(it, 0))
             && (source.answer(request, read, response)
                 || listing::answer(&self.replica, is_complete, read, request, response))

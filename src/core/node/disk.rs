@@ -15,7 +15,7 @@ use crate::log::{
     ReplayProgress, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
-use crate::peer::Write;
+use crate::peer::{RECEIPTS_SINCE, Write};
 use crate::replica::numbers;
 use crate::replica::receipts::ReplayedReceipts;
 use crate::replica::restore::Restorer;
@@ -161,13 +161,6 @@ impl Replay for Recovery<'_> {
             Entry::Receipts { .. } | Entry::LateValue { .. } => self.receipts.learn(entry),
         }
         self.persisted.learn(entry);
-        if matches!(entry, Entry::Cluster { .. })
-            && self.persisted.gaps.is_none()
-            && !inject!(self.node.replica, older_releases_keep_receipts)
-        {
-            // An older release has run, and has stored or lost records without a note.
-            self.receipts = ReplayedReceipts::default();
-        }
         self.floors.learn(entry, &self.persisted);
         self.entries += 1;
         !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
@@ -213,7 +206,8 @@ impl DiskPlane {
             on_progress,
         };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, floors, receipts, strict, restorer, entries, .. } = recovery;
+        let Recovery { requests, mut persisted, floors, mut receipts, strict, restorer, entries, .. } =
+            recovery;
         restorer.finish();
         if 0 < node.replica.usage().keys {
             node.end_join_check();
@@ -266,6 +260,13 @@ impl DiskPlane {
         let writer = writer.with_pin_bugs(node.replica.injected());
         let lost_period = lost_period
             .filter(|_| node.strict().is_none() && !inject!(node.replica, salvaged_logs_are_trusted));
+        if persisted.is_of_older_release()
+            && RECEIPTS_SINCE <= node.link.key().newest()
+            && !inject!(node.replica, older_releases_keep_receipts)
+        {
+            // That release has stored and lost records without a note.
+            receipts = ReplayedReceipts::default();
+        }
         if 0 < entries {
             node.replica.restore_receipts(
                 receipts,

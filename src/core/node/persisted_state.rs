@@ -195,6 +195,11 @@ impl PersistedState {
         self.identity.iter().flat_map(|stored| stored.forgotten.iter().copied())
     }
 
+    /// Whether the last process ran a release without receipts. Every process logs the state when it starts.
+    pub(super) fn is_of_older_release(&self) -> bool {
+        self.gaps.is_none() && self.me != MemberId::default()
+    }
+
     fn limit_departed(&mut self) {
         if DEPARTED_MAX < self.departed.len() {
             let mut all: Vec<_> = std::mem::take(&mut self.departed).into_iter().collect();

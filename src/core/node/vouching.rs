@@ -9,7 +9,7 @@ use crate::ids::MemberId;
 use crate::peer::notice::{Copies, CopiesQuery, GcHistory, Notice, ReturnHistory, ReturnQuery};
 use crate::peer::scan::Coverage;
 use crate::peer::{PartitionSet, RECEIPTS_SINCE};
-use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
+use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN, missed_since};
 use crate::time::Instant;
 
 impl Node {
@@ -25,7 +25,6 @@ impl Node {
         self.horizon.hold(turn.now);
         let mut history = self.gc_history(asker, (cluster, writer), Instant::from_nanos(synced_until));
         if history.is_live {
-            self.hold_tombstones(turn.now, asker, synced_until, history.purged_until);
             // Such a node counts as back from its first frame, which can precede its check.
             if is_late && history.seen_at == 0 {
                 history.seen_at = self.persisted.lock().returned.get(&writer).map_or(0, |at| at.as_nanos());
@@ -41,6 +40,7 @@ impl Node {
                 history.seen_at = self.last_contact(heard_at).as_nanos();
             }
         }
+        self.hold_tombstones(turn.now, asker, missed_since(synced_until, &history), history.purged_until);
         history
     }
 

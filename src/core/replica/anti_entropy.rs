@@ -145,6 +145,8 @@ struct State {
     repair_delay: Duration,
     /// A digest of some partitions at the last housekeeping, which shows whether the data is changing.
     sampled_roots: u64,
+    /// Whether tombstones were collected by their age then.
+    collected_by_age: bool,
     next_ticket: u64,
     /// The last sealed checkpoint, and the first one that covered every stored value then.
     sealed: Checkpoint,
@@ -194,8 +196,9 @@ impl AntiEntropy {
         state.basis = None;
     }
 
-    /// Forgets all results and abandons the pulls, because this node now accepts records that it has ignored so far.
+    /// Forgets all results and receipts, and abandons the pulls, because this node now accepts records that it has ignored so far.
     pub fn start_over(&self) {
+        self.local.replica.losing(0..u16::MAX, || {});
         for partner in self.state.lock().partners.values_mut() {
             partner.running.clear();
             partner.forget_results();
@@ -225,6 +228,7 @@ impl AntiEntropy {
             state.housekept_at = turn.now;
             state.find_leftovers(local, turn);
             state.review_repair_delay(local);
+            state.follow_gc_rule(local);
             state.agree(local, turn);
             state.review_uncopied(local, turn);
             state.review_proofs(local, turn);

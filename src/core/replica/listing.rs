@@ -27,6 +27,13 @@ pub fn is_request(request: &[u8]) -> bool {
         || Request::decode(request).is_some()
 }
 
+/// Whether a request asks only for keys and versions.
+#[must_use]
+pub fn is_for_keys(request: &[u8]) -> bool {
+    PageRequest::decode(request).is_some_and(|page| !page.with_values)
+        || matches!(Request::decode(request), Some(Request::Keys(_)))
+}
+
 /// Answers a request. Returns `false` if it is invalid or cannot be answered in full.
 pub fn answer(
     replica: &Replica,

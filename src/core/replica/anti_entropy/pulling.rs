@@ -103,6 +103,15 @@ impl State {
         self.repair_delay = repair_delay(&local.replica.usage()).max(REPAIR_DELAY_MIN * is_changing.into());
     }
 
+    /// Beside an older release a pull copies tombstones that it would otherwise take for collected, so earlier results are void.
+    pub(super) fn follow_gc_rule(&mut self, local: &Local) {
+        let by_age = local.replica.collects_by_age();
+        if !std::mem::replace(&mut self.collected_by_age, by_age) && by_age {
+            let items = self.partners.values_mut().flat_map(|partner| partner.items.values_mut());
+            items.for_each(|item| item.nothing_new = None);
+        }
+    }
+
     /// Partitions that are half streamed. Comparing one would only make its replicas list what they have just sent.
     pub(super) fn half_streamed(&self, now: Instant) -> VecSet<u16> {
         let active = self.partners.values().flat_map(|partner| partner.active_pulls(now));

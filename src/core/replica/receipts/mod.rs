@@ -38,11 +38,7 @@ pub struct CopyId(pub u64);
 
 /// The receipts of one node. The default, for strict mode, keeps none. Locked after anti-entropy and before the engine.
 #[derive(Debug, Default)]
-pub struct Receipts {
-    book: Option<Mutex<Book>>,
-    /// Off without a log, and in a simulated older release.
-    is_logged: bool,
-}
+pub struct Receipts(Option<Mutex<Book>>);
 
 #[derive(Debug, Default)]
 struct Book {
@@ -75,16 +71,16 @@ pub struct Match {
 
 impl Receipts {
     pub(super) fn are_kept(&self) -> bool {
-        self.book.is_some()
+        self.0.is_some()
     }
 
     /// The state of an empty node. `seed` is new at every start.
     #[must_use]
-    pub fn new(partitions: u16, seed: u64, is_logged: bool) -> Self {
+    pub fn new(partitions: u16, seed: u64) -> Self {
         let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
         let lineage = Arc::new(Lineage::new(run));
         let book = Book { run, lineages: vec![lineage; partitions.into()], ..Book::default() };
-        Self { book: Some(Mutex::new(book)), is_logged }
+        Self(Some(Mutex::new(book)))
     }
 }
 
@@ -113,7 +109,7 @@ impl Book {
 
 impl Replica {
     fn book(&self) -> Option<MutexGuard<'_, Book>> {
-        self.receipts.book.as_ref().map(Mutex::lock)
+        self.receipts.0.as_ref().map(Mutex::lock)
     }
 
     /// The book, with the late values so far, and sealed at least up to a checkpoint.

@@ -178,7 +178,7 @@ impl Replica {
     }
 
     pub(super) fn log_lineages(&self, book: &mut Book, partitions: &[u16]) {
-        if partitions.is_empty() || !self.receipts.is_logged {
+        if partitions.is_empty() || !self.keeps_data() {
             return;
         }
         if book.logged.is_none() && self.admits_gc() {
@@ -198,7 +198,7 @@ impl Replica {
     }
 
     pub(super) fn log_note(&self, note: &Note) {
-        if self.receipts.is_logged {
+        if self.keeps_data() {
             self.note(&Entry::Receipts { note: &encode(note, Vec::new()) });
         }
     }

@@ -9,7 +9,7 @@ use crate::replica::{listing, reconcile};
 /// A replica whose keys are all in partition 0.
 pub(in crate::replica) fn replica(seed: u64) -> Replica {
     let mut replica = replica_with(8, false);
-    replica.receipts = Receipts::new(64, seed, false);
+    replica.receipts = Receipts::new(64, seed);
     replica
 }
 
@@ -145,7 +145,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
 #[test]
 fn a_statement_omits_the_lineages_that_do_not_fit() {
     let mut source = replica(1);
-    source.receipts = Receipts::new(16_384, 1, false);
+    source.receipts = Receipts::new(16_384, 1);
     for partition in 0..16_384 {
         let oldest = Checkpoint(partition.into());
         source.book().unwrap().change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));

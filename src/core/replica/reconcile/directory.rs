@@ -174,8 +174,8 @@ impl DirectoryCheck {
             .map(Salvage::lost_until)
             .filter(|_| !inject!(local.replica, salvaged_logs_are_not_pruned));
         let has_missed_tombstones = |history: &GcHistory| {
-            stored.synced_until.as_nanos() < history.horizon
-                && (stored.synced_until - REPAIRED_WITHIN).as_nanos() < history.purged_until
+            let since = Instant::from_nanos(missed_since(stored.synced_until.as_nanos(), history));
+            since.as_nanos() < history.horizon && (since - REPAIRED_WITHIN).as_nanos() < history.purged_until
         };
         // A live member may have been filled after another one had collected them.
         let has_missed_any = self.histories.values().filter(|it| it.is_live).any(has_missed_tombstones);
@@ -239,4 +239,10 @@ impl StoredDirectory {
                 .mark_sole(now, Period { from: assumed.times.until + 1, until: self.until.as_nanos() });
         }
     }
+}
+
+/// From when on a directory may lack the deletes of the member that gave this answer. Its node may have run on without that member.
+#[must_use]
+pub fn missed_since(synced_until: u64, history: &GcHistory) -> u64 {
+    if history.seen_at == 0 { synced_until } else { synced_until.min(history.seen_at) }
 }

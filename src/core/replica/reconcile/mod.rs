@@ -19,7 +19,7 @@ mod salvage;
 mod tests;
 
 pub use absences::Absence;
-pub use directory::StoredDirectory;
+pub use directory::{StoredDirectory, missed_since};
 pub use listing::answer;
 
 use super::Replica;
