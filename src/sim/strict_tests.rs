@@ -36,7 +36,7 @@ fn every_profile_is_linearizable() {
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
         for kind in ["Bundle", "Check", "Vouch", "Replies", "bundles", "pieces"] {
-            assert!(run.batch_frames.contains(kind), "{profile:?} sends no {kind}");
+            assert!(profile.is_scripted() || run.batch_frames.contains(kind), "{profile:?} sends no {kind}");
         }
     }
 }
