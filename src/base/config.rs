@@ -197,7 +197,8 @@ settings! {
     await_members_s "await-members-s": u64, "s", "60", range(0, 86_400),
         "Time that a node with a data directory waits for the previous members when the whole cluster \
          restarts. It then serves without them, possibly with stale data. Also the time for which a \
-         minority does not answer 'no such key' for data that only the lost majority had.";
+         minority does not answer 'no such key' for data that only the lost majority had. It starts \
+         again whenever such a member reports progress in replaying its log.";
     memory_mib "memory-mib": u64, "MiB", "160", range(MEMORY_MIB_MIN, 1_048_576),
         "Memory for values, caches and queues. At this limit, when-full applies. A container needs 42 MiB more, for the \
          program and its socket buffers.";

@@ -268,6 +268,8 @@ pub struct Bugs {
     pub new_members_skip_barrier: bool,
     /// Heartbeats of a member that replays its log are ignored.
     pub loading_members_are_evicted: bool,
+    /// `await-members-s` expires although a member is replaying its log.
+    pub loading_members_are_not_awaited: bool,
     /// Heartbeats keep a member in the layout although another member has evicted it.
     pub eviction_is_deferred_without_agreement: bool,
     /// A node that evicted a loading member during its own pause or isolation does not follow its peers.

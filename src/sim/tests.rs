@@ -530,6 +530,11 @@ fn bugs_of_slow_starts_are_found() {
     let (slow, faults) =
         (include_str!("scenarios/slow_replay.txt"), include_str!("scenarios/slow_replay_faults.txt"));
     check_changes(Bugs { loading_members_are_evicted: true, ..none }, slow);
+    for awaited in
+        [include_str!("scenarios/slow_replay_awaited.txt"), include_str!("scenarios/slow_replay_sync.txt")]
+    {
+        check_changes(Bugs { loading_members_are_not_awaited: true, ..none }, awaited);
+    }
     check_changes(Bugs { eviction_is_deferred_without_agreement: true, ..none }, faults);
     check_changes(Bugs { resumed_nodes_evict_loading_members: true, ..none }, faults);
 }

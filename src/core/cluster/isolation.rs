@@ -156,11 +156,11 @@ pub fn lost_to_ping(view: &ClusterView, now: Instant) -> impl Iterator<Item = u1
     (0..view.members().len() as u16).filter(is_due).take(PINGS_PER_REQUEST)
 }
 
-/// Members that fell silent together with most others, within this time.
+/// Members that fell silent together with most others, and have shown progress within this time.
 fn lost_within(view: &ClusterView, now: Instant, span: Duration) -> impl Iterator<Item = u16> + Clone + '_ {
     (0..view.members().len() as u16).filter(move |index| {
         let member = view.member(*index);
-        member.peer.is_lost() && !member.has_left() && now.since(member.peer.heard_at()) < span
+        member.peer.is_lost() && !member.has_left() && now.since(member.peer.progressed_at()) < span
     })
 }
 

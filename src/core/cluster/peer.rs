@@ -33,6 +33,8 @@ pub struct Peer {
     stream_sequence: AtomicU64,
     fragmented: AtomicU64,
     heard_at: AtomicU64,
+    /// When a heartbeat last showed that it replays its log.
+    loading_at: AtomicU64,
     /// When its latest ejection was first seen.
     ejected_at: AtomicU64,
     /// When the first request since its last frame was sent; 0 = none.
@@ -454,6 +456,17 @@ impl Peer {
     #[must_use]
     pub fn heard_at(&self) -> Instant {
         Instant::from_nanos(self.heard_at.load(Ordering::Relaxed))
+    }
+
+    /// Records a heartbeat of a process that replays its log.
+    pub fn note_loading(&self, now: Instant) {
+        self.loading_at.store(now.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Its last frame or replay heartbeat, from which `await-members-s` counts.
+    #[must_use]
+    pub fn progressed_at(&self) -> Instant {
+        self.heard_at().max(Instant::from_nanos(self.loading_at.load(Ordering::Relaxed)))
     }
 
     /// The last known time at which it could coordinate writes. An ejected member coordinates none.

@@ -2,7 +2,7 @@
 //!
 //! A member that stopped first and restarts first has stale data. Invariant: it joins only when all members of its last
 //! layouts have answered, a peer has already joined, or `await-members-s` has expired. Waiting nodes answer polls, so the
-//! barrier cannot deadlock.
+//! barrier cannot deadlock. Each [heartbeat](super::loading) of a member that replays its log restarts the timeout.
 
 use super::Control;
 use crate::cluster::layout::{Layout, replicas_in};
@@ -175,6 +175,13 @@ impl Control {
         if self.node.states().condition().has_joined() {
             self.persisted_at = now;
             self.node.note_cluster(now, self.membership.name(), self.replicas, self.identity_to_store());
+        }
+    }
+
+    /// Restarts the timeout of the barrier, unless it has expired.
+    pub(super) fn extend_barrier(&mut self, now: Instant) {
+        if now < self.awaited.until {
+            self.awaited.until = now + self.await_for;
         }
     }
 

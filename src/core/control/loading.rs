@@ -1,12 +1,12 @@
 //! Keeps a member that replays its log in the layout: each of its [heartbeats](super::heartbeat) restarts the
-//! `forget-after-ms` timer. In all other respects the member is down.
+//! `forget-after-ms` timer, and `await-members-s`. In all other respects the member is down.
 //!
-//! Invariant: a heartbeat counts only while the members agree on the layout. If one removes the loading member from the
+//! Invariant: a heartbeat defers eviction only while the members agree on the layout. If one removes the loading member from the
 //! layout all the same, the others follow within `forget-after-ms`, so layouts converge. See "Slow starts" in
 //! docs/internals/membership.md.
 //!
 //! Until a node has found its stored ID, its heartbeats identify it by `node-id` or by address, so they do not yet
-//! cover a node that has moved and has no `node-id`. They never extend `await-members-s`.
+//! cover a node that has moved and has no `node-id`.
 
 use super::{Control, EVICTED_WITHIN};
 use crate::cluster::{ClusterView, Member, MemberState};
@@ -18,7 +18,7 @@ use crate::sorted::VecMap;
 use crate::time::Instant;
 use std::net::SocketAddr;
 
-/// Consecutive processes of a member whose heartbeats count. A crash loop must not prevent re-replication.
+/// Consecutive processes of a member whose heartbeats count. A crash loop must not prevent re-replication or a start.
 const LOADS_MAX: u32 = 3;
 /// A new heartbeat is relayed to this many successors by ID, because its sender may not know or reach every member.
 const RELAYS: usize = 2;
@@ -30,6 +30,8 @@ pub(super) struct Load {
     newest: (Generation, u64),
     /// The processes that have sent any since the member last gossiped.
     processes: u32,
+    /// The newest counts, and has not been used to defer eviction. A relayed copy may do that where the original could not.
+    is_unused: bool,
     /// When one last restarted the eviction timer.
     deferred_at: Instant,
 }
@@ -42,7 +44,8 @@ impl Load {
         }
         let (previous, _) = std::mem::replace(&mut self.newest, heartbeat);
         self.processes += u32::from(previous != start);
-        self.processes <= LOADS_MAX
+        self.is_unused = self.processes <= LOADS_MAX;
+        self.is_unused
     }
 }
 
@@ -58,8 +61,24 @@ impl Control {
         greeting: &Greeting,
         outbox: &mut Outbox,
     ) {
-        let Some(id) = self.sender_of_heartbeat(greeting) else { return };
         let view = self.node.view();
+        let Some(id) = self.sender_of_heartbeat(greeting) else {
+            // A new node may know only the peer that waits for this member.
+            if view.members().iter().any(|it| {
+                it.address == datagram.from
+                    && it.address != greeting.address
+                    && it.peer.member_status().awaits_data
+            }) {
+                self.extend_barrier(now);
+            }
+            return;
+        };
+        let (loads, gossiped) = (self.loads.entry(id).or_default(), self.membership.latest_start_of(id));
+        loads.retain(|_, load| gossiped < load.newest.0);
+        let heartbeat = (greeting.start, greeting.report.heartbeat);
+        if loads.entry(greeting.address).or_default().accept(heartbeat, gossiped) {
+            self.keep_awaiting(now, id, datagram, outbox);
+        }
         let is_placed = view.is_placed(id);
         // This node may have evicted the member while it was paused or isolated. Only a peer that places it relays.
         let is_relayed = datagram.from != greeting.address && view.is_address_of_member(datagram.from);
@@ -72,10 +91,8 @@ impl Control {
         let defers = follows_peer
             || self.is_layout_agreed(now, &view, id)
             || inject!(self.node.replica(), eviction_is_deferred_without_agreement);
-        let (loads, gossiped) = (self.loads.entry(id).or_default(), self.membership.latest_start_of(id));
-        loads.retain(|_, load| gossiped < load.newest.0);
-        let load = loads.entry(greeting.address).or_default();
-        if !load.accept((greeting.start, greeting.report.heartbeat), gossiped) {
+        let load = self.loads.entry(id).or_default().entry(greeting.address).or_default();
+        if load.newest != heartbeat || !std::mem::take(&mut load.is_unused) {
             return;
         }
         if defers && !inject!(self.node.replica(), loading_members_are_evicted) {
@@ -84,6 +101,25 @@ impl Control {
         if is_placed {
             for member in self.reachable_successors(now, &view, id).take(RELAYS) {
                 outbox.send(Lane::Gossip, member.address, |out| out.extend_from_slice(datagram.bytes));
+            }
+        }
+    }
+
+    /// Restarts every wait for a member whose replay has advanced.
+    fn keep_awaiting(&mut self, now: Instant, id: MemberId, heartbeat: &Datagram<'_>, outbox: &mut Outbox) {
+        let Some(peer) = self.peers.get(&id).filter(|peer| !peer.is_gone()) else { return };
+        if inject!(self.node.replica(), loading_members_are_not_awaited) {
+            return;
+        }
+        peer.note_loading(now);
+        self.extend_barrier(now);
+        if self.awaits_data() {
+            // A node without data would otherwise time out and join, which ends the barrier for all.
+            let view = self.node.view();
+            for member in
+                self.reachable_successors(now, &view, id).filter(|it| !it.peer.member_status().awaits_data)
+            {
+                outbox.send(Lane::Gossip, member.address, |out| out.extend_from_slice(heartbeat.bytes));
             }
         }
     }

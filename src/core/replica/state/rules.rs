@@ -311,7 +311,7 @@ impl Rules {
         };
         !turn.is_usable(member)
             && !turn.view.member(member).peer.is_gone()
-            && turn.now.since(turn.view.member(member).peer.heard_at().max(earliest)) < self.await_for
+            && turn.now.since(turn.view.member(member).peer.progressed_at().max(earliest)) < self.await_for
     }
 }
 
