@@ -602,6 +602,24 @@ pub struct Bugs {
     pub coordinators_restart_ttls: bool,
     /// A write is refused while a witness may still have it.
     pub refusals_ignore_witnesses: bool,
+    /// A coordinator evaluates against its own copy after a failover.
+    pub coordinators_in_doubt_do_not_read: bool,
+    /// A coordinator takes a key for missing that may be in a gap of its copy.
+    pub conditions_ignore_gaps: bool,
+    /// The same if no reachable copy has the key, although none is complete.
+    pub absence_needs_no_proof: bool,
+    /// The same if the record that it has fetched does not fit.
+    pub unstored_records_count_as_missing: bool,
+    /// A coordinator in doubt evaluates without the answer of a live holder.
+    pub late_records_are_not_awaited: bool,
+    /// A holder accepts a failed coordinator's write after it has answered the successor.
+    pub overtaken_writes_are_accepted: bool,
+    /// The same for a witnessed write.
+    pub superseded_coordinators_get_witnesses: bool,
+    /// The answer to a coordinator in doubt omits witnessed writes.
+    pub witnessed_writes_are_not_reported: bool,
+    /// A witness replays a write that another replica knows to be superseded.
+    pub witnesses_do_not_read: bool,
     /// A quorum of witnesses acknowledges a write without its coordinator.
     pub witnesses_need_no_coordinator: bool,
     /// A member of a chain lists a copy with unconfirmed writes.

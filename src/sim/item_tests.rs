@@ -136,7 +136,8 @@ shows! {
     numbers_are_not_kept: "counter", "result lost";
     counters_resend_newer_values: "counter", "result lost";
     failed_conditions_do_not_wait: "conditions", "NOT_STORED";
-    conditions_use_stale_copies: "lacking_copy", "NOT_STORED";
+    absence_needs_no_proof: "lacking_copy", "NOT_STORED";
+    conditions_use_stale_copies: "fallback", "0 0 1; 0\n  STORED";
     fallbacks_evaluate_conditions: "fallback", "0 0 1; 0\n  STORED";
     expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";
     expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";

@@ -7,6 +7,7 @@ mod bad_node_tests;
 mod cold_tests;
 mod damage_tests;
 mod disk_tests;
+mod doubt_tests;
 mod encryption_tests;
 mod feature_tests;
 mod finality_tests;

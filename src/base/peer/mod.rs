@@ -111,6 +111,8 @@ pub const WITNESSED_SETS_SINCE: u8 = 8;
 pub const KEPT_SURVEYS_SINCE: u8 = 8;
 /// Since this version a lost site stays in the layout if its copies would not fit.
 pub const RETAINED_SITES_SINCE: u8 = 8;
+/// Since this version members answer [`Message::AskRecord`].
+pub const RECORD_QUERIES_SINCE: u8 = 9;
 /// Since this version members exchange receipts, and prune only the records that those cover.
 pub const RECEIPTS_SINCE: u8 = 9;
 

@@ -59,6 +59,8 @@ pub struct Peer {
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
     predecessor_heard_at: AtomicU64,
+    /// When a new process last replaced one that had announced no shutdown; 0 = never.
+    crash_noticed_at: AtomicU64,
     /// Its last report had it more than half full.
     is_half_full: AtomicBool,
     /// Its typical read latency.
@@ -269,6 +271,9 @@ impl Peer {
             }
             if self.member_status().joined {
                 self.predecessor_heard_at.store(self.heard_at().as_nanos(), Ordering::Relaxed);
+                if !self.member_status().stopping {
+                    self.crash_noticed_at.store(now.as_nanos(), Ordering::Relaxed);
+                }
             }
             inbound.begin(envelope.generation);
             self.generation.store(envelope.generation, Ordering::Relaxed);
@@ -348,6 +353,15 @@ impl Peer {
     pub fn predecessor_heard_at(&self) -> Option<Instant> {
         Some(Instant::from_nanos(self.predecessor_heard_at.load(Ordering::Relaxed)))
             .filter(|at| Instant::ZERO < *at)
+    }
+
+    /// Whether it has restarted after a crash within this window.
+    #[must_use]
+    pub fn has_recovered_within(&self, now: Instant, window: Duration) -> bool {
+        match self.crash_noticed_at.load(Ordering::Relaxed) {
+            0 => false,
+            at => now.since(Instant::from_nanos(at)) < window,
+        }
     }
 
     /// When its current process was last unreachable.

@@ -39,6 +39,8 @@ pub struct Witnessed {
     pub coordinator: (MemberId, Generation),
     /// By then the request has reached its coordinator, or is refused there for its age.
     pub arrives_by: Instant,
+    /// The replicas that have been asked for a later write, and have answered.
+    pub answered_by: Vec<MemberId>,
     /// When to look what became of it.
     due: Instant,
 }
@@ -58,7 +60,18 @@ impl Witnessed {
         let value = value?;
         let client_version = value.version;
         let value = value.bytes.into();
-        Some(Self { key, version, request, value, client_version, form, coordinator, arrives_by, due })
+        Some(Self {
+            key,
+            version,
+            request,
+            value,
+            client_version,
+            form,
+            coordinator,
+            arrives_by,
+            answered_by: Vec::new(),
+            due,
+        })
     }
 
     /// It as members pass it on.
@@ -122,6 +135,15 @@ impl Witnesses {
         self.by_key.lock().keys().map(partition_of).collect()
     }
 
+    /// The keys that have such a write, in the order of their first writes.
+    #[must_use]
+    pub fn keys(&self) -> Vec<Key> {
+        let mut all: Vec<_> =
+            self.by_key.lock().iter().map(|(key, of_key)| (of_key[0].version, *key)).collect();
+        all.compact_sort_by_key(|(version, _)| *version);
+        all.into_iter().map(|(_, key)| key).collect()
+    }
+
     /// Keeps a write, unless memory is short. One that is kept already stays as it is, and it is said whether it is the
     /// same version.
     pub fn keep(&self, now: Instant, witnessed: Witnessed) -> bool {
@@ -141,6 +163,16 @@ impl Witnesses {
         by_key.entry(witnessed.key).or_default().push(witnessed);
         self.len.fetch_add(1, Ordering::Release);
         true
+    }
+
+    /// Adds a member to [`Witnessed::answered_by`] of the request with this short key, and returns that write.
+    pub fn note_answer(&self, key: &Key, request: u64, member: MemberId) -> Option<Witnessed> {
+        let mut by_key = self.by_key.lock();
+        let witnessed = by_key.get_mut(key)?.iter_mut().find(|one| one.request.short() == request)?;
+        if !witnessed.answered_by.contains(&member) {
+            witnessed.answered_by.push(member);
+        }
+        Some(witnessed.clone())
     }
 
     /// Accepts no delayed copy of a request that may be refused.

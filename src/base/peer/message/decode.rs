@@ -4,8 +4,8 @@ use super::super::fields::{ReadWrite, Reader};
 use super::super::fragments::Fragment;
 use super::super::stream::Part;
 use super::{
-    Certainty, ClientAddress, CompletionRecord, FastPath, GroupOutcome, MemberLists, Message, ReadRole, Room,
-    Roots, WriteOutcome,
+    Certainty, ClientAddress, CompletionRecord, Coverage, FastPath, GroupOutcome, MemberLists, Message,
+    ReadRole, Room, Roots, WriteOutcome,
 };
 use crate::ids::{Form, MemberId, OwnAddress};
 use violet_client::Status;
@@ -209,6 +209,24 @@ impl<'a> Message<'a> {
                 };
                 Self::Completion { token, known, number }
             }
+            72 => Self::AskRecord {
+                token: reader.u64()?,
+                newer_than: reader.version()?,
+                request: if reader.flag()? { Some(reader.request()?) } else { None },
+                key: reader.key()?,
+            },
+            73 => Self::Record {
+                token: reader.u64()?,
+                coverage: match reader.u8()? {
+                    0 => Coverage::Complete,
+                    1 => Coverage::Partial,
+                    2 => Coverage::Lacking,
+                    3 => Coverage::Stale,
+                    4 => Coverage::Orphaned,
+                    _ => return None,
+                },
+                write: reader.write()?,
+            },
             kind @ (19 | 51) => Self::Finished {
                 session: reader.session_if(kind == 51)?,
                 request: reader.request()?,

@@ -6,7 +6,7 @@ use super::super::fields::{
     push_write,
 };
 use super::super::fragments::Fragment;
-use super::{CompletionRecord, FastPath, Message, ReadRole, Room, WriteOutcome};
+use super::{CompletionRecord, Coverage, FastPath, Message, ReadRole, Room, WriteOutcome};
 use violet_client::Status;
 use violet_client::wire::Format;
 use violet_client::wire::session::SessionId;
@@ -236,6 +236,26 @@ impl Message<'_> {
                 };
                 out.push(code);
                 out.extend_from_slice(&status.to_le_bytes());
+            }
+            Self::AskRecord { token, key, newer_than, request } => {
+                out.push(72);
+                push_u64(out, *token);
+                push_version(out, *newer_than);
+                out.push(u8::from(request.is_some()));
+                request.iter().for_each(|request| push_request(out, request));
+                push_key(out, key);
+            }
+            Self::Record { token, coverage, write } => {
+                out.push(73);
+                push_u64(out, *token);
+                out.push(match coverage {
+                    Coverage::Complete => 0,
+                    Coverage::Partial => 1,
+                    Coverage::Lacking => 2,
+                    Coverage::Stale => 3,
+                    Coverage::Orphaned => 4,
+                });
+                push_write(out, write);
             }
             Self::Finished { request, status, session } => {
                 push_kind(out, [19, 51], *session);

@@ -19,13 +19,14 @@ impl Message<'_> {
             Self::ReadValue { value, .. } | Self::ReadRecord { value: Some(value), .. } => {
                 (FrameKind::Reply, value.bytes.len())
             }
+            Self::Record { write, .. } => (FrameKind::Reply, bytes_of(write)),
             Self::ReadHit { .. } | Self::ReadMiss { .. } | Self::ReadRecord { .. } => (FrameKind::Reply, 0),
             Self::Write { write, .. } | Self::Chained { write, .. } | Self::Witness { write, .. } => {
                 (FrameKind::Write, bytes_of(write))
             }
             Self::Writes { entries, .. } => (FrameKind::Write, entries.len()),
             Self::Commit { .. } | Self::Undo { .. } => (FrameKind::Write, 0),
-            Self::Read { .. } | Self::Reads { .. } => (FrameKind::Read, 0),
+            Self::Read { .. } | Self::Reads { .. } | Self::AskRecord { .. } => (FrameKind::Read, 0),
             Self::Stored { .. }
             | Self::WritesStored { .. }
             | Self::Witnessed { .. }

@@ -13,6 +13,7 @@ mod kind;
 pub mod lists;
 
 use super::fragments::Fragment;
+use super::scan::Coverage;
 use super::stream::Part;
 use crate::ids::{Form, MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
@@ -396,6 +397,26 @@ pub enum Message<'a> {
         /// Since version 5: the result, if the request is an increment or decrement.
         number: Option<u64>,
     },
+    /// Since version 9: send the record of this key if it is newer.
+    AskRecord {
+        /// The coordinator's completion check, or 0.
+        token: Token,
+        /// Which key.
+        key: Key,
+        /// The version that the sender has, or zero.
+        newer_than: Version,
+        /// The request that the sender is about to evaluate as the key's leader; `None` from a witness.
+        request: Option<RequestKey>,
+    },
+    /// Answer to [`Message::AskRecord`].
+    Record {
+        /// From the question.
+        token: Token,
+        /// How much of the partition the sender has.
+        coverage: Coverage,
+        /// The record, with version zero if there is no newer one.
+        write: Write<'a>,
+    },
     /// A request ended like this without leaving a write at the receiver: remember it.
     Finished {
         /// Which request.
@@ -509,6 +530,7 @@ impl Message<'_> {
                 | Self::ReadMiss { .. }
                 | Self::ReadValue { .. }
                 | Self::Completion { .. }
+                | Self::Record { .. }
                 | Self::Compared { .. }
                 | Self::HintsLeft { .. }
         )
@@ -528,6 +550,7 @@ impl Message<'_> {
             | Self::Hint { .. }
             | Self::CatchUp { .. }
             | Self::AskCompletion { .. }
+            | Self::AskRecord { .. }
             | Self::Compare { .. }
             | Self::Probe { .. }
             | Self::Ping => true,
@@ -551,6 +574,7 @@ impl Message<'_> {
             | Self::HintStored { .. }
             | Self::HintsLeft { .. }
             | Self::Completion { .. }
+            | Self::Record { .. }
             | Self::Finished { .. }
             | Self::Compared { .. }
             | Self::Covered { .. }

@@ -329,6 +329,22 @@ fn samples_8() -> Vec<Message<'static>> {
     ]
 }
 
+fn samples_9() -> Vec<Message<'static>> {
+    let (key, version) = (Key::parse(b"k").unwrap(), Version { time: 2, writer: 3 });
+    let value = Some(Value { bytes: b"value", version: 4 });
+    let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
+    let queries = [None, Some(RequestKey(5))].map(|request| Message::AskRecord {
+        token: 1,
+        key,
+        newer_than: version,
+        request,
+    });
+    let records =
+        [Coverage::Complete, Coverage::Partial, Coverage::Lacking, Coverage::Stale, Coverage::Orphaned]
+            .map(|coverage| Message::Record { token: 1, coverage, write });
+    queries.into_iter().chain(records).collect()
+}
+
 #[test]
 fn a_list_ends_at_an_invalid_place_or_after_64_entries() {
     let count = |entries: &[u8]| Message::ReadResults { token: 1, entries }.operations();
@@ -359,6 +375,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
         samples_5(),
         samples_6(),
         samples_8(),
+        samples_9(),
         vec![Message::Strict(b"body")],
     ]
     .concat()
@@ -415,4 +432,5 @@ fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-5.txt"].assert_eq(&recorded(samples_5()));
     expect_test::expect_file!["recorded/frames-6.txt"].assert_eq(&recorded(samples_6()));
     expect_test::expect_file!["recorded/frames-8.txt"].assert_eq(&recorded(samples_8()));
+    expect_test::expect_file!["recorded/frames-9.txt"].assert_eq(&recorded(samples_9()));
 }

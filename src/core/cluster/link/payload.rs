@@ -84,7 +84,9 @@ impl Payload {
                 Class::Reply,
                 Some(PayloadId::of(("reply", client, datagram.get(..REPLY_PREFIX_BYTES)))),
             ),
-            Message::ReadValue { token, .. } | Message::ReadRecord { token, .. } => {
+            Message::ReadValue { token, .. }
+            | Message::ReadRecord { token, .. }
+            | Message::Record { token, .. } => {
                 Self::new(Class::Reply, Some(PayloadId::of((std::mem::discriminant(message), token))))
             }
             Message::Replies { .. } | Message::ReadResults { .. } => Self::new(Class::Reply, None),

@@ -207,12 +207,16 @@ impl Rules {
     }
 
     /// Whether this node may evaluate a condition on a key. A fallback replica may not: it lacks the keys that were written
-    /// before the outage, and would take them for missing.
+    /// before the outage, and would take them for missing. A copy with a gap may, once it has asked the others for the key.
     #[must_use]
     pub fn may_evaluate(&self, turn: &Turn<'_>, partition: u16, key: &Key) -> bool {
         let is_current = self.state(turn.view, partition).has_current_records();
+        let may_ask = || {
+            matches!(self.coverage(turn.view, partition), Coverage::Partial | Coverage::Lacking)
+                && !self.replica.witnesses.awaits(key)
+        };
         (is_current || inject!(self.replica, fallbacks_evaluate_conditions))
-            && self.may_read(turn, partition, key, Reader::Local)
+            && (self.may_read(turn, partition, key, Reader::Local) || may_ask())
     }
 
     /// Whether this node may order a write of the partition.

@@ -1,6 +1,7 @@
 //! Dispatches the messages of other members to the three roles.
 
 use super::Available;
+use super::coordinator::doubt::LEGACY_QUERY_BIT;
 use super::front_end::FrontEnd;
 use super::reply_cache::RequestId;
 use crate::cluster::Turn;
@@ -22,6 +23,8 @@ impl Available {
             | Message::Chained { ref write, .. }
             | Message::Hint { ref write }
                 if write.form.is_set() && holder.parks_merge(turn, sender, message, write) => {}
+            Message::Write { ref write, .. } | Message::Hint { ref write }
+                if holder.refuses_overtaken(turn, sender, write) => {}
             Message::Forward { .. } => coordinator.on_forward(turn, message, sender.late_by),
             // The client of a witnessed write may have its reply already.
             Message::Reply { token, .. } if token != 0 && front_end.end_fast_path(turn, token) => {}
@@ -32,7 +35,7 @@ impl Available {
             Message::Witnessed { token } => front_end.on_witnessed(turn, from, token),
             Message::Write { .. } => holder.on_write(turn, from, message),
             Message::Commit { .. } => holder.on_commit(turn, from, message),
-            Message::Chained { .. } => holder.on_chained(turn, message),
+            Message::Chained { .. } => holder.on_chained(turn, sender.late_by, message),
             Message::Stored { token, outcome, existed } => {
                 coordinator.on_stored(turn, from, token, outcome, existed);
             }
@@ -41,7 +44,7 @@ impl Available {
                 holder.on_undo(turn, from, token, &write, tombstone);
                 coordinator.on_undo(turn, &write);
             }
-            Message::Writes { token, entries } => holder.on_writes(turn, from, token, entries),
+            Message::Writes { token, entries } => holder.on_writes(turn, sender, token, entries),
             Message::WritesStored { token, outcome } => {
                 coordinator.on_group_stored(turn, from, token, outcome)
             }
@@ -60,6 +63,11 @@ impl Available {
             Message::Reads { token, entries } => holder.on_reads(turn, from, token, entries),
             Message::ReadResults { token, entries } => front_end.on_read_results(turn, from, token, entries),
             Message::Outcomes { entries } => holder.on_outcomes(turn, entries),
+            Message::AskRecord { .. } => holder.on_ask_record(turn, sender, message),
+            Message::Record { .. } => coordinator.on_record(turn, sender, message),
+            Message::ReadRecord { token, .. } if token & LEGACY_QUERY_BIT != 0 => {
+                coordinator.on_legacy_record(turn, sender, message)
+            }
             Message::ReadRecord { .. } => front_end.on_record(turn, from, message),
             Message::Hint { write } => holder.on_hint(turn, from, &write),
             Message::ReadRepair { key, to } => holder.on_read_repair(turn, sender, key, to),

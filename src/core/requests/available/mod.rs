@@ -56,8 +56,9 @@ impl Available {
         let numbers = Arc::clone(&shared.replica.numbers);
         let reply_cache =
             ReplyCache::new(shared.settings.reply_window, cache_bytes, memory_bytes, numbers, budget, seed);
-        let holder = Arc::new(Holder::new(shared, reply_cache, seed));
-        Self { front_end: FrontEnd::new(Coordinator::new(holder, 1 << config.partitions_log2, seed), seed) }
+        let partitions = 1 << config.partitions_log2;
+        let holder = Arc::new(Holder::new(shared, reply_cache, partitions, seed));
+        Self { front_end: FrontEnd::new(Coordinator::new(holder, partitions, seed), seed) }
     }
 
     pub(super) fn coordinator(&self) -> &Coordinator {

@@ -22,6 +22,12 @@ impl Mutation<'_> {
         self.holders.iter().position(|holder| holder.member == member)
     }
 
+    /// The holders except this node.
+    #[inline]
+    pub(crate) fn others(&self, me: u16) -> impl Iterator<Item = u16> {
+        self.holders.iter().map(|holder| holder.member).filter(move |member| *member != me)
+    }
+
     /// The holder at an index, unless it is this node.
     pub(crate) fn other_at(&self, place: usize, me: u16) -> Option<u16> {
         self.holders.get(place).map(|holder| holder.member).filter(|member| *member != me)

@@ -141,6 +141,16 @@ impl<'a> Change<'a> {
         matches!(self, Self::Remove)
     }
 
+    /// Whether its effect or its status depends on the stored record.
+    #[inline]
+    pub(crate) fn depends_on_record(&self) -> bool {
+        match self {
+            Self::Put(_) | Self::PutWithContext { .. } => false,
+            Self::Remove => true,
+            Self::Item(command) => is_conditional(command),
+        }
+    }
+
     /// Whether its reply is a number, which a retry must get too.
     pub(crate) fn counts(&self) -> bool {
         matches!(self, Self::Item(command) if command.verb.counts())

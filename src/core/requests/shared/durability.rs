@@ -126,6 +126,8 @@ impl Shared {
             | Message::CatchUp { .. }
             | Message::HintsLeft { .. }
             | Message::AskCompletion { .. }
+            | Message::AskRecord { .. }
+            | Message::Record { .. }
             | Message::Compare { .. }
             | Message::Compared { .. }
             | Message::Covered { .. }

@@ -5,6 +5,7 @@
 //! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
 //! state only the update of a sibling set sends one. A write also waits here for a [handover](super::handover).
 //! A member that answers has released its [witnessed](super::fast_path) copy, so a wide-area refusal needs a check too.
+//! A coordinator [in doubt](super::doubt) about the key reads it in the same round trip.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -12,6 +13,7 @@
 //! dropped if a queried member does not answer.
 
 use super::Coordinator;
+use super::doubt::{Finding, RecordCheck};
 use super::leads::Permit;
 use super::put::Start;
 use super::room::Reservation;
@@ -37,15 +39,23 @@ pub struct CompletionCheck {
     mutation: WaitingOp,
     request: RequestKey,
     asked_at: Instant,
+    asked: Vec<MemberId>,
     waiting: Vec<MemberId>,
     /// The members that may still witness it.
     witnesses: Vec<MemberId>,
     reservation: Reservation,
     /// `None` until this node leads the partition.
     permit: Option<Permit>,
+    pub(super) records: Option<Box<RecordCheck>>,
 }
 
 impl CompletionCheck {
+    fn is_over(&self) -> bool {
+        self.waiting.is_empty()
+            && self.permit.is_some()
+            && self.records.as_ref().is_none_or(|it| it.is_answered())
+    }
+
     fn arrival<'a>(&self, op: &'a Op<'a>) -> Arrival<'a> {
         let WaitingOp { waited, hops, .. } = self.mutation;
         Arrival { op, request: self.request, waited, hops: hops.max(1), fast_path: None }
@@ -105,6 +115,7 @@ impl Coordinator {
         mutation: &Mutation<'_>,
         permit: Option<Permit>,
         reservation: Reservation,
+        records: Option<Box<RecordCheck>>,
     ) {
         let (others, room, needs_lead) =
             (members_to_query(turn, mutation), reservation.room(), permit.is_none());
@@ -118,15 +129,24 @@ impl Coordinator {
             self.shared.send(turn, to, &message);
         }
         let farthest = others.iter().map(|member| turn.view.member(*member).peer.flow.rtt.timeout()).max();
+        if let Some(records) = &records {
+            self.ask_for_records(turn, token, records, &arrival.op.client, arrival.request);
+        }
+        let asked: Vec<MemberId> = others.iter().map(|member| turn.view.member(*member).id).collect();
         let op = CompletionCheck {
             mutation: WaitingOp::new(arrival.op, arrival.waited, arrival.hops),
             request: arrival.request,
             asked_at: turn.now,
-            waiting: others.iter().map(|member| turn.view.member(*member).id).collect(),
+            waiting: asked.clone(),
+            asked,
             witnesses: self.possible_witnesses(turn, arrival.op),
             reservation,
             permit,
+            records,
         };
+        if op.is_over() {
+            return self.run_checked(turn, &op, false);
+        }
         let patience = self.shared.settings.hint_after
             + farthest.unwrap_or_default()
             + self.slowness(arrival.waited, arrival.hops);
@@ -138,9 +158,19 @@ impl Coordinator {
 
     /// This node now leads the partition of a waiting mutation.
     pub(super) fn on_permit(&self, turn: &mut Turn<'_>, token: Token, permit: Permit) {
+        self.advance_check(turn, token, |op| op.permit = Some(permit));
+    }
+
+    /// Changes a check, and runs its mutation if it then waits for nothing.
+    pub(super) fn advance_check(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        change: impl FnOnce(&mut CompletionCheck),
+    ) {
         let changed = self.completion_checks.update(token, |op| {
-            op.permit = Some(permit);
-            (if op.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
+            change(op);
+            (if op.is_over() { Next::Remove } else { Next::Keep }, ())
         });
         if let Some(((), Some(op))) = changed {
             self.run_checked(turn, &op, false);
@@ -168,7 +198,7 @@ impl Coordinator {
             }
             // `NoRoom` implies no record there, but another member may have one.
             let is_known = !matches!(known, CompletionRecord::Nothing | CompletionRecord::NoRoom);
-            let over = is_known || (op.waiting.is_empty() && op.permit.is_some());
+            let over = is_known || op.is_over();
             (if over { Next::Remove } else { Next::Keep }, ())
         });
         match changed {
@@ -186,13 +216,22 @@ impl Coordinator {
     pub(super) fn on_completion_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
         let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
+        let records =
+            self.completion_checks.update(token, |op| (Next::Keep, op.records.clone())).and_then(|it| it.0);
+        let awaits_record =
+            records.as_ref().is_some_and(|it| it.keeps_waiting(turn, self.shared.settings.patience));
         let changed = self.completion_checks.update(token, |op| {
             let slowness = self.slowness(op.mutation.waited, op.mutation.hops);
             let waiting = op.waiting.iter().filter_map(|member| view.index_of(*member));
-            let late: Vec<u16> = waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
+            let mut late: Vec<u16> =
+                waiting.filter(|index| !slowness.is_zero() || is_usable(index)).collect();
+            late.extend(records.iter().flat_map(|records| records.late(turn)));
+            late.compact_sort();
+            late.dedup();
             let farthest = late.iter().map(|member| view.member(*member).peer.flow.rtt.timeout()).max();
             let farthest = farthest.unwrap_or_default() + slowness;
-            if late.is_empty() || suspect_after + farthest + slowness <= now.since(op.asked_at) {
+            let is_overdue = suspect_after + farthest + slowness <= now.since(op.asked_at);
+            if late.is_empty() || (is_overdue && !awaits_record) {
                 if op.permit.is_none() && (op.waiting.is_empty() || slowness.is_zero()) {
                     // The handover has its own timeout.
                     op.waiting.clear();
@@ -200,6 +239,8 @@ impl Coordinator {
                 }
                 return (Next::Remove, None);
             }
+            // A holder withholds its record if the request has reached it meanwhile, so it gets both queries again.
+            late.retain(|member| op.asked.contains(&view.member(*member).id));
             (
                 Next::WakeAt(now + self.shared.settings.hint_after + farthest),
                 Some((late, op.request, *op.mutation.op.client(), op.reservation.room())),
@@ -213,6 +254,9 @@ impl Coordinator {
                     view.member(to).peer.flow.note_timeout();
                     let session = self.shared.session_for(turn, to, &client);
                     self.shared.send(turn, to, &Message::AskCompletion { token, request, session, room });
+                }
+                if let Some(records) = &records {
+                    self.ask_for_records(turn, token, records, &client, request);
                 }
             }
             // The members that timed out may have executed it.
@@ -280,11 +324,73 @@ impl Coordinator {
         if resumed {
             return self.resume_write(turn, arrival, &mutation);
         }
+        let permit = check.permit.clone().expect("the check of a new mutation waits for its permit");
+        let Some(reservation) = self.resolve_doubt(turn, check, arrival, &mutation, &permit) else { return };
         let start = if check.witnesses.is_empty() { Start::Checked } else { Start::PartlyChecked };
-        if matches!(check.reservation, Reservation::Refused) {
+        if matches!(reservation, Reservation::Refused) {
             return self.refuse_space(turn, arrival, &mutation, None, start);
         }
-        let permit = check.permit.clone().expect("the check of a new mutation waits for its permit");
         self.run_write(turn, arrival, &mutation, permit, start);
+    }
+
+    /// Returns the reservation of a mutation that may be evaluated now. Any other is checked again, forwarded or dropped.
+    fn resolve_doubt(
+        &self,
+        turn: &mut Turn<'_>,
+        check: &CompletionCheck,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+        permit: &Permit,
+    ) -> Option<Reservation> {
+        let Some(mut records) = check.records.clone() else {
+            // The check may have begun before this node had the lead.
+            if (self.follows_failover(turn.now, permit, &mutation.change)
+                || self.may_lack_value(turn, mutation))
+                && let records @ Some(_) = self.begin_reading(turn, mutation, permit)
+            {
+                self.check_completion(
+                    turn,
+                    arrival,
+                    mutation,
+                    Some(permit.clone()),
+                    check.reservation,
+                    records,
+                );
+                return None;
+            }
+            return Some(check.reservation);
+        };
+        match self.conclude(turn, mutation.partition, &mut records) {
+            Finding::Current => return Some(check.reservation),
+            Finding::Fetched if turn.now.since(check.asked_at) < self.shared.settings.patience => {
+                let verdict = self.shared.admission(turn, mutation.others(turn.view.me()));
+                let reservation = self.reserve(turn, arrival, &mutation.change, verdict);
+                if reservation.room().is_none() {
+                    return Some(reservation);
+                }
+                self.check_completion(
+                    turn,
+                    arrival,
+                    mutation,
+                    Some(permit.clone()),
+                    reservation,
+                    Some(records),
+                );
+            }
+            Finding::Elsewhere(holder) => {
+                let client = &arrival.op.client;
+                self.shared.clients.note_forwarded(
+                    turn.now,
+                    check.request,
+                    &client.reply_to,
+                    client.needs_proxy,
+                );
+                self.reply_cache.forget(check.request);
+                self.shared.forward(turn, holder, arrival);
+            }
+            // After a long transfer the other answers are outdated. The retry finds the record here.
+            Finding::Fetched | Finding::Unknown => self.drop_unexecuted(turn, check.request),
+        }
+        None
     }
 }

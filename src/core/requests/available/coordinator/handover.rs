@@ -10,8 +10,8 @@
 
 use super::Coordinator;
 use super::leads::Permit;
-use crate::cluster::Turn;
 use crate::cluster::link::retry::Retry;
+use crate::cluster::{MemberState, Turn};
 use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
@@ -156,6 +156,8 @@ impl Coordinator {
         serial: u64,
         partitions: &PartitionSet,
     ) {
+        // The member repeats its claim to the others.
+        let partitions = self.holder.pass_orphans(turn, partitions);
         self.change_handovers(turn, |turn, state| {
             state.serial = state.serial.max(serial);
             let partitions: Vec<u16> =
@@ -267,9 +269,25 @@ impl Coordinator {
             state.skipped.entry(*member).or_default().extend([partition]);
         }
         turn.outbox.count(Metric::Handovers);
-        let permit = self.leads.acquire(partition, turn.now + self.shared.settings.reply_window);
+        let is_failover = self.is_failover(turn, partition, claim);
+        let permit = self.leads.acquire(partition, turn.now + self.shared.settings.reply_window, is_failover);
         permits.extend(claim.writes.iter().map(|token| (*token, permit.clone())));
         state.claims.remove(&partition);
+    }
+
+    /// Whether the previous leader may have failed in the middle of a write: a member has not answered the claim, or has just crashed.
+    fn is_failover(&self, turn: &Turn<'_>, partition: u16, claim: &Claim) -> bool {
+        let has_failed = |index: u16| {
+            let member = turn.view.member(index);
+            let is_only_too_old = turn.is_available(index) && !self.can_answer(turn, member.id);
+            let has_shut_down = member.peer.member_status().stopping && member.state != MemberState::Alive;
+            Instant::ZERO < member.peer.heard_at() && !member.has_left() && !has_shut_down && !is_only_too_old
+        };
+        let has_restarted = |index: u16| {
+            turn.view.member(index).peer.has_recovered_within(turn.now, self.shared.settings.reply_window)
+        };
+        claim.waiting.iter().filter_map(|member| turn.view.index_of(*member)).any(has_failed)
+            || turn.view.other_replicas(partition).any(has_restarted)
     }
 
     fn answer_requests(&self, turn: &Turn<'_>, state: &mut State, partition: u16, answers: &mut Notices) {

@@ -20,6 +20,8 @@ struct Lead {
     is_held: AtomicBool,
     /// Until when clients may retry what a member executed after this node had handed over to it.
     retries_until: AtomicCell<Instant>,
+    /// Until when they may retry a write that a failed leader has left unfinished.
+    in_doubt_until: AtomicCell<Instant>,
 }
 
 impl Permit {
@@ -27,6 +29,12 @@ impl Permit {
     #[inline]
     pub(super) fn is_regained(&self, now: Instant) -> bool {
         now < self.0.retries_until.load()
+    }
+
+    /// Whether other holders may have writes of a failed leader that have not reached this node.
+    #[inline]
+    pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
+        now < self.0.in_doubt_until.load()
     }
 }
 
@@ -49,9 +57,12 @@ impl Leads {
     }
 
     /// Begins to lead a partition. The requests of the previous leader are retried until `retries_until`.
-    pub(super) fn acquire(&self, partition: u16, retries_until: Instant) -> &Permit {
+    pub(super) fn acquire(&self, partition: u16, retries_until: Instant, is_failover: bool) -> &Permit {
         let permit = &self.0[usize::from(partition)];
         let _ = permit.0.retries_until.compare_exchange(Instant::FAR, retries_until);
+        if is_failover {
+            permit.0.in_doubt_until.store(retries_until);
+        }
         permit.0.is_held.store(true, Ordering::Release);
         permit
     }

@@ -36,8 +36,6 @@ pub(super) enum Plan {
     RepeatRecord,
     /// Every replica has the existing record already.
     Nothing,
-    /// Store nothing before a [completion check](super::completion).
-    CheckFirst,
     /// There is no space.
     Refuse,
 }

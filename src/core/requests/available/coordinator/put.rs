@@ -1,7 +1,7 @@
 //! A mutation at its coordinator: admission control, execution, the choice of frames, and the reply.
 //!
 //! A write first waits for whatever it lacks: the [lead](super::leads) of its partition, the other holders' [completion
-//! records](super::completion), and [space](super::room). Once it is stored, it is final.
+//! records](super::completion), the key's [newest record](super::doubt), and [space](super::room). Once it is stored, it is final.
 //!
 //! Invariant: the frames are chosen after evaluation, by what was stored.
 
@@ -21,6 +21,7 @@ use crate::replica::numbers::token_of;
 use crate::requests::available::admission::Verdict;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::execute::Executed;
+use crate::requests::available::holder::witness::Takeover;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::available::reply_cache::Cost;
 use crate::requests::op::{Change, Client, Op};
@@ -47,14 +48,14 @@ pub(super) enum Start {
 
 impl Coordinator {
     pub(crate) fn start_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
-        let others =
-            mutation.holders.iter().map(|holder| holder.member).filter(|member| *member != turn.view.me());
-        let verdict = self.shared.admission(turn, others);
+        let verdict = self.shared.admission(turn, mutation.others(turn.view.me()));
         if let Some(reason) = self.overload(turn, arrival, mutation.holders, verdict) {
             return self.shed_write(turn, arrival, reason);
         }
-        if let Some(other) = self.holder.take_over(turn, &mutation.key) {
-            return self.shared.forward(turn, other, arrival);
+        match self.holder.take_over(turn, &mutation.key) {
+            Takeover::Done => {}
+            Takeover::LeftTo(other) => return self.shared.forward(turn, other, arrival),
+            Takeover::Postponed => return turn.outbox.count(Metric::DroppedUnavailable),
         }
         let cost =
             Cost { has_result: mutation.change.counts(), ..Cost::of_write(turn, mutation.holders.len()) };
@@ -65,17 +66,22 @@ impl Coordinator {
             Admitted::No => return,
         }
         let (partition, holders) = (mutation.partition, mutation.holders);
-        let reservation = match verdict {
-            Verdict::Reserve | Verdict::RefuseNewKeys => {
-                self.reserve(turn, &self.update_of(arrival.op, &mutation.change, arrival.request), verdict)
-            }
-            Verdict::Store | Verdict::Shed | Verdict::RefuseAll => Reservation::NotNeeded,
-        };
+        let reservation = self.reserve(turn, arrival, &mutation.change, verdict);
         let permit = self.leads.permit(partition);
-        let may_be_known = self.has_waited_long(arrival.waited, arrival.hops)
-            || permit.as_ref().is_some_and(|permit| permit.is_regained(turn.now))
-            || self.took_over_recently(turn, partition)
+        let may_have_missed = self.took_over_recently(turn, partition)
             || self.holder.may_have_missed_requests(turn, partition, holders);
+        // Without a reservation, the evaluation itself finds out that the key is missing.
+        if let Some(lead) = &permit
+            && (may_have_missed
+                || self.follows_failover(turn.now, lead, &mutation.change)
+                || (!matches!(reservation, Reservation::NotNeeded) && self.may_lack_value(turn, mutation)))
+            && let records @ Some(_) = self.begin_reading(turn, mutation, lead)
+        {
+            return self.check_completion(turn, arrival, mutation, permit, reservation, records);
+        }
+        let may_be_known = may_have_missed
+            || self.has_waited_long(arrival.waited, arrival.hops)
+            || permit.as_ref().is_some_and(|permit| permit.is_regained(turn.now));
         let needs_check =
             (may_be_known || reservation.room().is_some()) && !members_to_query(turn, mutation).is_empty();
         match (permit, reservation) {
@@ -85,7 +91,7 @@ impl Coordinator {
             (Some(permit), _) if !needs_check => {
                 self.run_write(turn, arrival, mutation, permit, Start::Unchecked)
             }
-            (permit, _) => self.check_completion(turn, arrival, mutation, permit, reservation),
+            (permit, _) => self.check_completion(turn, arrival, mutation, permit, reservation, None),
         }
     }
 
@@ -173,16 +179,17 @@ impl Coordinator {
             turn.outbox.count(Metric::WritesCoordinated);
             return self.drop_unexecuted(turn, op.request);
         }
-        let Mutation { ref change, holders, .. } = *mutation;
+        let Mutation { partition, ref change, holders, .. } = *mutation;
         let (update, mut scratch) = (self.update_of(arrival.op, change, op.request), Vec::new());
-        let (mut write, mut plan) = (update.plain_write(), Plan::Refuse);
+        let (mut write, mut plan, mut must_check) = (update.plain_write(), Plan::Refuse, false);
         let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
         let executed =
             self.shared.execute(turn.now, &update, &mut write, &mut scratch, |decision, mut held| {
-                if matches!(decision, Decision::UpdateSiblings)
-                    && self.must_check_siblings(turn, mutation, start)
+                if (matches!(decision, Decision::UpdateSiblings)
+                    && self.must_check_siblings(turn, mutation, start))
+                    || (start == Start::Unchecked && self.may_hit_gap(turn, partition, change, held))
                 {
-                    plan = Plan::CheckFirst;
+                    must_check = true;
                     return None;
                 }
                 if let Some(tombstone) = held.take_if(|meta| may_be_stale && meta.removed) {
@@ -192,7 +199,19 @@ impl Coordinator {
                 plan = self.plan(turn, holders, arrival.fast_path.as_ref(), decision, held, &mut op);
                 if let Plan::Store(versioning) = plan { Some(versioning) } else { None }
             });
-        turn.outbox.count_many(Metric::WritesCoordinated, u64::from(!matches!(plan, Plan::CheckFirst)));
+        let is_miss = matches!(executed, Executed::Failed { status: Status::NoSuchKey, .. });
+        if must_check || (is_miss && start == Start::Unchecked && self.has_gap(turn, partition)) {
+            let records = op.permit.as_ref().and_then(|permit| self.begin_reading(turn, mutation, permit));
+            return self.check_completion(
+                turn,
+                arrival,
+                mutation,
+                op.permit,
+                Reservation::NotNeeded,
+                records,
+            );
+        }
+        turn.outbox.count(Metric::WritesCoordinated);
         match executed {
             Executed::Stored => op.version = write.version,
             Executed::StoredSibling { dot, existed } => {
@@ -210,9 +229,6 @@ impl Coordinator {
         }
         match plan {
             Plan::Refuse => return self.refuse_space(turn, arrival, mutation, op.permit, start),
-            Plan::CheckFirst => {
-                return self.check_completion(turn, arrival, mutation, op.permit, Reservation::NotNeeded);
-            }
             Plan::RepeatRecord => {
                 return self
                     .replicate(turn, token, op, holders)
@@ -238,7 +254,7 @@ impl Coordinator {
 
     /// Drops a mutation that has changed nothing, so that its retry is evaluated again.
     #[cold]
-    fn drop_unexecuted(&self, turn: &Turn<'_>, request: RequestKey) {
+    pub(super) fn drop_unexecuted(&self, turn: &Turn<'_>, request: RequestKey) {
         self.reply_cache.forget(request);
         turn.outbox.count(Metric::DroppedUnavailable);
     }
@@ -355,7 +371,7 @@ impl Coordinator {
             return self.drop_unexecuted(turn, request);
         }
         if start == Start::Unchecked && !self.possible_witnesses(turn, arrival.op).is_empty() {
-            return self.check_completion(turn, arrival, mutation, permit, Reservation::Refused);
+            return self.check_completion(turn, arrival, mutation, permit, Reservation::Refused, None);
         }
         if client.fast_path == 0 && self.reply_cache.is_borrowing() {
             self.reply_cache.forget(request);

@@ -10,6 +10,8 @@ use super::Coordinator;
 use crate::cluster::Turn;
 use crate::peer::Room;
 use crate::requests::available::admission::Verdict;
+use crate::requests::available::arrival::Arrival;
+use crate::requests::op::Change;
 use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::{Decided, Update};
 
@@ -36,9 +38,25 @@ impl Reservation {
 }
 
 impl Coordinator {
-    /// Reserves the space for a change on this node.
+    /// Reserves the space for a change on this node, if the verdict calls for that.
+    #[inline]
+    pub(super) fn reserve(
+        &self,
+        turn: &Turn<'_>,
+        arrival: &Arrival<'_>,
+        change: &Change<'_>,
+        verdict: Verdict,
+    ) -> Reservation {
+        match verdict {
+            Verdict::Reserve | Verdict::RefuseNewKeys => {
+                self.reserve_growth(turn, &self.update_of(arrival.op, change, arrival.request), verdict)
+            }
+            Verdict::Store | Verdict::Shed | Verdict::RefuseAll => Reservation::NotNeeded,
+        }
+    }
+
     #[cold]
-    pub(super) fn reserve(&self, turn: &Turn<'_>, update: &Update<'_>, verdict: Verdict) -> Reservation {
+    fn reserve_growth(&self, turn: &Turn<'_>, update: &Update<'_>, verdict: Verdict) -> Reservation {
         let held_bytes = match self.shared.replica.read_record(update.partition, update.key, &mut Vec::new())
         {
             Ok(held) => held.and_then(|held| held.value).map(|value| value.bytes.len()),

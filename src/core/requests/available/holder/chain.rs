@@ -5,22 +5,25 @@ use crate::cluster::Turn;
 use crate::ids::{OwnAddress, Version};
 use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::shared::cold::Sender;
 use crate::requests::shared::commit::Evidence;
+use crate::time::Duration;
 use violet_client::wire::session::SessionId;
 
 impl Holder {
     /// Stores a chained write and forwards it. The tail acknowledges it to the client.
-    pub fn on_chained(&self, turn: &mut Turn<'_>, message: &Message<'_>) {
+    pub fn on_chained(&self, turn: &mut Turn<'_>, late_by: Duration, message: &Message<'_>) {
         let Message::Chained { token, coordinator, next, replaces, client, format, id, write } = *message
         else {
             return;
         };
-        if self.sheds(turn, &write) {
+        let coordinated_by = turn.view.index_of(coordinator);
+        let is_overtaken = |member| self.refuses_overtaken(turn, Sender { member, late_by }, &write);
+        if coordinated_by.is_some_and(is_overtaken) || self.sheds(turn, &write) {
             return;
         }
         let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
         let (outcome, existed) = self.take_write(turn, &write, SessionId::of(id), None, replaces, false);
-        let coordinated_by = turn.view.index_of(coordinator);
         if self.shared.is_sync() && !inject!(self.shared.replica, chains_skip_fsync) {
             // The coordinator continues by fan-out, which waits for this node's fsync.
             let stored = Message::Stored { token, outcome, existed };

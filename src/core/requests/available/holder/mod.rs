@@ -7,6 +7,7 @@ mod chain;
 mod completion;
 mod group;
 mod reads;
+mod records;
 pub mod witness;
 
 use super::reply_cache::{ReplyCache, RequestId};
@@ -34,14 +35,21 @@ pub struct Holder {
     pub(super) waiters: Arc<Waiters<Waiter>>,
     /// The earliest deadline of a queued read acknowledgement, in nanoseconds.
     read_acks_due: AtomicU64,
+    leader_reads: records::LeaderReads,
 }
 
 impl Holder {
     /// Creates the role.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, reply_cache: ReplyCache, seed: u64) -> Self {
+    pub fn new(shared: Arc<Shared>, reply_cache: ReplyCache, partitions: usize, seed: u64) -> Self {
         let waiters = Arc::new(Waiters::new(&shared, seed));
-        Self { shared, reply_cache: Arc::new(reply_cache), waiters, read_acks_due: AtomicU64::new(u64::MAX) }
+        Self {
+            shared,
+            reply_cache: Arc::new(reply_cache),
+            waiters,
+            read_acks_due: AtomicU64::new(u64::MAX),
+            leader_reads: records::LeaderReads::new(partitions),
+        }
     }
 
     /// Whether the write of a sibling set must be merged with a cold value, so that its message was parked or dropped.

@@ -2,19 +2,33 @@
 //! coordinator fails. See [`crate::requests::available::front_end::fast_path`] for the protocol and [`crate::replica::witness`]
 //! for the table.
 //!
+//! A replay keeps the front end's version, so no condition may be evaluated past the write. A new leader therefore
+//! [collects it](super::records) before it evaluates one, and a write that the failed coordinator has superseded is dropped.
+//!
 //! Invariant: a witness serves no reads of the key while it keeps the write.
 
 use super::Holder;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::peer::notice::Notice;
-use crate::peer::{CompletionRecord, Message, Write, WriteOutcome};
+use crate::peer::{CompletionRecord, Message, PartitionSet, RECORD_QUERIES_SINCE, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
 use crate::requests::available::reply_cache::RequestId;
 use crate::requests::shared::Shared;
 use crate::requests::shared::progress::Progress;
 use crate::time::Duration;
 use violet_client::{Format, Key, Status};
+
+/// Whether the witnessed writes of a key let this node coordinate it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Takeover {
+    /// None is left.
+    Done,
+    /// One has this live coordinator, which keeps ordering the key.
+    LeftTo(u16),
+    /// One waits for the answers of the other replicas.
+    Postponed,
+}
 
 impl Holder {
     /// Witnesses a write that its coordinator is about to replicate.
@@ -75,6 +89,13 @@ impl Holder {
     fn become_witness(&self, turn: &Turn<'_>, coordinator: u16, write: &Write<'_>) -> bool {
         let value_bytes = write.value.map_or(0, |value| value.bytes.len());
         let partition = Shared::partition_of(turn, &write.key);
+        // The leader evaluates within `patience` of its read, and a write with an earlier version arrives within `stale_after`.
+        let since = turn.now - (self.shared.settings.patience + self.shared.settings.stale_after);
+        if self.leader_reads.supersede(partition, turn.view.member(coordinator).id, since)
+            && !inject!(self.shared.replica, superseded_coordinators_get_witnesses)
+        {
+            return false;
+        }
         // A witness promises to store the write, which it cannot do while its disk is behind.
         if self.shared.replica.is_behind()
             || !self.shared.replica.reserve_memory(
@@ -123,11 +144,14 @@ impl Holder {
         let patience = |member| self.coordinator_timeout(turn, member);
         for witnessed in self.shared.replica.witnesses.take_due(turn.now, patience) {
             let write = witnessed.write();
-            let held = self.shared.replica.meta(Shared::partition_of(turn, &write.key), &write.key);
-            let is_replaced = held.is_some_and(|held| write.version <= held.version);
-            if is_replaced || self.shared.replica.has_wiped(write.version) {
+            if self.is_superseded(turn, &write) {
                 self.shared.replica.witnesses.release(&write.key, write.request);
             } else if let Some(coordinator) = self.coordinator_of(turn, &witnessed) {
+                if self.shared.settings.hint_after
+                    < turn.now.since(turn.view.member(coordinator).peer.heard_at())
+                {
+                    self.ask_for_later_write(turn, &witnessed);
+                }
                 if turn.now < witnessed.arrives_by || !self.shared.link.may_resend(turn, coordinator, 0) {
                     continue;
                 }
@@ -135,8 +159,66 @@ impl Holder {
                 let message = Message::AskCompletion { token, request, session: None, room: None };
                 self.shared.send(turn, coordinator, &message);
             } else {
-                self.replay_witnessed(turn, &witnessed);
+                self.resolve_orphan(turn, &witnessed);
             }
+        }
+    }
+
+    fn is_superseded(&self, turn: &Turn<'_>, write: &Write<'_>) -> bool {
+        let held = self.shared.replica.meta(Shared::partition_of(turn, &write.key), &write.key);
+        held.is_some_and(|held| write.version <= held.version) || self.shared.replica.has_wiped(write.version)
+    }
+
+    /// Asks the other replicas whether a silent coordinator has written the key after a witnessed write, which it may not have seen.
+    fn ask_for_later_write(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) {
+        let Write { key, version, request, .. } = witnessed.write();
+        let query = Message::AskRecord { token: request.short(), key, newer_than: version, request: None };
+        for to in self.replicas_to_ask(turn, witnessed) {
+            if self.shared.link.may_resend(turn, to, 0) {
+                self.shared.send(turn, to, &query);
+            }
+        }
+    }
+
+    fn replicas_to_ask(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> Vec<u16> {
+        let can_answer = |index: &u16| {
+            let member = turn.view.member(*index);
+            (member.id, member.peer.generation()) != witnessed.coordinator
+                && turn.is_available(*index)
+                && self.shared.link.speaks(&member.peer, RECORD_QUERIES_SINCE)
+                && !inject!(self.shared.replica, witnesses_do_not_read)
+        };
+        turn.view
+            .other_replicas(Shared::partition_of(turn, &witnessed.write().key))
+            .filter(can_answer)
+            .collect()
+    }
+
+    /// Whether all of them have answered. The write may be acknowledged and blocks reads, so it does not wait for ever.
+    fn may_replay(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> bool {
+        let has_answered = |index| witnessed.answered_by.contains(&turn.view.member(index).id);
+        witnessed.arrives_by + self.shared.settings.patience <= turn.now
+            || self.replicas_to_ask(turn, witnessed).into_iter().all(has_answered)
+    }
+
+    /// Handles the answer of one.
+    pub(crate) fn on_record_for_witness(
+        &self,
+        turn: &mut Turn<'_>,
+        from: u16,
+        token: Token,
+        record: &Write<'_>,
+    ) {
+        let witnesses = &self.shared.replica.witnesses;
+        if !witnesses.awaits(&record.key) {
+            return;
+        }
+        self.store_fetched(turn, record);
+        if let Some(witnessed) = witnesses.note_answer(&record.key, token, turn.view.member(from).id)
+            && self.coordinator_of(turn, &witnessed).is_none()
+            && self.may_replay(turn, &witnessed)
+        {
+            self.resolve_orphan(turn, &witnessed);
         }
     }
 
@@ -172,24 +254,50 @@ impl Holder {
         !is_askers
     }
 
-    /// Must be called before coordinating a key. Returns the live coordinator of a witnessed write, which keeps
-    /// ordering the key. Writes of failed coordinators are replayed first.
-    pub(crate) fn take_over(&self, turn: &mut Turn<'_>, key: &Key) -> Option<u16> {
+    /// Must be called before coordinating a key. It first resolves the witnessed writes of failed coordinators.
+    pub(crate) fn take_over(&self, turn: &mut Turn<'_>, key: &Key) -> Takeover {
         for witnessed in self.shared.replica.witnesses.of_key(key) {
             if let Some(coordinator) = self.coordinator_of(turn, &witnessed) {
-                return Some(coordinator);
+                return Takeover::LeftTo(coordinator);
             }
-            self.replay_witnessed(turn, &witnessed);
+            if !self.resolve_orphan(turn, &witnessed) {
+                return Takeover::Postponed;
+            }
         }
-        None
+        Takeover::Done
+    }
+
+    /// Replays the writes of failed coordinators in the partitions that a member claims, so that it gets them ahead of the lead.
+    /// Returns the partitions that have none left.
+    pub(crate) fn pass_orphans(&self, turn: &mut Turn<'_>, claimed: &PartitionSet) -> PartitionSet {
+        let mut postponed = PartitionSet::default();
+        for key in self.shared.replica.witnesses.keys() {
+            let partition = Shared::partition_of(turn, &key);
+            if claimed.contains(partition) && self.take_over(turn, &key) == Takeover::Postponed {
+                postponed.extend([partition]);
+            }
+        }
+        claimed.iter().filter(|partition| !postponed.contains(*partition)).collect()
+    }
+
+    /// Drops or replays a write that its coordinator will not send. Returns false while a replica may still report a later one.
+    pub(super) fn resolve_orphan(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) -> bool {
+        let write = witnessed.write();
+        if self.is_superseded(turn, &write) || inject!(self.shared.replica, witnesses_forget) {
+            self.shared.replica.witnesses.release(&write.key, write.request);
+            return true;
+        }
+        if !self.may_replay(turn, witnessed) {
+            self.ask_for_later_write(turn, witnessed);
+            return false;
+        }
+        self.replay_witnessed(turn, witnessed);
+        true
     }
 
     /// Applies a witnessed write whose coordinator failed, and stores hints for the other replicas.
     fn replay_witnessed(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) {
         let write = witnessed.write();
-        if inject!(self.shared.replica, witnesses_forget) {
-            return self.shared.replica.witnesses.release(&write.key, write.request);
-        }
         let partition = Shared::partition_of(turn, &write.key);
         if self.shared.replica.replace(partition, &write) == WriteOutcome::Applied {
             self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);

@@ -1,0 +1,284 @@
+//! A coordinator in doubt reads before it evaluates. See "Reading before a write" in docs/internals/replication.md.
+//!
+//! A condition, and the status of a REMOVE, depend on the key's newest record. The coordinator may lack that after a failover, or
+//! if its copy has a gap. Its [completion check](super::completion) then also asks each holder for a
+//! [newer record](crate::requests::available::holder::records), and stores it. If that fails, the holder coordinates instead.
+//!
+//! Invariant: the queries are sent under the lead, and a condition is evaluated only when every available holder has answered.
+//!
+//! A REMOVE does not insist on the answers, because it deletes the key whatever they are. A replica of an earlier release gets an
+//! ordinary read, which tells nothing about its coverage or its witnessed writes.
+
+use super::Coordinator;
+use super::leads::Permit;
+use super::write_op::Kind;
+use crate::cluster::Turn;
+use crate::ids::{MemberId, RequestKey, Token, Version};
+use crate::metrics::Metric;
+use crate::peer::scan::Coverage;
+use crate::peer::{Message, RECORD_QUERIES_SINCE, ReadRole, Write};
+use crate::requests::available::mutation::Mutation;
+use crate::requests::op::{Change, Client};
+use crate::requests::shared::cold::Sender;
+use crate::requests::shared::pending::Next;
+use crate::sorted::VecSet;
+use crate::storage::Meta;
+use crate::time::{Duration, Instant};
+use violet_client::Key;
+
+/// Marks the token of a read that stands in for a record query. The tokens of the front end's reads never get that high.
+pub(crate) const LEGACY_QUERY_BIT: Token = 1 << 63;
+
+/// The part of a completion check that reads the key.
+#[derive(Clone, Debug)]
+pub(super) struct RecordCheck {
+    key: Key,
+    asked_at: Instant,
+    /// The version here when the check began, or zero.
+    held: Version,
+    /// The mutation has a condition, so it needs every answer.
+    is_required: bool,
+    waiting: VecSet<MemberId>,
+    answers: Vec<(MemberId, Coverage)>,
+    newest: Option<NewerRecord>,
+}
+
+/// A record that another holder has sent.
+#[derive(Clone, Copy, Debug)]
+struct NewerRecord {
+    holder: MemberId,
+    version: Version,
+    has_value: bool,
+}
+
+/// The outcome of a [`RecordCheck`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Finding {
+    /// The mutation may be evaluated against this copy.
+    Current,
+    /// The same, but the record has changed since memory was reserved.
+    Fetched,
+    /// This member has a newer record, which could not be stored here.
+    Elsewhere(u16),
+    /// A copy that has not answered may have a newer record.
+    Unknown,
+}
+
+impl RecordCheck {
+    pub(super) fn is_answered(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// The available members that have not answered.
+    pub(super) fn late<'a>(&'a self, turn: &'a Turn<'_>) -> impl Iterator<Item = u16> + 'a {
+        self.waiting.iter().filter_map(|id| turn.view.index_of(*id)).filter(|it| turn.is_available(*it))
+    }
+
+    /// Whether a condition still expects an answer: for `patience`, and while a large value may be arriving.
+    pub(super) fn keeps_waiting(&self, turn: &Turn<'_>, patience: Duration) -> bool {
+        let is_expected = |member| {
+            turn.now.since(self.asked_at) < patience
+                || turn.may_be_replying(turn.view.member(member).id, self.asked_at)
+        };
+        self.is_required && self.late(turn).any(is_expected)
+    }
+
+    fn on_answer(&mut self, holder: MemberId, coverage: Coverage, record: &Write<'_>) {
+        self.waiting.remove(&holder);
+        self.answers.push((holder, coverage));
+        if self.newest.map_or(self.held, |newest| newest.version) < record.version {
+            self.newest =
+                Some(NewerRecord { holder, version: record.version, has_value: record.value.is_some() });
+        }
+    }
+
+    /// Whether a key that nobody has sent does not exist: a complete copy lacks it, or every replica does.
+    fn proves_absence(&self, turn: &Turn<'_>, partition: u16, own: Coverage) -> bool {
+        let lacks_only_from_replicas = |coverage| match coverage {
+            Coverage::Complete | Coverage::Partial | Coverage::Orphaned => true,
+            // During a layout change, the rest is on the former replicas.
+            Coverage::Lacking => !turn.view.is_settled(),
+            Coverage::Stale => false,
+        };
+        let has_missed = |replica| {
+            let id = turn.view.member(replica).id;
+            self.answers.iter().any(|(member, coverage)| *member == id && lacks_only_from_replicas(*coverage))
+        };
+        // The keys of an orphaned partition count as lost once its reads miss.
+        matches!(own, Coverage::Complete | Coverage::Orphaned)
+            || self.answers.iter().any(|(_, coverage)| *coverage == Coverage::Complete)
+            || (lacks_only_from_replicas(own) && turn.view.other_replicas(partition).all(has_missed))
+    }
+}
+
+impl Coordinator {
+    /// Whether a change depends on a record that a failed coordinator may have left at other holders only.
+    #[inline]
+    pub(super) fn follows_failover(&self, now: Instant, permit: &Permit, change: &Change<'_>) -> bool {
+        change.depends_on_record() && permit.is_in_doubt(now)
+    }
+
+    /// Whether a change that has found `held` depends on a value that may be in a gap of this copy.
+    #[inline]
+    pub(super) fn may_hit_gap(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        change: &Change<'_>,
+        held: Option<&Meta>,
+    ) -> bool {
+        // Without any record here, a REMOVE takes its status from the other holders anyway.
+        held.map_or(!change.is_removal(), |meta| meta.removed)
+            && change.depends_on_record()
+            && self.has_gap(turn, partition)
+    }
+
+    /// The same before the key is looked up.
+    pub(super) fn may_lack_value(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
+        let Mutation { partition, ref key, ref change, .. } = *mutation;
+        change.depends_on_record()
+            && self.may_hit_gap(turn, partition, change, self.shared.replica.meta(partition, key).as_ref())
+    }
+
+    /// Whether this copy has current records, but perhaps not all. Ask it after the lookup, since a gap is recorded before it shows.
+    #[inline(never)]
+    pub(super) fn has_gap(&self, turn: &Turn<'_>, partition: u16) -> bool {
+        self.shared.rules.coverage(turn.view, partition) != Coverage::Complete
+            && self.shared.rules.state(turn.view, partition).has_current_records()
+            && !inject!(self.shared.replica, conditions_ignore_gaps)
+    }
+
+    /// Begins to read the key, if the mutation depends on its record and this copy can be made current.
+    #[cold]
+    pub(super) fn begin_reading(
+        &self,
+        turn: &mut Turn<'_>,
+        mutation: &Mutation<'_>,
+        permit: &Permit,
+    ) -> Option<Box<RecordCheck>> {
+        let (Mutation { partition, key, ref change, holders }, view) = (*mutation, turn.view);
+        if !change.depends_on_record()
+            || !self.shared.rules.state(view, partition).has_current_records()
+            || inject!(self.shared.replica, coordinators_in_doubt_do_not_read)
+        {
+            return None;
+        }
+        // No condition is evaluated while a witnessed write is left here.
+        self.holder.follow_leader(turn, view.me(), &key);
+        // A failed coordinator may have sent a write to one fallback replica for each replica that did not acknowledge it.
+        let fallbacks = if permit.is_in_doubt(turn.now) { view.replicas_of(partition).len() - 1 } else { 0 };
+        let others = holders
+            .iter()
+            .map(|holder| holder.member)
+            .chain(view.fallbacks(partition).iter().copied().take(fallbacks));
+        let can_answer = |member: &u16| {
+            *member != view.me()
+                && turn.is_available(*member)
+                && (self.shared.link.speaks(&view.member(*member).peer, RECORD_QUERIES_SINCE)
+                    || view.is_replica_of(partition, *member))
+        };
+        turn.outbox.count(Metric::WritesInDoubt);
+        Some(Box::new(RecordCheck {
+            key,
+            asked_at: turn.now,
+            held: self.shared.replica.meta(partition, &key).map(|meta| meta.version).unwrap_or_default(),
+            is_required: !change.is_removal() && !inject!(self.shared.replica, late_records_are_not_awaited),
+            waiting: others.filter(can_answer).map(|member| view.member(member).id).collect(),
+            answers: Vec::new(),
+            newest: None,
+        }))
+    }
+
+    /// Queries the members that have not answered.
+    pub(super) fn ask_for_records(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        check: &RecordCheck,
+        client: &Client,
+        request: RequestKey,
+    ) {
+        let RecordCheck { key, held, .. } = *check;
+        for to in check.late(turn).collect::<Vec<_>>() {
+            let message = if self.shared.link.speaks(&turn.view.member(to).peer, RECORD_QUERIES_SINCE) {
+                Message::AskRecord { token, key, newer_than: held, request: Some(request) }
+            } else {
+                Message::Read {
+                    token: token | LEGACY_QUERY_BIT,
+                    role: ReadRole::Record,
+                    client: client.reply_to.to_wire(),
+                    format: client.format,
+                    id: client.id,
+                    key,
+                    at_least: held,
+                    as_owner: true,
+                }
+            };
+            self.shared.send(turn, to, &message);
+        }
+    }
+
+    /// Handles the answer of an earlier release.
+    #[cold]
+    pub(crate) fn on_legacy_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
+        let Message::ReadRecord { token, unknown, version, value, form } = *message else { return };
+        let token = token & !LEGACY_QUERY_BIT;
+        let Some(key) = self.key_in_doubt(token) else { return };
+        let write = Write { key, version, value, form, request: RequestKey(0) };
+        let coverage = if unknown { Coverage::Stale } else { Coverage::Partial };
+        self.on_record(turn, sender, &Message::Record { token, coverage, write });
+    }
+
+    fn key_in_doubt(&self, token: Token) -> Option<Key> {
+        self.completion_checks.update(token, |op| (Next::Keep, op.records.as_ref().map(|it| it.key)))?.0
+    }
+
+    /// Handles [`Message::Record`].
+    #[cold]
+    pub(crate) fn on_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
+        let Message::Record { token, coverage, write: ref record } = *message else { return };
+        if record.form.is_set() && self.holder.parks_merge(turn, sender, message, record) {
+            return;
+        }
+        if self.key_in_doubt(token) != Some(record.key) {
+            return self.holder.on_record_for_witness(turn, sender.member, token, record);
+        }
+        // Such a REMOVE has no tombstone here yet, so the value would come back. The query is repeated.
+        if record.value.is_some()
+            && 0 < self.writes.count(|op| op.kind == Kind::RemoveIfPresent && op.key == record.key)
+        {
+            return;
+        }
+        self.holder.store_fetched(turn, record);
+        let holder = turn.view.member(sender.member).id;
+        self.advance_check(turn, token, |op| {
+            if let Some(check) = op.records.as_mut().filter(|check| check.waiting.contains(&holder)) {
+                check.on_answer(holder, coverage, record);
+            }
+        });
+    }
+
+    /// Ends a check. Concluding it again reports no fetch.
+    pub(super) fn conclude(&self, turn: &Turn<'_>, partition: u16, check: &mut RecordCheck) -> Finding {
+        let (replica, is_late) = (&self.shared.replica, check.late(turn).next().is_some());
+        check.waiting.clear();
+        if !check.is_required {
+            return Finding::Current;
+        }
+        if is_late {
+            return Finding::Unknown;
+        }
+        let held = replica.meta(partition, &check.key);
+        if let Some(newest) = check.newest.take().filter(|it| replica.eviction.floor() < it.version.time) {
+            let is_here = held.map_or(!newest.has_value, |meta| newest.version <= meta.version);
+            if is_here || inject!(replica, unstored_records_count_as_missing) {
+                return Finding::Fetched;
+            }
+            return turn.view.index_of(newest.holder).map_or(Finding::Unknown, Finding::Elsewhere);
+        }
+        let is_known = held.is_some()
+            || check.proves_absence(turn, partition, self.shared.rules.coverage(turn.view, partition))
+            || inject!(replica, absence_needs_no_proof);
+        if is_known { Finding::Current } else { Finding::Unknown }
+    }
+}
