@@ -110,7 +110,10 @@ impl Node {
         let may_advance = view.members().iter().filter(|member| view.is_placed(member.id)).all(|member| {
             is_in_sync(member) && (member.id == self.me || self.link.speaks(&member.peer, PRUNING_SINCE))
         }) && !awaits_handoff;
-        let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(self.first_departure(turn));
+        // A member that is heard may have stopped receiving long before, so any absence holds these tombstones.
+        let departure = self.first_departure(turn);
+        let may_advance = may_advance && departure == Instant::FAR;
+        let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(departure);
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
         let is_older = |member: &Member| {

@@ -7,8 +7,8 @@
 
 use super::{Reply, Verb, Write};
 use crate::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
-use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
-use crate::sim::fault_log::{FaultLog, OutageKind, Window};
+use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
+use crate::sim::fault_log::{FaultLog, OutageKind, Partition, Window};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
@@ -110,7 +110,28 @@ impl Exceptions<'_> {
             && self.is_partitioned(value.window)
             && self.is_partitioned(removal.window)
             && 1 < created_apart.count();
-        is_conflict || (needs_pruning && self.may_escape_pruning(value, removal))
+        is_conflict
+            || (needs_pruning && self.may_escape_pruning(value, removal))
+            || self.older_member_may_revive(removal)
+    }
+
+    /// "Mixed clusters": without receipts, a member that reaches both ends of a cut link collects the tombstone of an expired
+    /// item, and copies the replaced value back.
+    fn older_member_may_revive(&self, removal: &Write) -> bool {
+        let is_partial = |it: &&Partition| {
+            it.blocked.iter().any(|&(a, b)| {
+                (0..self.nodes).any(|third| !it.separates(a, third) && !it.separates(b, third))
+            })
+        };
+        let window = removal.window.extended(FSYNC_MAX + super::TTL);
+        removal.verb == Verb::Expire
+            && self.faults.has_release_before(RECEIPTS_SINCE)
+            && self
+                .faults
+                .partitions
+                .iter()
+                .filter(is_partial)
+                .any(|it| it.until(it.healed).extended(super::TTL).overlaps(window))
     }
 
     /// A member keeps the keys "that it wrote around its departure or later, or whose replicas were all absent".

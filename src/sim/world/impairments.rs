@@ -3,7 +3,7 @@
 //! Invariant: the fault log has a node as out for as long as it has such a disk or has withdrawn.
 
 use super::World;
-use crate::peer::{HANDOVERS_SINCE, RECEIPTS_SINCE};
+use crate::peer::{HANDOVERS_SINCE, RECORD_QUERIES_SINCE};
 use crate::sim::fault_log::{Outage, OutageKind, Strain, Window};
 use crate::sim::host::{DiskState, Host, Preemption, State};
 use crate::sim::network::Place;
@@ -42,7 +42,7 @@ impl World {
             let is_suspected = status.joined && !status.stopping && self.hosts.iter().any(suspects);
             let strains = [
                 (Strain::Suspected, is_suspected),
-                (Strain::BlindFailover, node.link().key().newest() < RECEIPTS_SINCE),
+                (Strain::BlindFailover, node.link().key().newest() < RECORD_QUERIES_SINCE),
                 (Strain::OlderRelease, node.link().key().newest() < HANDOVERS_SINCE),
                 (Strain::Short, node.replica().is_short()),
                 (Strain::Slow, host.is_slow() || !self.network.payload_bytes_max.is_empty()),

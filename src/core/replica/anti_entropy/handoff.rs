@@ -88,7 +88,8 @@ impl State {
                 said && turn.is_usable(*owner)
             };
             let owners = turn.view.replicas_of(*partition);
-            !owners.is_empty() && owners.iter().all(covers)
+            // A partition that was just dropped is a leftover until the next housekeeping.
+            root != 0 && !owners.is_empty() && owners.iter().all(covers)
         };
         self.leftovers.iter().copied().filter(is_covered).collect()
     }

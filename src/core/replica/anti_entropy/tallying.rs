@@ -198,7 +198,7 @@ impl Partner {
     fn new_leftovers(&mut self, local: &Local, owned: &VecSet<u16>, sealed: Checkpoint) -> PartitionSet {
         let is_due = self.tallying.next_pull <= sealed;
         let has_changed = |(partition, item): (&u16, &mut Item)| {
-            let tally = local.replica.tally(*partition, sealed).1?;
+            let tally = local.replica.tally(*partition, sealed).1.filter(|tally| *tally != 0)?;
             let was_replica = item.tallied.basis.take().is_some();
             item.tallied.next = Next::Statement;
             (std::mem::replace(&mut item.tallied.offered, tally) != tally && !was_replica)

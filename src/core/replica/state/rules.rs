@@ -6,6 +6,7 @@ use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::MemberId;
 use crate::peer::NOTICES_SINCE;
+use crate::peer::scan::Coverage;
 use crate::replica::Replica;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;

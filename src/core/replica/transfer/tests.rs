@@ -135,7 +135,7 @@ fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
 #[test]
 fn a_tombstone_that_is_not_copied_back_counts_as_reclaimed() {
     use crate::replica::write::tests as fixture;
-    let (replica, pull) = (fixture::replica_with(32, false), Pull { purged_until: 9, ..Pull::default() });
+    let (replica, mut pull) = (fixture::replica_with(32, false), Pull { purged_until: 9, ..Pull::default() });
     let version = Version { time: 7, writer: 0 };
     let listed = Listed { partition: 0, key: fixture::key(1), version, removed: true, contents: 0 };
     assert_eq!((pull.lacks(&replica, &listed), replica.reclaimed_until()), (true, 0));
