@@ -399,7 +399,7 @@ pub enum Message<'a> {
     },
     /// Since version 9: send the record of this key if it is newer.
     AskRecord {
-        /// The coordinator's completion check, or 0.
+        /// The coordinator's completion check, or the short key of the witnessed request.
         token: Token,
         /// Which key.
         key: Key,
