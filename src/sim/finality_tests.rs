@@ -75,9 +75,23 @@ fn a_member_that_half_the_cluster_has_evicted_serves_no_deleted_key() {
         draw: Draw::All,
         ..options(9_600_161, None)
     };
-    for evicted_members_are_not_told in [false, true] {
-        let bugs = Bugs { evicted_members_are_not_told, ..Bugs::default() };
-        let run = swarm::run(&Options { bugs, ..options.clone() });
-        assert_eq!(run.findings.violations.is_empty(), !evicted_members_are_not_told);
-    }
+    assert!(swarm::run(&options).findings.violations.is_empty());
+}
+
+#[test]
+fn half_of_the_members_fence_those_that_have_not_noticed_their_eviction() {
+    let rejoins = |(suspect_ms, cut_ms), evicted_members_are_not_told| -> u32 {
+        let script = format!(
+            "nodes 4 forget-after-ms=1000 n2:forget-after-ms=60000 n3:forget-after-ms=60000 n2:suspect-after-ms={suspect_ms} \
+             n3:suspect-after-ms={suspect_ms}\ncut n2 n3>n0 n1\nrun {cut_ms}ms\nheal\nrun 5s\ncount rejoins"
+        );
+        let played =
+            super::script::play_with(&script, Bugs { evicted_members_are_not_told, ..Bugs::default() })
+                .unwrap();
+        played.lines().last().unwrap().trim().parse().unwrap()
+    };
+    let mut timings = [10_000, 1_000]
+        .into_iter()
+        .flat_map(|it| (3_000..7_000).step_by(250).map(move |cut_ms| (it, cut_ms)));
+    assert!(timings.any(|timing| rejoins(timing, true) < rejoins(timing, false)));
 }

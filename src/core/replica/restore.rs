@@ -26,8 +26,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// No version is later.
 const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };
-/// Covers a segment of 100-byte values, with 1 MiB of references.
-const WINDOW_ENTRIES_MAX: usize = 65_536;
+/// About 20 ms of CPU time. Heartbeats are sent between windows, and other members must get them from a starved node too.
+const WINDOW_ENTRIES_MAX: usize = 16_384;
 /// The window of a full node, which bounds how far reordering can overshoot the memory limit.
 const WINDOW_BYTES_MIN: usize = 256 << 10;
 /// The log buffer is idle during replay. The window and the pre-sized indexes each borrow one part in this many.

@@ -123,7 +123,7 @@ impl Exceptions<'_> {
                 (0..self.nodes).any(|third| !it.separates(a, third) && !it.separates(b, third))
             })
         };
-        let window = removal.window.extended(FSYNC_MAX + super::TTL);
+        let window = removal.window.extended(super::TTL);
         removal.verb == Verb::Expire
             && self.faults.has_release_before(RECEIPTS_SINCE)
             && self

@@ -137,7 +137,9 @@ impl Replica {
                 lineage.restart(run, end);
             });
         }
-        if !is_salvaged || inject!(self, losses_keep_receipts) {
+        // A replay that is short of memory drops expired items by the local clock, which may be wrong.
+        let has_lost_values = is_salvaged || 0 < self.purged_until();
+        if !has_lost_values || inject!(self, losses_keep_receipts) {
             let held: PartitionSet = self.partitions_held().into_iter().collect();
             own.0.push(Receipt { copy: directory, until: end, partitions: held.clone() });
             // Other members list every partition that has a receipt, so those that this node never had get none.

@@ -158,3 +158,17 @@ fn a_statement_omits_the_lineages_that_do_not_fit() {
     assert!(statement.lineage(0).is_some() && statement.lineage(16_383).is_none());
     assert!(!replica(2).answer_wrapped(&wrapped, &mut out, |_| true), "those partitions do not exist");
 }
+
+#[test]
+fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
+    let vouches = [false, true].map(|drops| {
+        let replica = replica(1);
+        assert!(set(&replica, 0, (2, 0), 1) && set(&replica, 1, (2, 1), 1));
+        if drops {
+            replica.drop_replayed_expired(crate::time::Instant::FAR);
+        }
+        replica.restore_receipts(ReplayedReceipts::default(), (2, 2), false);
+        replica.receipted().contains(0)
+    });
+    assert_eq!(vouches, [true, false]);
+}
