@@ -58,6 +58,8 @@ fn salvaged_logs_are_trusted() {
 
 #[test]
 fn salvaged_logs_are_not_pruned() {
-    let bugs = Bugs { salvaged_logs_are_not_pruned: true, ..Bugs::default() };
+    // Otherwise the other replicas would report the value after the node has begun to serve it.
+    let bugs =
+        Bugs { salvaged_logs_are_not_pruned: true, deleted_values_are_copied_back: true, ..Bugs::default() };
     check_shows(bugs, include_str!("scenarios/damage_tombstone.txt"), "get doomed via n0\n  value");
 }

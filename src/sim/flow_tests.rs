@@ -75,16 +75,26 @@ fn each_broken_rule_of_large_clusters_changes_its_scenario() {
             include_str!("scenarios/scale_failover.txt"),
         ),
         (Bugs { neighbours_raise_no_alarm: true, ..none }, include_str!("scenarios/scale_isolation.txt")),
-        (Bugs { summaries_always_match: true, ..none }, include_str!("scenarios/scale_summary.txt")),
         (
             Bugs { writes_in_flight_are_repaired: true, ..none },
             include_str!("scenarios/scale_writes_in_flight.txt"),
         ),
+    ] {
+        check_changes(bugs, scenario);
+    }
+    // Tallies find the missing record too, so these rules are tested without them.
+    for (bugs, scenario) in [
+        (Bugs { summaries_always_match: true, ..none }, include_str!("scenarios/scale_summary.txt")),
         (
             Bugs { repair_after_a_split_is_postponed: true, ..none },
             include_str!("scenarios/repair_after_a_split.txt"),
         ),
     ] {
-        check_changes(bugs, scenario);
+        let nodes = scenario.lines().find(|line| line.starts_with("nodes")).unwrap();
+        super::tests::check_changes_beside(
+            none,
+            bugs,
+            &scenario.replace(nodes, &format!("{nodes} release=f78e63c")),
+        );
     }
 }

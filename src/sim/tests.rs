@@ -429,10 +429,6 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
     let none = Bugs::default();
     let scenarios = [
         (
-            Bugs { sibling_writes_are_not_checked: true, ..none },
-            include_str!("scenarios/siblings_after_vm_pause.txt"),
-        ),
-        (
             Bugs { forgotten_members_stay_unchecked: true, ..none },
             include_str!("scenarios/forget_unchecked.txt"),
         ),
@@ -559,4 +555,20 @@ fn values_on_disk_are_never_missing_or_wrong() {
     check(FaultProfile::Cold, 6);
     check_is_found(Bugs { cold_values_are_missing: true, ..Bugs::default() }, FaultProfile::Cold, 5);
     check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 30);
+}
+
+/// The bug shows only if no frame that reveals the pause is queued before the write.
+#[test]
+fn an_unchecked_sibling_write_executes_twice_after_some_vm_pause() {
+    let (bugs, scenario) = (
+        Bugs { sibling_writes_are_not_checked: true, ..Bugs::default() },
+        include_str!("scenarios/siblings_after_vm_pause.txt"),
+    );
+    assert!((15_000..17_000).step_by(50).any(|millis| {
+        let scenario = scenario.replace("15050ms", &format!("{millis}ms"));
+        let [sound, broken] = [Bugs::default(), bugs].map(|bugs| play_with(&scenario, bugs).unwrap());
+        let is_right = |played: &str| played.contains("  second first\n") && played.ends_with("  third\n");
+        assert!(is_right(&sound), "{sound}");
+        !is_right(&broken)
+    }));
 }
