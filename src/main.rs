@@ -387,6 +387,11 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let played =
         command::timeline(matches).map(read).transpose().map_err(|reason| Failure::SimInput { reason })?;
     let request = command::request(matches, played);
+    if request.options.seed.checked_add(request.seeds).is_none() {
+        return Err(Failure::SimInput {
+            reason: format!("--seed: the last seed must be below {}", u64::MAX),
+        });
+    }
     if command::wants_printing(matches) {
         request.runs().for_each(|run| print(&generator::script_of(&run, swarm::profile_of(&run))));
         return Ok(ExitCode::SUCCESS);

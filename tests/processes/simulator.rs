@@ -23,3 +23,9 @@ fn a_printed_script_plays_and_a_failed_check_is_status_1() {
         assert_eq!((output.status.code(), failures as i32), (Some(status), status));
     }
 }
+
+#[test]
+fn seeds_beyond_the_last_one_are_refused() {
+    let output = fixture::violet(&["sim", "--scripts=2", "--seed", &u64::MAX.to_string()]).output().unwrap();
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));
+}

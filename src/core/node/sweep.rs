@@ -196,7 +196,9 @@ impl Node {
             MemberState::Down(since)
                 if !member.has_left() && turn.now.since(since) < self.comes_back_within() =>
             {
-                Some(member.peer.heard_at().min(since))
+                // Behind a one-way cut it is heard long after it has stopped receiving.
+                let unreachable_since = member.peer.unreachable_since(turn.now).unwrap_or(since);
+                Some(member.peer.heard_at().min(since).min(unreachable_since))
             }
             MemberState::Down(_) => None,
             MemberState::Alive => member.peer.unreachable_since(turn.now),

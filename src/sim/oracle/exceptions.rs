@@ -142,6 +142,22 @@ impl Exceptions<'_> {
             || (has_other_replicas && self.replicas() <= self.nodes_unreachable(removal.window))
             || (has_other_replicas && self.may_delay_handoff(removal.window))
             || self.faults.has_release_before(PRUNING_SINCE)
+            || self.lacks_proof_beside_older_member(removal.window.extended(super::TTL))
+    }
+
+    /// "Mixed clusters": a network partition has met a further fault, or has moved partitions. Contact times then prove too little.
+    fn lacks_proof_beside_older_member(&self, window: Window) -> bool {
+        let forget_after = Duration::from_millis(self.config.forget_after_ms);
+        let is_compound = |it: Window| {
+            (self.replicas() < self.nodes && forget_after <= it.until.min(self.now).since(it.since))
+                || 1 < self
+                    .absences()
+                    .chain(self.membership_changes())
+                    .filter(|other| other.extended(RECOVERED_WITHIN).overlaps(it.extended(RECOVERED_WITHIN)))
+                    .count()
+        };
+        self.faults.has_release_before(RECEIPTS_SINCE)
+            && self.partitions().filter(|it| self.with_recovery(*it).overlaps(window)).any(is_compound)
     }
 
     /// Whether a join or a leave has met another fault, so that "a former replica's handoff takes over 5 s".

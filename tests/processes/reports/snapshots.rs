@@ -54,7 +54,9 @@ fn a_restore_waits_for_the_fsync() {
     let snapshot = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/snapshot-1");
     assert!(violet_client(&node, "restore", &snapshot).output().expect("it is built").status.success());
     let stats = client.stats(node.address).expect("it answers");
-    assert!(stats.contains("\"unsafe_bytes\":0"), "{stats}");
+    let parsed: serde_json::Value = serde_json::from_str(&stats).expect("JSON");
+    // The snapshot's records take over 200 bytes. Only the short notes of the next checkpoints may follow the fsync.
+    assert!(parsed["disk"]["unsafe_bytes"].as_u64().expect("a number") < 150, "{stats}");
 }
 
 #[test]

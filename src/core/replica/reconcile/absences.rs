@@ -7,6 +7,8 @@ use crate::peer::notice::ReturnHistory;
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 
+/// Shorter outages are not tracked. Members that exchange writes lose contact within this time of each other.
+pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// Outages that began within this time of each other count as one network partition. Idle members talk this rarely.
 const TOGETHER: Duration = Duration::from_secs(10);
 
@@ -35,7 +37,7 @@ pub struct Absence {
     /// See [`ReturnHistory::is_exact`].
     pub is_exact: bool,
     pub(super) stage: Stage,
-    /// This node lost all members, or more than were left on its side.
+    /// This node lost all members at once, or more than were left on its side.
     pub(super) is_alone: bool,
     pub(super) is_minority: bool,
     /// Both sides kept running, so each may have writes that the other lacks.
@@ -81,7 +83,7 @@ impl Absences {
         let other_side = open.len();
         for absence in open {
             absence.is_minority |= own_side < other_side || absence.was_paused;
-            absence.is_alone |= own_side == 1;
+            absence.is_alone |= own_side == 1 && latest.since(absence.began) <= OUTAGE_MIN;
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: until then this node ends no sync, and no record or hint leaves it for repair.
 
-use super::absences::{Absence, Absences, Stage};
+use super::absences::{Absence, Absences, OUTAGE_MIN, Stage};
 use super::prune::{Assumed, Prune};
 use super::{COLLECTING_WITHIN, DEPARTURE_MARGIN, Local, OTHERS_BEGIN_WITHIN, Reconciler, able_to_list};
 use crate::cluster::link::retry::Topic;
@@ -18,8 +18,6 @@ use crate::replica::unreplicated::{Period, REVIEW_EVERY};
 use crate::storage::tally::Checkpoint;
 use crate::time::{Duration, Instant};
 
-/// Shorter outages are not tracked. Members that exchange writes lose contact within this time of each other.
-const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// An absence is forgotten once the whole cluster has been in sync for this long.
 const MERGED_AFTER: Duration = Duration::from_secs(5);
 

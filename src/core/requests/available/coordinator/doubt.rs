@@ -92,7 +92,7 @@ impl RecordCheck {
         }
     }
 
-    /// Whether a key that nobody has sent does not exist: a complete copy lacks it, or every replica does.
+    /// Whether a key that no holder has sent does not exist: a complete copy lacks it, or every replica does.
     fn proves_absence(&self, turn: &Turn<'_>, partition: u16, own: Coverage) -> bool {
         let lacks_only_from_replicas = |coverage| match coverage {
             Coverage::Complete | Coverage::Partial | Coverage::Orphaned => true,
