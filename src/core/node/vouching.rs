@@ -61,12 +61,14 @@ impl Node {
         if cluster == 0 || !(had_this_id || cluster == extension.former_cluster) {
             return GcHistory::default();
         }
+        let departed_at = persisted.departed.get(&member).copied();
+        let origin_max =
+            departed_at.filter(|at| Instant::ZERO < *at).map_or(synced_until, |at| at.min(synced_until));
         let was_in_sync = !is_live || synced_until <= self.states.in_sync_until(self.clock());
         let vouched = self.offered_to(asker, |partition| {
-            self.vouches_for(partition, synced_until.as_nanos())
+            self.vouches_for(partition, origin_max.as_nanos())
                 && (was_in_sync || self.states.is_current(partition))
         });
-        let departed_at = persisted.departed.get(&member).copied();
         let (purged_until, seen_at) = if is_live {
             (self.purged_until(), departed_at.unwrap_or_default())
         } else {

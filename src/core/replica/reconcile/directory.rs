@@ -222,7 +222,8 @@ impl StoredDirectory {
                 until: if history.is_live { until } else { until.min(history.purged_until) },
             },
             except: if is_old_copy { Period::default() } else { self.marks.sole },
-            synced_until: self.synced_until,
+            // A copy that began from nothing while the two were apart has never had these records.
+            synced_until: self.synced_until.min(contact),
             is_live: history.is_live,
         }
     }

@@ -30,7 +30,7 @@ pub(super) struct Assumed {
     pub(super) times: Period,
     /// Except for the writes that the log marks as unreplicated.
     pub(super) except: Period,
-    /// When this node was last in sync. The voucher's copies must go back that far.
+    /// When this node was last in sync with it. The voucher's copies must go back that far.
     pub(super) synced_until: Instant,
     /// The voucher has been in sync since it started.
     pub(super) is_live: bool,
