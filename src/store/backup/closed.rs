@@ -58,6 +58,8 @@ pub struct ClosedSegments {
     newest_lost: Option<SegmentNumber>,
     /// Members that may have more or fewer copies than listed here.
     pub to_audit: VecSet<Id>,
+    /// Members that have restarted since their last audit, perhaps from an old copy of their directory.
+    unverified: VecSet<Id>,
 }
 
 impl Segment {
@@ -74,8 +76,8 @@ impl ClosedSegments {
     /// An empty table for a log with this many copies.
     #[must_use]
     pub fn new(log: LogId, backups: usize) -> Self {
-        let (segments, loads, to_audit) = Default::default();
-        Self { log, backups, segments, last: None, loads, newest_lost: None, to_audit }
+        let (segments, loads, to_audit, unverified) = Default::default();
+        Self { log, backups, segments, last: None, loads, newest_lost: None, to_audit, unverified }
     }
 
     /// Adds the former head, whose entries end at this log offset.
@@ -122,6 +124,7 @@ impl ClosedSegments {
                 if has_restarted || (!holder.is_present && !is_overdue) {
                     self.to_audit.insert(holder.backup.id);
                 }
+                self.unverified.extend(has_restarted.then_some(holder.backup.id));
                 let has_survived =
                     holder.unsynced_since.is_none() && member.backup.directory == holder.backup.directory;
                 (holder.backup, holder.is_present, holder.is_leaving) =
@@ -205,6 +208,20 @@ impl ClosedSegments {
             sources: it.present().map(|holder| holder.backup.id).collect(),
             holders: it.holders.iter().map(|holder| holder.backup.id).collect(),
         })
+    }
+
+    /// Records that a member has answered the last page of an audit.
+    pub fn on_audited(&mut self, id: Id) {
+        if !self.to_audit.contains(&id) {
+            self.unverified.remove(&id);
+        }
+    }
+
+    /// How many segments have too few copies, not counting those on a restarted member that has yet to confirm them.
+    #[must_use]
+    pub fn under_replicated(&self) -> usize {
+        let counts = |it: &&Holder| !it.is_leaving && !self.unverified.contains(&it.backup.id);
+        self.segments.values().filter(|it| it.present().filter(counts).count() < self.backups).count()
     }
 
     /// One page of the segments that a member should have, with their lengths.

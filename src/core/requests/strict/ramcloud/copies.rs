@@ -152,6 +152,9 @@ impl Copies {
             (Some(Work::Audit { member, next, .. }), Some((Response::Missing(missing), _))) => {
                 missing.into_iter().for_each(|segment| closed.remove_holder(segment, member));
                 self.next_page = next.map(|next| (member, next));
+                if next.is_none() {
+                    closed.on_audited(member);
+                }
             }
             (Some(Work::Audit { member, .. }), _) => {
                 closed.to_audit.insert(member);

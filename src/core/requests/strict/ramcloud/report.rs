@@ -42,7 +42,7 @@ impl Strict {
         if let Some(it) = &cloud.master.lock().replicator {
             (status.is_writable, status.log_bytes, status.segments) =
                 (it.is_healthy(), it.bytes(), it.closed.count() + 1);
-            status.under_replicated_segments = it.closed.shortages().count();
+            status.under_replicated_segments = it.closed.under_replicated();
         }
         let store = cloud.store.lock();
         ((status.copies, status.copy_bytes), status.damaged_copies) = (store.usage(), store.damaged());
