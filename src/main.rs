@@ -380,6 +380,10 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         let text = text_of(file).map_err(|reason| Failure::SimInput { reason })?;
         let played = script::run(&text, Bugs::default(), command::wants_trace(matches))
             .map_err(|reason| Failure::SimFile { path: file.into(), reason })?;
+        if played.world.is_none() {
+            let reason = "the script has no commands; it must begin with 'nodes COUNT'".into();
+            return Err(Failure::SimFile { path: file.into(), reason });
+        }
         print(&played.transcript);
         return Ok(ExitCode::from(u8::from(played.has_failed())));
     }
