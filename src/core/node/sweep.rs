@@ -4,13 +4,14 @@
 //!
 //! Every replica creates the tombstone of an expired item itself, so that kind needs no equal digests. It is collected
 //! 5 s after the item's write if all members are in sync. A node that is short of memory waits only for
-//! `stale-after-ms`, after which no frame with an older value can arrive.
+//! `stale-after-ms`, after which no frame with an older value can arrive. That relies on receipts, so it does not apply beside an
+//! older release.
 
 use super::Node;
 use crate::cluster::{Member, MemberState, Turn};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
+use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
 use crate::replica::reclaim::Horizons;
 use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
 use crate::sorted::VecMap;
@@ -38,6 +39,8 @@ pub(super) struct EarlyGc {
     awaits_handoff: bool,
     /// See [`Horizons::goes_by_age`].
     goes_by_age: bool,
+    /// See [`Horizons::lacks_receipts`].
+    lacks_receipts: bool,
     /// The returning members that were told that they have missed no tombstone.
     holds: VecMap<MemberId, Hold>,
 }
@@ -91,6 +94,7 @@ impl Node {
             deletes,
             is_rebalancing: !turn.view.is_settled(),
             goes_by_age: early.goes_by_age,
+            lacks_receipts: early.lacks_receipts,
             expiries: deletes.max(early.expiries.min(delivered).as_nanos().min(held_from)),
             urgent_deletes,
             urgent_expiries: delivered.as_nanos().min(if is_handing_off {
@@ -114,15 +118,18 @@ impl Node {
         let departure = self.first_departure(turn);
         let may_advance = may_advance && departure == Instant::FAR;
         let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(departure);
+        let untracked_until = self.replica.untracked_until().time();
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
-        let is_older = |member: &Member| {
-            !member.has_left() && (1..HANDOVERS_SINCE).contains(&member.peer.newest_frames())
+        let has_release_before = |frames| {
+            let is_older = |it: &Member| !it.has_left() && (1..frames).contains(&it.peer.newest_frames());
+            self.link.key().newest() < frames || view.members().iter().any(is_older)
         };
-        early.goes_by_age = self.link.key().newest() < HANDOVERS_SINCE
-            || view.members().iter().any(is_older)
-            || inject!(self.replica, tombstones_go_by_age);
+        early.goes_by_age =
+            has_release_before(HANDOVERS_SINCE) || inject!(self.replica, tombstones_go_by_age);
         early.expiries = if may_advance { due } else { early.expiries.min(due) };
+        early.lacks_receipts =
+            has_release_before(RECEIPTS_SINCE) || early.expiries.as_nanos() < untracked_until;
         early.holds.retain(|id, hold| {
             let is_syncing = view
                 .index_of(*id)

@@ -107,7 +107,9 @@ impl Node {
             }
             (history.was_paused, history.is_exact) = (absence.was_paused, absence.is_exact);
             history.seen_until = absence.seen_until.as_nanos();
-            history.vouched = self.offered_to(member, |partition| self.vouches_for(partition, query.since));
+            // Behind a one-way cut, the asker has heard this node for longer than this node has received its writes.
+            let origin_max = since.min(absence.since).as_nanos();
+            history.vouched = self.offered_to(member, |partition| self.vouches_for(partition, origin_max));
         } else {
             let stored = self.gc_history(member, (query.cluster, member), since);
             (history.purged_until, history.seen_until, history.vouched) =

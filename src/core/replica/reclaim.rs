@@ -31,6 +31,9 @@ pub struct Horizons {
     pub urgent_deletes: u64,
     /// Those of expired items, while memory is short.
     pub urgent_expiries: u64,
+    /// No receipt would let a returning member prune the value that an expired item has replaced. The tombstones after `expiries`
+    /// then go only if they exceed their share of the memory.
+    pub lacks_receipts: bool,
     /// Partitions are about to be copied.
     pub is_rebalancing: bool,
     /// Some member runs a release that acknowledges no tombstones, so they go by their age.
@@ -70,11 +73,14 @@ impl Replica {
                 .into_iter()
                 .for_each(|partition| self.engine.agree(partition, u64::MAX));
         }
-        let expiries =
-            horizons.expiries.max(if self.engine.is_short() { horizons.urgent_expiries } else { 0 });
+        let keeps_expiries = horizons.lacks_receipts
+            && self.usage().by_kind[Tombstone::Expiry as usize]
+                < self.memory_bytes() / CAPACITY_PER_KEPT_TOMBSTONE;
+        let urgent_expiries = if keeps_expiries { horizons.expiries } else { horizons.urgent_expiries };
+        let expiries = horizons.expiries.max(if self.engine.is_short() { urgent_expiries } else { 0 });
         self.gc.expiries.store(expiries, Relaxed);
         self.gc.urgent_deletes.store(horizons.urgent_deletes, Relaxed);
-        self.gc.urgent_expiries.store(horizons.urgent_expiries, Relaxed);
+        self.gc.urgent_expiries.store(urgent_expiries, Relaxed);
         self.gc.goes_by_age.store(horizons.goes_by_age, Relaxed);
         self.collect_while(Tombstone::Expiry, expiries, || true);
         self.engine.sweep(horizons.deletes);
@@ -82,7 +88,7 @@ impl Replica {
         if usage.tombstones == 0 {
             return self.gc.has_many_tombstones.store(false, Relaxed);
         }
-        let memory_bytes = self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes);
+        let memory_bytes = self.memory_bytes();
         let would_be_copied =
             horizons.is_rebalancing && memory_bytes / COPIED_SHARE < usage.reclaimable_bytes;
         let is_short = || self.engine.is_short() || self.is_disk_full();
@@ -103,6 +109,10 @@ impl Replica {
         };
         self.gc.surplus.store(surplus, Relaxed);
         self.gc.has_many_tombstones.store(memory_bytes / CAPACITY_PER_TOMBSTONE <= usage.tombstones, Relaxed);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes)
     }
 
     fn collect_while(&self, kind: Tombstone, older_than: u64, is_wanted: impl Fn() -> bool) {
@@ -260,6 +270,19 @@ mod tests {
         assert!((kept - 256..=kept).contains(&replica.usage().tombstones), "{:?}", replica.usage());
         replica.acknowledge(&mut vec![0], 4);
         assert!(set(&replica, refused, (4, 0), 1_000));
+    }
+
+    #[test]
+    fn without_receipts_expiry_tombstones_stay_up_to_their_share() {
+        for (quarters, are_kept) in [(3, true), (5, false)] {
+            let replica = replica_with(5, false);
+            let count = replica.capacity_bytes() / CAPACITY_PER_KEPT_TOMBSTONE * quarters / 4;
+            (0..count).for_each(|number| assert!(set(&replica, number, (2, 3), 10)));
+            replica.expiry.set_now(ExpiryTime::Median(5_000));
+            (count..).find(|number| !set(&replica, *number, (4, 0), 1_000)).unwrap();
+            replica.sweep(Horizons { urgent_expiries: u64::MAX, lacks_receipts: true, ..<_>::default() });
+            assert_eq!(replica.usage().tombstones, if are_kept { count } else { 0 });
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@
 
 use super::{Reply, Verb, Write};
 use crate::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
-use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
-use crate::sim::fault_log::{FaultLog, OutageKind, Partition, Window};
+use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE};
+use crate::sim::fault_log::{FaultLog, OutageKind, Window};
 use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
 
@@ -110,28 +110,7 @@ impl Exceptions<'_> {
             && self.is_partitioned(value.window)
             && self.is_partitioned(removal.window)
             && 1 < created_apart.count();
-        is_conflict
-            || (needs_pruning && self.may_escape_pruning(value, removal))
-            || self.older_member_may_revive(removal)
-    }
-
-    /// "Mixed clusters": without receipts, a member that reaches both ends of a cut link collects the tombstone of an expired
-    /// item, and copies the replaced value back.
-    fn older_member_may_revive(&self, removal: &Write) -> bool {
-        let is_partial = |it: &&Partition| {
-            it.blocked.iter().any(|&(a, b)| {
-                (0..self.nodes).any(|third| !it.separates(a, third) && !it.separates(b, third))
-            })
-        };
-        let window = removal.window.extended(super::TTL);
-        removal.verb == Verb::Expire
-            && self.faults.has_release_before(RECEIPTS_SINCE)
-            && self
-                .faults
-                .partitions
-                .iter()
-                .filter(is_partial)
-                .any(|it| it.until(it.healed).extended(super::TTL).overlaps(window))
+        is_conflict || (needs_pruning && self.may_escape_pruning(value, removal))
     }
 
     /// A member keeps the keys "that it wrote around its departure or later, or whose replicas were all absent".
@@ -142,22 +121,6 @@ impl Exceptions<'_> {
             || (has_other_replicas && self.replicas() <= self.nodes_unreachable(removal.window))
             || (has_other_replicas && self.may_delay_handoff(removal.window))
             || self.faults.has_release_before(PRUNING_SINCE)
-            || self.lacks_proof_beside_older_member(removal.window.extended(super::TTL))
-    }
-
-    /// "Mixed clusters": a network partition has met a further fault, or has moved partitions. Contact times then prove too little.
-    fn lacks_proof_beside_older_member(&self, window: Window) -> bool {
-        let forget_after = Duration::from_millis(self.config.forget_after_ms);
-        let is_compound = |it: Window| {
-            (self.replicas() < self.nodes && forget_after <= it.until.min(self.now).since(it.since))
-                || 1 < self
-                    .absences()
-                    .chain(self.membership_changes())
-                    .filter(|other| other.extended(RECOVERED_WITHIN).overlaps(it.extended(RECOVERED_WITHIN)))
-                    .count()
-        };
-        self.faults.has_release_before(RECEIPTS_SINCE)
-            && self.partitions().filter(|it| self.with_recovery(*it).overlaps(window)).any(is_compound)
     }
 
     /// Whether a join or a leave has met another fault, so that "a former replica's handoff takes over 5 s".

@@ -267,7 +267,7 @@ impl Replica {
 
     /// Values may have been replicated without a receipt until this checkpoint: by an older release, or so long ago that the
     /// receipt was dropped.
-    pub(super) fn untracked_until(&self) -> Checkpoint {
+    pub(crate) fn untracked_until(&self) -> Checkpoint {
         self.book().map_or(Checkpoint::ZERO, |book| book.untracked_until)
     }
 

@@ -27,8 +27,9 @@ pub(super) enum Stage {
 /// The outages between this node and one member since the two were last in sync.
 #[derive(Clone, Debug, Default)]
 pub struct Absence {
-    /// The last contact before the first outage, and before the latest.
-    pub(super) since: Instant,
+    /// The last contact before the first outage.
+    pub since: Instant,
+    /// The last contact before the latest one.
     pub(super) began: Instant,
     /// See [`ReturnHistory::was_paused`].
     pub was_paused: bool,
