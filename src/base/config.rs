@@ -251,7 +251,10 @@ settings! {
          (one socket).";
     workers "workers": usize, "threads", "0", range(0, 256),
         "Worker threads. Each after the first reserves at least 336 KiB of memory-mib. 0 uses the number of cores \
-         minus one, but at least one and no more than a sixteenth of memory-mib allows.";
+         minus one, but at least one, at most 15, and no more than a sixteenth of memory-mib allows.";
+    worker_receive "worker-receive": Switch, "switch", "off", ANY,
+        "Let a worker that finds the job channel empty receive from the listener's UDP sockets before it sleeps. Use it \
+         when health reports the listener as the bottleneck. Each worker then reserves another 792 KiB of memory-mib.";
     batch_datagrams "batch-datagrams": usize, "datagrams", "32", range(1, 256),
         "Maximum datagrams received per system call and queued as one job. Each above 32 reserves 132 KiB of \
          memory-mib.";
@@ -262,7 +265,8 @@ settings! {
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
         "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
          16 batched operations count as one datagram. auto is 16; with one worker, any number unless more are \
-         waiting; on one core, any number. 0 disables this: client traffic is then shed when the job channel is \
+         waiting; with three or more, none while the listener is saturated; on one core, any number. \
+         0 disables this: client traffic is then shed when the job channel is \
          half full, and peer traffic when it is full.";
     receive_buffer_kib "receive-buffer-kib": usize, "KiB", "4096", range(16, 1_048_576),
         "Requested receive buffer (SO_RCVBUF) per socket. The node warns at startup if net.core.rmem_max \

@@ -11,7 +11,7 @@ use memmap2::MmapMut;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
 
 /// Bytes of a slot: more than the longest datagram (65,507 over IPv4, 65,527 over IPv6), so that
@@ -118,9 +118,14 @@ impl Batch {
         self.received.len()
     }
 
-    /// Forgets the first `count` datagrams.
-    pub(super) fn discard(&mut self, count: usize) {
-        self.received.drain(..count);
+    /// Forgets the datagrams at these positions.
+    pub(super) fn discard(&mut self, range: Range<usize>) {
+        self.received.drain(range);
+    }
+
+    /// Whether any datagram is from a member.
+    pub(super) fn has_peer_frames(&self) -> bool {
+        self.datagrams().any(|datagram| super::is_peer(datagram.bytes))
     }
 
     /// Where the slots are. Two batches with the same place have the same slots.

@@ -6,8 +6,9 @@
 
 use super::batch::Batch;
 use super::bulk::BulkLine;
+use super::channel::JobChannel;
 use super::is_gossip;
-use super::job::{JobInlet, Runner, Shared};
+use super::job::{Runner, Shared};
 use super::logging::stderr;
 use super::transport::Receiver;
 use crate::control::Control;
@@ -16,7 +17,7 @@ use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
 use crate::time::{Duration, Instant};
-use mio::{Events, Interest, Poll, Token, Waker};
+use mio::{Events, Poll, Token, Waker};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ pub(super) struct PassedOn {
 }
 
 /// The listener's way to the controller.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct GossipInlet {
     frames: flume::Sender<PassedOn>,
     waker: Arc<Waker>,
@@ -98,7 +99,7 @@ pub(super) struct Controller {
     pub(super) bulk_refused: Vec<u64>,
     pub(super) batch: Batch,
     /// Where frames go that the kernel has packed behind gossip of the same member.
-    pub(super) inlet: JobInlet,
+    pub(super) inlet: Arc<JobChannel>,
     pub(super) shared: Arc<Shared>,
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
@@ -113,8 +114,8 @@ impl Controller {
     /// # Errors
     /// When the system cannot poll.
     pub(super) fn run(mut self) -> io::Result<()> {
-        if let Some(lane) = &mut self.lane {
-            self.poll.registry().register(lane.socket_mut(), GOSSIP, Interest::READABLE)?;
+        if let Some(lane) = &self.lane {
+            lane.register(self.poll.registry(), GOSSIP)?;
         }
         let mut events = Events::with_capacity(16);
         let mut leaving: Option<flume::Sender<()>> = None;

@@ -1,8 +1,9 @@
-//! Estimates the work in a job, so that the listener keeps only what costs less than waking a worker.
+//! Estimates the work in a job, so that a thread passes on only what costs more than waking a worker.
 
 use super::batch::Batch;
 use crate::peer::{Message, frames, glance, is_encrypted};
 use crate::requests::strict::message::Bundled;
+use smallvec::SmallVec;
 use violet_client::Format;
 use violet_client::wire::access::Sealed;
 use violet_client::wire::encryption::EncryptedRequest;
@@ -17,7 +18,11 @@ const OPERATION_BYTES_TYPICAL: usize = 128;
 /// Reading and sending this much of a value costs about as much as a single request.
 const SENT_BYTES_PER_DATAGRAM: usize = 8 * 1024;
 /// The most connections in one job.
-const CONNECTIONS_PER_JOB_MAX: usize = 32;
+pub(super) const CONNECTIONS_PER_JOB_MAX: usize = 32;
+/// The work that is worth waking a further worker for, in single requests.
+const PART_MIN: usize = 8;
+/// A connection's turn costs this many single requests more than its weight, for its own two system calls.
+const TURN_OVERHEAD: usize = 3;
 
 /// The work of a connection's turn that has moved these bytes, in single requests.
 pub(super) fn of_turn(received_bytes: usize, sent_bytes: usize) -> usize {
@@ -46,6 +51,30 @@ pub(super) fn is_at_most(job: &Batch, datagrams: usize) -> bool {
         return true;
     }
     job.datagrams().try_fold(datagrams, |left, datagram| left.checked_sub(weight(datagram.bytes))).is_some()
+}
+
+/// Where to cut a batch of requests in two, if both parts are worth a thread.
+pub(super) fn cut_of_requests(batch: &Batch) -> Option<usize> {
+    // Single requests gain from staying together, because they share system calls and bundles. A client's batch has those
+    // savings by itself, so half as much of that work is enough.
+    let worth = |weight| if weight == 1 { 1 } else { 2 * weight };
+    (1 < batch.len()).then(|| even_cut(batch.datagrams().map(|it| worth(weight(it.bytes)))))?
+}
+
+/// The same for connections with these weights.
+pub(super) fn cut_of_connections(weights: impl Iterator<Item = usize>) -> Option<usize> {
+    even_cut(weights.map(|weight| weight + TURN_OVERHEAD))
+}
+
+fn even_cut(weights: impl Iterator<Item = usize>) -> Option<usize> {
+    let mut total = 0;
+    let add = |weight| {
+        total += weight;
+        total
+    };
+    let sums: SmallVec<[usize; 32]> = weights.map(add).collect();
+    let (lighter_part, cut) = sums.iter().map(|&sum| sum.min(total - sum)).zip(1..).max()?;
+    (PART_MIN <= lighter_part).then_some(cut)
 }
 
 fn weight(datagram: &[u8]) -> usize {
@@ -105,6 +134,16 @@ mod tests {
         assert_eq!(jobs(&[large; 16], 16), [1; 16]);
         assert_eq!(jobs(&[100, single, single], 4), [1, 2]);
         assert_eq!(jobs(&[single; 70], 2), [CONNECTIONS_PER_JOB_MAX, CONNECTIONS_PER_JOB_MAX, 6]);
+    }
+
+    #[test]
+    fn a_job_is_cut_evenly_if_both_parts_are_worth_a_thread() {
+        let cut = |weights: &[usize]| even_cut(weights.iter().copied());
+        assert_eq!([cut(&[1; 2 * PART_MIN - 1]), cut(&[1; 2 * PART_MIN])], [None, Some(PART_MIN)]);
+        assert_eq!(
+            [cut(&[]), cut(&[100]), cut(&[100, 1]), cut(&[30, 10, 10, 10])],
+            [None, None, None, Some(1)]
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::bulk::new_nonce;
 use super::client_socket::ClientSocket;
-use super::connections::{Connections, Entry, INDEX_BITS};
+use super::connections::{Connections, Entry, FIRST_CONNECTION, INDEX_BITS, Readiness};
 use super::drain::Drain;
 use crate::acceptor::{self, ACCEPTS_A_ROUND_MAX, Acceptor, BACKLOG, Shortage};
 use crate::config::{Config, TlsMode};
@@ -22,12 +22,15 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::stream::Greeting;
 use violet_client::{Refusal, Status};
 
-/// The token of the listening socket. Those of the connections follow it, and the lanes' are below.
+/// The token of the listening socket. The other TCP tokens are above it, and those of the lanes below.
 pub(super) const FIRST_TOKEN: usize = 16;
+/// The token of the connections' own poll, and the most events of one call.
+const SHARED_POLL: usize = FIRST_TOKEN + 1;
+const EVENTS_MAX: usize = 256;
 /// The most client streams.
 pub(super) const STREAMS_MAX: usize = 512;
 /// TCP keepalive frees the connections of hosts that are gone.
@@ -47,6 +50,8 @@ pub(super) struct TcpClients {
     serial: u64,
 
     scan_at: Instant,
+    /// The shared poll may have events.
+    has_events: bool,
     /// The connections that wait for a thread.
     pub(super) due: Vec<Arc<Entry>>,
 }
@@ -68,11 +73,13 @@ impl TcpClients {
             connections_max: config.memcached_connections,
             serial: seed,
             scan_at: Instant::ZERO,
+            has_events: false,
             due: Vec::new(),
         }
     }
 
     pub(super) fn register(&mut self, registry: &Registry) -> io::Result<()> {
+        self.connections.poll.iter().try_for_each(|poll| poll.nest_in(registry, Token(SHARED_POLL)))?;
         self.listener
             .iter_mut()
             .try_for_each(|it| registry.register(&mut it.listener, Token(FIRST_TOKEN), Interest::READABLE))
@@ -89,30 +96,25 @@ impl TcpClients {
 
     /// Takes an event whose token is at least [`FIRST_TOKEN`].
     pub(super) fn on_event(&mut self, event: &Event) {
-        let Some(index) = (event.token().0 - FIRST_TOKEN).checked_sub(1) else {
-            return self.listener.iter_mut().for_each(Acceptor::on_ready);
-        };
-        let Some(entry) = &self.connections.table.read()[index] else { return };
-        let has_hung_up = event.is_read_closed() || event.is_error();
-        if has_hung_up {
-            entry.has_hung_up.store(true, SeqCst);
-        }
-        if has_hung_up || event.is_readable() {
-            entry.is_readable.store(true, SeqCst);
-        }
-        if !entry.is_queued.swap(true, SeqCst) {
-            self.due.push(Arc::clone(entry));
+        match event.token().0 {
+            FIRST_TOKEN => self.listener.iter_mut().for_each(Acceptor::on_ready),
+            SHARED_POLL => self.has_events = true,
+            _ => self.connections.on_event(Readiness::from(event), &mut self.due),
         }
     }
 
     /// When [`TcpClients::collect`] should be called without an event.
     pub(super) fn deadline(&self) -> Instant {
+        if self.has_events {
+            return Instant::ZERO;
+        }
         let accept_at = self.listener.as_ref().map_or(Instant::FAR, Acceptor::deadline);
         self.drain.as_ref().map_or(accept_at, |drain| drain.check_at).min(self.connections.deadline())
     }
 
     /// Accepts connections, adds those that are ready or overdue to `due`, and runs the drain.
     pub(super) fn collect(&mut self, now: Instant, registry: &Registry, outbox: &Outbox) {
+        self.has_events = self.has_events && self.connections.poll::<EVENTS_MAX>(&mut self.due);
         self.accept(now, registry, outbox, ACCEPTS_A_ROUND_MAX);
         outbox.count_many(
             Metric::MemcachedStalled,
@@ -220,8 +222,9 @@ impl TcpClients {
         SockRef::from(&*stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
         let table = &mut *self.connections.table.write();
         let index = table.iter().position(Option::is_none).unwrap_or(table.len());
+        let registry = self.connections.poll.as_ref().map_or(registry, |poll| poll.registry());
         registry
-            .register(stream, Token(FIRST_TOKEN + 1 + index), Interest::READABLE | Interest::WRITABLE)
+            .register(stream, Token(FIRST_CONNECTION + index), Interest::READABLE | Interest::WRITABLE)
             .ok()?;
         self.serial = self.serial.wrapping_add(1);
         table.resize(table.len().max(index + 1), None);

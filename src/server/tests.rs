@@ -4,14 +4,18 @@
 
 mod connections;
 mod floods;
+mod pool;
 mod transport;
 
 use super::batch::Batch;
 use super::sockets::{OpenError, Plan, Sockets};
 use super::transport::{Means, Receiver, Sender};
 use super::*;
-use crate::metrics::Metric;
-use crate::outbox::{Datagram, Lane};
+use crate::config::{Lanes, OrAuto};
+use crate::job::{DataPlane, Shared};
+use crate::listener::policy::INLINE_BATCH;
+use crate::metrics::{Metric, Metrics};
+use crate::outbox::{Datagram, Lane, Outbox};
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_cli_support::signals::uninterrupted;
@@ -29,13 +33,17 @@ pub(super) fn wait_until(what: &str, is_so: impl Fn() -> bool) {
 
 /// Sockets for a listener and one worker.
 fn open(address: &str, lanes: Lanes) -> Sockets {
+    open_for(address, lanes, 1)
+}
+
+fn open_for(address: &str, lanes: Lanes, workers: usize) -> Sockets {
     let address = address.parse().expect("an address");
     let sharing = Sharing::default();
     let plan = Plan {
         address,
         lanes,
         sharing,
-        threads: 2,
+        threads: workers + 1,
         segments: true,
         receive_bytes: 1 << 20,
         send_bytes: 1 << 18,
@@ -88,7 +96,8 @@ struct Bench {
 
 impl Bench {
     fn start(config: &Config, handle: Box<Handle>) -> Self {
-        let Sockets { address, clients, flooders, members, senders, .. } = open("127.0.0.1:0", config.lanes);
+        let Sockets { address, clients, flooders, members, senders, .. } =
+            open_for("127.0.0.1:0", config.lanes, config.workers);
         let metrics = Metrics::default();
         let plane =
             Arc::new(StandIn { handle, deadline: AtomicU64::new(u64::MAX), looks: AtomicU64::new(0) });
@@ -96,7 +105,8 @@ impl Bench {
         let waker = Arc::new(Waker::new(poll.registry(), controller::WAKER).expect("a waker"));
         let (inlet, gossip) = GossipInlet::new(waker);
         let peers = members.map(|members| members.peers);
-        let lanes = receive_lanes((clients, flooders), peers, senders[0].own_addresses(), config);
+        let ingress =
+            data_plane::ingress([peers, flooders, Some(clients)], inlet, senders[0].own_addresses(), config);
         let clock = Clock::start();
         let disk = Parker::new().unparker().clone();
         let parts = Parts {
@@ -106,16 +116,16 @@ impl Bench {
                 readers: None,
                 streams: None,
                 connections: None,
+                kept_buffers: Default::default(),
             },
             tcp: None,
-            lanes,
-            gossip: inlet,
+            ingress,
             senders,
             clock,
             metrics: &metrics,
             slot_bytes: 1_000,
         };
-        let (threads, _) = start_data_plane(&plane, config, parts).expect("threads");
+        let (threads, _) = data_plane::start(&plane, config, parts).expect("threads");
         Self { plane, metrics, address, threads, gossip, _poll: poll }
     }
 

@@ -17,8 +17,12 @@ use crate::outbox::{Lane, Outbox};
 #[cfg(target_os = "linux")]
 use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
 use mio::net::UdpSocket;
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// Errors in a row that receiving passes over before it gives the socket a rest.
 const ERRORS_IN_A_ROW_MAX: usize = 16;
@@ -39,12 +43,12 @@ pub(super) enum Means {
     Segmented,
 }
 
-/// Receives batches from one socket.
+/// Receives batches from one socket, for one thread.
 pub(super) struct Receiver {
-    socket: UdpSocket,
+    socket: Arc<UdpSocket>,
     means: ReceiveMeans,
-    /// The kernel's drop count as last seen.
-    dropped_seen: u32,
+    /// The highest drop count that any receiver of the socket has seen.
+    dropped_seen: Arc<AtomicU32>,
 }
 
 enum ReceiveMeans {
@@ -68,12 +72,22 @@ impl Receiver {
             }
             _ => ReceiveMeans::Plain,
         };
-        Self { socket, means, dropped_seen: 0 }
+        Self { socket: Arc::new(socket), means, dropped_seen: Arc::default() }
     }
 
-    /// The socket, for the poll.
-    pub(super) fn socket_mut(&mut self) -> &mut UdpSocket {
-        &mut self.socket
+    /// A receiver of the same socket for another thread.
+    pub(super) fn sibling(&self, slots: usize) -> Self {
+        let means = match &self.means {
+            #[cfg(target_os = "linux")]
+            ReceiveMeans::Batched(receiver) => ReceiveMeans::Batched(receiver.sibling(slots)),
+            ReceiveMeans::Plain => ReceiveMeans::Plain,
+        };
+        Self { socket: Arc::clone(&self.socket), means, dropped_seen: Arc::clone(&self.dropped_seen) }
+    }
+
+    /// Adds the socket to a poll.
+    pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut SourceFd(&self.socket.as_raw_fd()), token, Interest::READABLE)
     }
 
     /// Has the kernel put what these send into their own buffer, and nobody else's. If it will not, everything stays as
@@ -119,11 +133,13 @@ impl Receiver {
         }
     }
 
-    fn lost_since(&mut self, intake: Intake) -> u64 {
+    fn lost_since(&self, intake: Intake) -> u64 {
         let Some(dropped) = intake.dropped else { return 0 };
-        let lost = dropped.wrapping_sub(self.dropped_seen);
-        self.dropped_seen = dropped;
-        u64::from(lost)
+        // The count wraps, and another thread may have received a later datagram.
+        let advance = |seen| (0 < dropped.wrapping_sub(seen).cast_signed()).then_some(dropped);
+        self.dropped_seen
+            .try_update(Relaxed, Relaxed, advance)
+            .map_or(0, |seen| dropped.wrapping_sub(seen).into())
     }
 }
 

@@ -255,6 +255,11 @@ impl BatchReceiver {
         }
     }
 
+    /// Headers for another thread that receives from the same socket.
+    pub(super) fn sibling(&self, slots: usize) -> Self {
+        Self::new(slots, Arc::clone(&self.own_addresses))
+    }
+
     /// Fills an empty batch with what is waiting, without waiting itself.
     ///
     /// # Errors

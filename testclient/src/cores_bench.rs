@@ -5,6 +5,8 @@
 //! by a socket of its own, so the number of clients is also that of flows. Deliberately not here: a judgement. On a machine
 //! whose processors are all busy the clients are the limit, and the table shows that, too (`node`, the processors that the
 //! node used).
+//!
+//! The listener is one thread, so a node of whose CPU time it takes the share s can use at most 1/s cores under that load.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -34,6 +36,10 @@ use crate::servers::own::{Home, OwnCluster};
 const CLIENTS: [usize; 4] = [1, 8, 64, 512];
 /// More workers are not tried.
 const WORKERS_MAX: usize = 64;
+/// The most that a node takes by itself.
+const DEFAULT_WORKERS_MAX: usize = 15;
+/// This many are tried on any machine, because the listener of a smaller pool executes requests itself.
+const POOL_WORKERS: usize = 4;
 /// Rounds and samples when nothing else is said.
 const ROUNDS: u32 = 7;
 const ROUNDS_QUICK: u32 = 3;
@@ -51,6 +57,30 @@ struct Row {
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Costs {
     processors_used: f64,
+    /// The listener's part of the node's CPU time.
+    listener_share: f64,
+    /// The cores that the node would use with a saturated listener.
+    cores_bound: f64,
+}
+
+impl Costs {
+    /// From the CPU nanoseconds of the node and of its listener within this time.
+    fn new(node: u64, listener: u64, elapsed: Duration) -> Self {
+        let listener_share = (listener.max(1) as f64 / node.max(1) as f64).min(1.0);
+        Self {
+            processors_used: node as f64 / elapsed.as_nanos() as f64,
+            listener_share,
+            cores_bound: listener_share.recip(),
+        }
+    }
+}
+
+/// The CPU nanoseconds of a node and of its listener so far.
+fn cpu_nanos(pid: u32) -> (u64, u64) {
+    process::thread_cpu_nanos(pid).fold((0, 0), |(node, listener), (thread, nanos)| {
+        let name = process::read(pid, &format!("task/{thread}/comm")).unwrap_or_default();
+        (node + nanos, if name.trim_end() == "v-listener" { nanos } else { listener })
+    })
 }
 
 /// Everything that was found.
@@ -66,8 +96,10 @@ struct Record {
 
 /// The numbers of workers that are worth a look: powers of two, and what a node takes by itself.
 fn worker_counts(processors: usize) -> Vec<usize> {
-    let own = processors.saturating_sub(1).clamp(1, WORKERS_MAX);
-    let powers = (0..).map(|power| 1 << power).take_while(|workers| *workers <= processors.min(WORKERS_MAX));
+    let own = processors.saturating_sub(1).clamp(1, DEFAULT_WORKERS_MAX);
+    let powers = (0..)
+        .map(|power| 1 << power)
+        .take_while(|workers| *workers <= processors.clamp(POOL_WORKERS, WORKERS_MAX));
     powers.chain([own]).collect::<BTreeSet<usize>>().into_iter().collect()
 }
 
@@ -163,18 +195,20 @@ impl Bench {
         let times = Times { warm_up: WARM_UP, measured: sample };
         let run = |mut clients: Pipelined| Ok(times.measure(&mut clients, || ())?.tally);
         let shares = shares.with_context(cannot)?;
-        let (tallies, processors_used) = thread::scope(|scope| {
+        let (tallies, costs) = thread::scope(|scope| {
             let started: Vec<_> =
                 shares.into_iter().map(|clients| scope.spawn(move || run(clients))).collect();
             // What the node uses while the clients count, and neither before nor after.
-            let used = || process::cpu_nanos(&pids).unwrap_or_default();
+            let used = || pids.first().copied().map(cpu_nanos).unwrap_or_default();
             thread::sleep(WARM_UP);
             let (begun, before) = (Instant::now(), used());
             thread::sleep(sample);
-            let used = used().saturating_sub(before) as f64 / begun.elapsed().as_nanos() as f64;
+            let (node, listener) = used();
+            let costs =
+                Costs::new(node.saturating_sub(before.0), listener.saturating_sub(before.1), begun.elapsed());
             let tallies =
                 started.into_iter().map(|thread| thread.join().expect("its panics end this program"));
-            (tallies.collect::<io::Result<Vec<_>>>(), used)
+            (tallies.collect::<io::Result<Vec<_>>>(), costs)
         });
         let mut tallies = tallies.with_context(cannot)?;
         let mut sum = tallies.pop().expect("there is at least one thread");
@@ -185,8 +219,8 @@ impl Bench {
             sum.wrong += tally.wrong;
             sum.refused += tally.refused;
         }
-        let cpu_us = processors_used * sample.as_secs_f64() * 1e6;
-        Ok(Sample::new(row, round, &sum, sample, cpu_us, Costs { processors_used }))
+        let cpu_us = costs.processors_used * sample.as_secs_f64() * 1e6;
+        Ok(Sample::new(row, round, &sum, sample, cpu_us, costs))
     }
 }
 
@@ -198,7 +232,9 @@ impl Record {
             "# One node by workers and clients\n\n- {machine}\n\
              - {KEYS} keys, {VALUE_BYTES} B, {GET_PERCENT} % GET, raw format; \
              clients on {threads} thread{plural}\n- seed {seed}; {} rounds of {} ms \
-             samples\n{settings}\n{}\n",
+             samples\n{settings}\n{}\n\n\
+             `node` is the cores that the node used, and `listener %` the listener's share of them. At that share, \
+             the node can use `bound` cores.\n",
             self.rounds,
             self.sample_ms,
             self.table().text()
@@ -206,12 +242,18 @@ impl Record {
     }
 
     fn table(&self) -> Table {
-        let mut table = sample::table(&["clients", "workers"], &["node"], 0);
+        let mut table = sample::table(&["clients", "workers"], &["node", "listener %", "bound"], 0);
         for clients in CLIENTS {
             for &workers in &self.workers {
                 let series = Series::of(&self.samples, |sample| sample.key == Row { workers, clients });
                 let used = series.median(|sample| sample.costs.processors_used, 2);
-                table.row(sample::row(&series, &[clients.to_string(), workers.to_string()], &[used]));
+                let share = series.median(|sample| 100.0 * sample.costs.listener_share, 0);
+                let bound = series.median(|sample| sample.costs.cores_bound, 1);
+                table.row(sample::row(
+                    &series,
+                    &[clients.to_string(), workers.to_string()],
+                    &[used, share, bound],
+                ));
             }
         }
         table
@@ -224,9 +266,14 @@ mod tests {
 
     #[test]
     fn powers_of_two_and_what_a_node_takes_by_itself_are_tried() {
-        assert_eq!(worker_counts(1), [1]);
-        assert_eq!(worker_counts(2), [1, 2]);
+        assert_eq!(worker_counts(1), [1, 2, 4]);
         assert_eq!(worker_counts(8), [1, 2, 4, 7, 8]);
-        assert_eq!(worker_counts(200), [1, 2, 4, 8, 16, 32, 64]);
+        assert_eq!(worker_counts(200), [1, 2, 4, 8, 15, 16, 32, 64]);
+    }
+
+    #[test]
+    fn the_bound_is_the_inverse_of_the_listeners_share() {
+        let costs = Costs::new(2_000, 500, Duration::from_micros(1));
+        assert_eq!([costs.processors_used, costs.listener_share, costs.cores_bound], [2.0, 0.25, 4.0]);
     }
 }

@@ -55,6 +55,7 @@ struct Report {
     lacks_statistics: bool,
     unready: Option<String>,
     is_disk_full: bool,
+    is_listener_bottleneck: bool,
     wiped_replica: Option<SocketAddr>,
     tcp_unreachable: Vec<SocketAddr>,
     /// The link that has been saturated for the longest, and for how many milliseconds.
@@ -237,6 +238,7 @@ impl Report {
             unready: sentence(&stats["unready"]),
             wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),
             is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
+            is_listener_bottleneck: stats["listener_bottleneck"] == true,
             tcp_unreachable: unreachable.filter_map(|address| address.as_str()?.parse().ok()).collect(),
             version: stats["version"]
                 .as_str()

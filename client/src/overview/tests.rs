@@ -440,3 +440,17 @@ fn a_full_cache_is_no_problem_and_mixed_modes_are_all_named() {
         "available, 1 replica, memory only / cache (evicts when full), 1 replica, memory only"
     );
 }
+
+#[test]
+fn a_saturated_listener_gets_a_note_and_no_warning() {
+    for is_bottleneck in [false, true] {
+        let (mut sheet, answer) =
+            (Sheet::default(), answer(0, |stats| stats["listener_bottleneck"] = is_bottleneck.into()));
+        sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+        assert_eq!(
+            sheet.health().tuning_note().is_some_and(|it| it.contains("worker-receive=on")),
+            is_bottleneck
+        );
+        assert_eq!(sheet.health().warnings(), []);
+    }
+}

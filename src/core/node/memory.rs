@@ -5,11 +5,21 @@
 //! docs/internals/storage.md.
 
 use super::{PROCESS_BYTES, RECORDS_SHARE};
-use crate::config::{Config, OrAuto, TlsMode, Values};
+use crate::config::{Config, OrAuto, Switch, TlsMode, Values};
 
 const MIB: usize = 1024 * 1024;
 /// The stack, outbox and allocator heap of a worker under load.
 const WORKER_BYTES: usize = 256 * 1024;
+/// The buffers that any thread may keep between jobs. Their untouched pages take no memory.
+pub const KEPT_BYTES_PER_THREAD: usize = 208 * 1024;
+/// What all threads together may keep beyond that. The fixed overhead covers it.
+pub const KEPT_BYTES_SHARED: usize = 4 * MIB;
+/// The client datagrams of one receive call of a worker, with `worker-receive=on`.
+pub const WORKER_CLIENT_SLOTS: usize = 8;
+/// The same for the datagrams of members.
+pub const WORKER_PEER_SLOTS: usize = 4;
+/// The highest default worker count. More workers have shown no gain, and a container may see all cores of its host.
+pub const DEFAULT_WORKERS_MAX: usize = 15;
 /// A job buffer: 64 KiB of datagrams, and their addresses.
 const JOB_BUFFER_BYTES: usize = 80 * 1024;
 /// Job buffers that the fixed overhead covers.
@@ -18,8 +28,8 @@ const JOB_BUFFERS_MIN: usize = 24;
 pub const BUFFERS_PER_JOB_MAX: usize = 8;
 /// Job buffers beyond one per worker may take this fraction (1/n) of the memory.
 const JOB_BUFFERS_SHARE: usize = 64;
-/// One slot in each of the listener's two receive batches.
-const SLOT_PAIR_BYTES: usize = 2 * 66 * 1024;
+/// One slot of a receive batch. The listener has two batches.
+const SLOT_BYTES: usize = 66 * 1024;
 /// The values of `batch-datagrams` and `job-batches` that the fixed overhead covers.
 const BATCH_DATAGRAMS_COVERED: usize = 32;
 const JOB_BATCHES_COVERED: usize = 8;
@@ -77,9 +87,11 @@ pub fn job_channel_capacity(config: &Config) -> usize {
 /// The bytes that threads and buffers need beyond the fixed overhead.
 #[must_use]
 pub fn reserved_bytes(config: &Config) -> usize {
+    let receivers = if config.worker_receive == Switch::On { config.workers } else { 0 };
     config.workers.saturating_sub(1) * WORKER_BYTES
         + (job_buffers(config) - JOB_BUFFERS_MIN) * JOB_BUFFER_BYTES
-        + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * SLOT_PAIR_BYTES
+        + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * 2 * SLOT_BYTES
+        + receivers * (WORKER_CLIENT_SLOTS + WORKER_PEER_SLOTS) * SLOT_BYTES
 }
 
 /// The memory for the buffers of memcached connections beyond [`CONNECTION_BYTES`]: enough for two large values.
@@ -118,9 +130,11 @@ fn tls_bytes(config: &Config) -> usize {
 #[must_use]
 pub fn default_workers(config: &Config, cores: usize) -> usize {
     let share_bytes = config.memory_mib as usize * MIB / DEFAULT_WORKERS_SHARE;
-    let is_affordable =
-        |&workers: &usize| reserved_bytes(&Config { workers, ..config.clone() }) <= share_bytes;
-    (2..cores).take_while(is_affordable).last().unwrap_or(1)
+    // Turning `worker-receive` on must not take workers away.
+    let is_affordable = |&workers: &usize| {
+        reserved_bytes(&Config { workers, worker_receive: Switch::Off, ..config.clone() }) <= share_bytes
+    };
+    (2..cores.min(DEFAULT_WORKERS_MAX + 1)).take_while(is_affordable).last().unwrap_or(1)
 }
 
 /// The same settings, lowered until they reserve nothing.
@@ -128,6 +142,7 @@ pub fn default_workers(config: &Config, cores: usize) -> usize {
 pub fn without_reservation(config: &Config) -> Config {
     Config {
         workers: 1,
+        worker_receive: Switch::Off,
         job_batches: OrAuto::Number(job_channel_capacity(config).min(JOB_BATCHES_COVERED)),
         batch_datagrams: config.batch_datagrams.min(BATCH_DATAGRAMS_COVERED),
         ..config.clone()
@@ -159,6 +174,9 @@ pub fn check(config: &Config) -> Result<(), TooLittleMemory> {
 /// The settings that [`overhead_bytes`] depends on, with their values.
 fn reserving_settings(config: &Config) -> String {
     let mut settings = format!("workers={}", config.workers);
+    if config.worker_receive == Switch::On {
+        settings += ", worker-receive=on";
+    }
     if config.memcached.is_some() {
         settings += &format!(", memcached-connections={}", config.memcached_connections);
     }
@@ -192,6 +210,7 @@ mod tests {
         assert_eq!([3, 15, 63].map(|workers| mib(config(160, workers))), [2, 6, 21]);
         assert_eq!(mib(Config { job_batches: OrAuto::Number(4_096), ..config(160, 1) }), 3);
         assert_eq!(mib(Config { batch_datagrams: 256, ..config(160, 1) }), 29);
+        assert_eq!(mib(Config { worker_receive: Switch::On, ..config(160, 15) }), 18);
     }
 
     #[test]
@@ -205,10 +224,11 @@ mod tests {
     }
 
     #[test]
-    fn memory_caps_the_default_worker_count() {
+    fn memory_and_a_fixed_limit_cap_the_default_worker_count() {
         let workers = |memory_mib, cores| default_workers(&config(memory_mib, 0), cores);
-        assert_eq!([1, 2, 3, 16, 64].map(|cores| workers(160, cores)), [1, 1, 2, 15, 31]);
-        assert_eq!([32, 64, 1_024].map(|memory_mib| workers(memory_mib, 64)), [7, 13, 63]);
+        assert_eq!([1, 2, 3, 16, 64].map(|cores| workers(160, cores)), [1, 1, 2, 15, 15]);
+        assert_eq!([32, 64, 1_024].map(|memory_mib| workers(memory_mib, 64)), [7, 13, 15]);
+        assert_eq!(workers(16_384, 384), DEFAULT_WORKERS_MAX);
     }
 
     #[test]

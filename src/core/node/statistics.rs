@@ -26,6 +26,11 @@ const DISPENSABLE: [&str; 3] = ["latencies_log2_ns", "latency_log2_ns", "counter
 const LISTS_BYTES_MIN: usize = 400;
 
 impl Node {
+    /// Records whether the listener is saturated while workers are idle, so that `worker-receive` would help.
+    pub fn report_listener_bottleneck(&self, is_bottleneck: bool) {
+        self.is_listener_bottleneck.store(is_bottleneck, Ordering::Relaxed);
+    }
+
     /// Whether this node is fenced or ejected, and so forwards requests.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
@@ -163,6 +168,7 @@ impl Node {
         let (replicas, backups) = self.copies();
         (stats["mode"]["replicas"], stats["mode"]["backups"]) = (replicas.into(), backups.into());
         stats["wiped_replica"] = self.wiped_replica().map(|member| member.to_string()).into();
+        stats["listener_bottleneck"] = self.is_listener_bottleneck.load(Ordering::Relaxed).into();
         stats["unready"] = self.last_unready().into();
         stats["tcp_unreachable"] =
             self.tcp_unreachable().iter().take(TCP_UNREACHABLE_MAX).map(ToString::to_string).collect();

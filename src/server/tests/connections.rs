@@ -39,7 +39,7 @@ fn sixteen_busy_connections_reach_the_workers_and_get_their_replies_in_order() {
     // The replies need more than one turn.
     let requests: String = (0..150).map(|number| format!("mg k v O{number}\r\n")).collect();
     let expected: String = (0..150).map(|number| format!("VA 8000 O{number}\r\n{value}\r\n")).collect();
-    wait_until("a job of connections is queued", || {
+    wait_until("a job of connections is queued, and a worker polls another", || {
         clients.iter().for_each(|mut client| client.write_all(requests.as_bytes()).unwrap());
         std::thread::scope(|scope| {
             for mut client in &clients {
@@ -51,7 +51,9 @@ fn sixteen_busy_connections_reach_the_workers_and_get_their_replies_in_order() {
                 });
             }
         });
-        0 < server.node().metrics().total(Metric::MemcachedJobsQueued)
+        let has_counted = |metric| 0 < server.node().metrics().total(metric);
+        has_counted(Metric::MemcachedJobsQueued)
+            && (has_counted(Metric::MemcachedJobsFetched) || !cfg!(target_os = "linux"))
     });
     server.stop();
 }

@@ -73,9 +73,25 @@ fn the_kernel_reports_a_nearly_full_buffer() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_flood_leaves_room_for_others() {
+    check_flood(1, Switch::Off);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_flood_leaves_room_for_others_while_workers_receive() {
+    check_flood(3, Switch::On);
+}
+
+#[cfg(target_os = "linux")]
+fn check_flood(workers: usize, worker_receive: Switch) {
     const ASKED: u8 = 60;
-    let config =
-        Config { workers: 1, batch_datagrams: 8, job_batches: OrAuto::Number(4), ..Config::default() };
+    let config = Config {
+        workers,
+        worker_receive,
+        batch_datagrams: 8,
+        job_batches: OrAuto::Number(4),
+        ..Config::default()
+    };
     let bench = Bench::start(
         &config,
         Box::new(|_, datagram, outbox| {

@@ -446,6 +446,20 @@ pub const EPISODES: &[Episode] = &[
         look_at: "Look at the read groups and at the frames between members, which disappear.",
         original: None,
     },
+    Episode {
+        name: "worker-receive",
+        title: "A busy worker receives its next datagrams itself instead of waiting for the listener",
+        before: Side { config: "receive-listener", settings: &[("worker-receive", "off")] },
+        after: Side { config: "receive-workers", settings: &[("worker-receive", "on")] },
+        before_commit: None,
+        common: &[("workers", "4"), ("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[1]],
+        nodes: 1,
+        rate: 50_000,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 64, traffic: SINGLE }),
+        look_at: "Look at the width of v-listener, whose inverse bounds the cores that a node can use. A part of \
+            recvmmsg moves to the workers, and those requests need no wakeup.",
+        original: None,
+    },
 ];
 
 /// The episode of a number, counted from 1, or of a name.

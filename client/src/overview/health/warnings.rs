@@ -56,6 +56,15 @@ impl Health {
             .collect()
     }
 
+    /// A setting that would raise the throughput. This is no problem, so it is not among the warnings.
+    #[must_use]
+    pub fn tuning_note(&self) -> Option<String> {
+        let members = self.affected(|report| report.is_listener_bottleneck.then(String::new))?;
+        Some(format!(
+            "the UDP listener is saturated while workers are idle on {members}; set worker-receive=on to use more cores"
+        ))
+    }
+
     /// Members, disks and links that do not work.
     fn faults(&self) -> [Rule; 6] {
         let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
