@@ -143,8 +143,13 @@ impl Link {
     /// Sets the advertised low-memory flag.
     pub fn advertise_low_memory(&self, short: bool) {
         if self.member_status().short != short {
-            self.member_status
-                .fetch_xor(MemberStatus { short: true, ..MemberStatus::default() }.pack(), Ordering::AcqRel);
+            // Several workers may get here at once, so the change must be idempotent.
+            let flag = MemberStatus { short: true, ..MemberStatus::default() }.pack();
+            if short {
+                self.member_status.fetch_or(flag, Ordering::AcqRel);
+            } else {
+                self.member_status.fetch_and(!flag, Ordering::AcqRel);
+            }
         }
     }
 
