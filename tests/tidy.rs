@@ -11,6 +11,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "sorted",
             "inject",
+            "sync",
             "limits",
             "ids",
             "time",

@@ -2,7 +2,7 @@
 //! filters and formats them. [`Recent`] is a ring buffer of the latest ones. Invariant: emitting an event does no
 //! I/O.
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 

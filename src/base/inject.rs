@@ -1,7 +1,7 @@
 //! Bug injection (mutation testing): tests disable one rule at a time to prove that the simulator detects its absence.
 //!
 //! Invariant: no bug can be enabled without the `inject` feature, which only dev-dependencies turn on. The feature sets
-//! [`IS_ENABLED`] and nothing else, so it changes no type, format or behaviour by itself.
+//! [`IS_ENABLED`] and instruments the [locks](crate::sync), so it changes no format, size or result by itself.
 
 /// Whether this build obeys injected bugs.
 pub const IS_ENABLED: bool = cfg!(feature = "inject");

@@ -12,4 +12,5 @@ pub mod limits;
 pub mod metrics;
 pub mod peer;
 pub mod sorted;
+pub mod sync;
 pub mod time;

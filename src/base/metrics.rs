@@ -7,7 +7,7 @@
 pub mod times;
 pub mod traffic;
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

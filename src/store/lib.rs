@@ -10,4 +10,4 @@ pub mod log;
 pub mod simulated;
 pub mod storage;
 
-use violet_base::{ids, inject, sorted, time};
+use violet_base::{ids, inject, sorted, sync, time};

@@ -7,7 +7,7 @@
 //! two processes overlap with negligible probability. A frame's sequence number would not do: it restarts when a member is forgotten.
 
 use super::greeting::{Accord, FoundingCount};
-use parking_lot::RwLock;
+use crate::sync::RwLock;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -20,8 +20,8 @@ use super::tables::Inputs;
 use crate::ids::MemberId;
 use crate::peer::MemberStatus;
 use crate::sorted::{VecMap, VecSet};
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The limit on previous layouts, and on retired ones. It is reached only if membership changes faster than partitions sync.

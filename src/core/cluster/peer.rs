@@ -16,9 +16,9 @@ use crate::peer::message::ANSWERED_MAX;
 use crate::peer::progress::Impairment;
 use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::peer::{Answered, Envelope, MemberStatus};
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant, TailDuration, UsualDuration};
 use crossbeam_utils::atomic::AtomicCell;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 

@@ -8,7 +8,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::layout::Layout;
 use crate::ids::MemberId;
 use crate::peer::notice::Report;
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;

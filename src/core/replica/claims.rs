@@ -7,7 +7,7 @@
 use crate::ids::{MemberId, Version};
 use crate::log::Log;
 use crate::peer::{Message, Roots};
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use violet_client::Key;

@@ -12,7 +12,7 @@ use super::Replica;
 use crate::log::ReadSlot;
 use crate::storage::ram::Tiered;
 use crate::storage::{ColdValue, Record};
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::collections::VecDeque;
 use violet_client::Key;
 

@@ -13,7 +13,7 @@
 use crate::log::Log;
 use crate::metrics::Metric;
 use crate::outbox::{Outbox, Send, Timed};
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::sync::Arc;
 use violet_client::Key;
 

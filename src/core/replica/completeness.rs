@@ -11,8 +11,8 @@
 use crate::ids::MemberId;
 use crate::peer::PartitionSet;
 use crate::sorted::CompactSort;
+use crate::sync::Mutex;
 use crate::time::Duration;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

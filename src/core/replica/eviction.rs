@@ -14,7 +14,7 @@ use crate::log::Entry;
 use crate::peer::notice::FlushSchedule;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Scan};
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 
 /// One eviction drops this fraction (1/n) of the records.

@@ -5,7 +5,7 @@
 use super::Replica;
 use crate::ids::Version;
 use crate::storage::Meta;
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::sync::OnceLock;
 use violet_client::Key;
 

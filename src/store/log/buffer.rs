@@ -9,8 +9,8 @@
 use super::format::BATCH_HEAD_BYTES;
 use super::reservation::{Reservation, Reserved};
 use super::{Entry, Geometry};
+use crate::sync::{Mutex, MutexGuard};
 use crossbeam_utils::CachePadded;
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 

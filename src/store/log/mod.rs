@@ -58,8 +58,8 @@ pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 
 use crate::ids::RequestKey;
+use crate::sync::Mutex;
 use buffer::{Batch, Buffer, Source};
-use parking_lot::Mutex;
 use quarantine::{Extent, Quarantine};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use sync::SyncState;

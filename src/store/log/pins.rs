@@ -5,8 +5,8 @@
 
 use super::{Log, PinnedLog};
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::Arc;
 use violet_client::members::snapshot::Refusal;
 

@@ -10,8 +10,8 @@ use super::stream::Stream;
 use super::window::Window;
 use crate::ids::Generation;
 use crate::peer::stream::Class;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The RTT from which a member counts as remote.

@@ -2,8 +2,8 @@
 //!
 //! Its samples come from probes, and exclude the time that those waited at either node. They include the queues of the network.
 
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant, LeastDuration};
-use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The samples after which the estimate has followed a change.

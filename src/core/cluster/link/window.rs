@@ -7,8 +7,8 @@
 //! Invariant: the window delays no datagram. It only keeps new writes, retries and hints from starting.
 
 use super::rtt::Rtt;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

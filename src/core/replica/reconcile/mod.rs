@@ -31,8 +31,8 @@ use crate::ids::MemberId;
 use crate::peer::Message;
 use crate::peer::notice::Notice;
 use crate::peer::progress::Impairment;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// A member may have missed the writes of this much time before its last frame.

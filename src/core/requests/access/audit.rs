@@ -4,8 +4,8 @@
 
 use crate::events::Level;
 use crate::outbox::Outbox;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::net::SocketAddr;
 use violet_client::Refusal;
 

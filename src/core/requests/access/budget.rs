@@ -6,8 +6,8 @@
 //! Invariant: a lost table entry can only suppress a reply.
 
 use crate::outbox::AMPLIFICATION_MAX;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::net::SocketAddr;
 use violet_client::wire::protobuf::Envelope;
 use violet_client::{Format, MessageId};

@@ -5,8 +5,8 @@
 //! Invariant: memory is bounded, and a datagram that this node did not send is never reported.
 
 use crate::ids::RequestKey;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Far above any RTT. Some clients reuse IDs, so a later request with the same bytes is executed.

@@ -16,8 +16,8 @@ use crate::requests::op::ReplyTo;
 use crate::requests::protocol::{InProgress, Protocol};
 use crate::requests::scan::{Scanner, Scans};
 use crate::requests::shared::Shared;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The request path of one node; all workers share it.

@@ -10,8 +10,8 @@
 
 use crate::ids::RequestKey;
 use crate::requests::op::ReplyTo;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};

@@ -5,10 +5,10 @@
 
 use crate::ids::Token;
 use crate::sorted::CompactSort;
+use crate::sync::Mutex;
 use crate::time::Instant;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
-use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 

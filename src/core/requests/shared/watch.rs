@@ -8,8 +8,8 @@
 use crate::metrics::Metric;
 use crate::requests::op::{Action, ReplyTo};
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -12,8 +12,8 @@ use super::slots::Slot;
 use super::target::Targets;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
+use crate::sync::MutexGuard;
 use crate::time::{Duration, Instant};
-use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 

@@ -2,8 +2,8 @@
 
 use super::message::{Body, Request};
 use crate::requests::shared::deadline::Deadline;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use violet_client::wire::session::SessionId;
 
 /// The limit on the memory of held requests.

@@ -74,12 +74,12 @@ use crate::requests::shared::Shared;
 use crate::requests::shared::cold::{ParkedFrame, Sender, Waiters};
 use crate::requests::shared::deadline::Deadline;
 use crate::storage::Budget;
+use crate::sync::Mutex;
 use crate::time::Instant;
 use arc_swap::ArcSwapOption;
 use bundles::Output;
 use chains::{Chains, Id, Process};
 use message::{Body, Control};
-use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 

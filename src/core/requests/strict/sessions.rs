@@ -6,7 +6,7 @@
 //!
 //! Invariant: a session names a partition for at least a reply window after it has freed one of its records.
 
-use parking_lot::{Mutex, MutexGuard};
+use crate::sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

@@ -35,9 +35,9 @@ use super::{
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
 use crate::sorted::CompactSort;
+use crate::sync::{Mutex, MutexGuard};
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
-use parking_lot::{Mutex, MutexGuard};
 use pool::{Limit, Pool};
 use shard::Shard;
 use std::hash::{BuildHasher, Hasher};

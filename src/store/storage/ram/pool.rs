@@ -13,9 +13,9 @@ pub(super) use page_table::{PageTable, SPARE_PAGES_MAX};
 
 use crate::storage::Budget;
 use crate::storage::chunks::{CHUNK_BYTES, Chunks};
+use crate::sync::Mutex;
 use crossbeam_utils::CachePadded;
 use memmap2::MmapRaw;
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicIsize, AtomicUsize};

@@ -20,7 +20,7 @@ use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
     Record, Scan, Tombstone, Usage, Visitor, Written,
 };
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;

@@ -19,8 +19,8 @@ use crate::peer::{HANDOVERS_SINCE, Message, PartitionSet};
 use crate::replica::state::Candidacy;
 use crate::requests::shared::deadline::Deadline;
 use crate::sorted::{VecMap, VecSet};
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// How often a handover checks whether writes have drained or a member has failed. A node that lags adds its delay.

@@ -14,8 +14,8 @@ use crate::peer::{Message, Write, WriteOutcome};
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::Sender;
 use crate::storage::Record;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use violet_client::Key;
 
 /// For each partition, the last leader that has read from this node, and when. These are leaf locks.

@@ -7,12 +7,12 @@
 
 use super::OVERDRAFT_BYTES;
 use crate::storage::Budget;
+use crate::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use crate::time::Instant;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use violet_client::wire::session::SessionId;

@@ -17,8 +17,8 @@ use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Id};
 use crate::requests::strict::message::Body;
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 

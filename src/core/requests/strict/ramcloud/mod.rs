@@ -34,8 +34,8 @@ use crate::config::{Config, Durability};
 use crate::ids::MemberId;
 use crate::log::Log;
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The tickets of this module's bulk requests have this bit.
