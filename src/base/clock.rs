@@ -13,6 +13,7 @@ use crate::ids::Version;
 use crate::sorted::CompactSort;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
+use crossbeam_utils::CachePadded;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Changes of the offset that are remembered. Dropping one makes [`HybridClock::time_at`] earlier, which only delays GC.
@@ -23,7 +24,8 @@ const STEP_MIN: i64 = 50_000_000;
 /// Assigns versions: later than cluster time and than every version seen, and never the same twice.
 #[derive(Debug, Default)]
 pub struct HybridClock {
-    last: AtomicU64,
+    /// Every write changes it, while all requests read the other fields.
+    last: CachePadded<AtomicU64>,
     /// Cluster time minus the local clock. This and the other offsets are nanoseconds.
     offset: AtomicI64,
     /// The offset of the time that the cluster is known to have reached.

@@ -3,6 +3,7 @@
 //! It does no I/O. See "Crates" in docs/contributing.md.
 
 pub mod allocator;
+pub mod atomics;
 pub mod clock;
 pub mod config;
 pub mod events;

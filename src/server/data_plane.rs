@@ -106,10 +106,11 @@ pub(super) fn start<P: DataPlane>(
     let new_input = || UdpInput::new(&listener.ingress, config.batch_datagrams, slot_bytes);
     let mut threads = Vec::new();
     for (index, senders) in senders.into_iter().enumerate() {
+        let runner = runner(config, clock, metrics, (senders, &storage));
         let worker = Worker {
             plane: Arc::clone(plane),
             shared: Arc::clone(&shared),
-            runner: Runner { outbox_bytes_max, ..runner(config, clock, metrics, (senders, &storage)) },
+            runner: Runner { outbox_bytes_max, outbox: runner.outbox.of_worker(index), ..runner },
             splitter: Splitter { jobs: Arc::clone(&jobs), is_enabled: policy.is_pool },
             input: policy.workers_receive.then(new_input).transpose()?,
             polled: Vec::new(),

@@ -18,9 +18,11 @@ use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::peer::{Answered, Envelope, MemberStatus};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant, TailDuration, UsualDuration};
+use crossbeam_utils::CachePadded;
 use crossbeam_utils::atomic::AtomicCell;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use violet_base::atomics::store_if_changed;
 
 /// Anti-entropy, which runs every ten seconds, has seen a returning member's data within this time.
 const BACK_AFTER: Duration = Duration::from_secs(30);
@@ -28,11 +30,9 @@ const BACK_AFTER: Duration = Duration::from_secs(30);
 /// What this process knows of a member, changed with every frame.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// The last sequence number sent by UDP, the last on the stream, and the last ID of a fragmented frame.
-    sequence: AtomicU64,
+    traffic: CachePadded<Traffic>,
+    /// The last sequence number sent on the stream.
     stream_sequence: AtomicU64,
-    fragmented: AtomicU64,
-    heard_at: AtomicU64,
     /// When a heartbeat last showed that it replays its log.
     loading_at: AtomicU64,
     /// When its latest ejection was first seen.
@@ -53,8 +53,6 @@ pub struct Peer {
     retained: AtomicBool,
     /// See [`Peer::set_guess`].
     guess: AtomicBool,
-    reads_in_flight: AtomicI64,
-    writes_in_flight: AtomicI64,
     /// 0 until its current process has reported it.
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
@@ -95,11 +93,22 @@ pub struct Peer {
     /// In nanoseconds; see [`Peer::take_ahead`].
     ahead: AtomicU64,
     /// A leaf lock.
-    inbound: Mutex<Inbound>,
+    inbound: CachePadded<Mutex<Inbound>>,
     /// When the oldest pending acknowledgement was queued; 0 = none.
     ack_queued_at: AtomicU64,
     /// Pending read acknowledgements. A leaf lock.
     answered: Mutex<SmallVec<[QueuedAck; ANSWERED_MAX]>>,
+}
+
+/// What changes with every frame or request, apart from the fields that routing only reads.
+#[derive(Debug, Default)]
+struct Traffic {
+    /// The last sequence number sent by UDP, and the last ID of a fragmented frame.
+    sequence: AtomicU64,
+    fragmented: AtomicU64,
+    heard_at: AtomicU64,
+    reads_in_flight: AtomicI64,
+    writes_in_flight: AtomicI64,
 }
 
 /// A read that this node answered on behalf of a front end.
@@ -149,7 +158,7 @@ impl Peer {
 
     /// The next sequence number for a peer-lane frame to this member; the first is 1.
     pub fn next_sequence(&self) -> u64 {
-        self.sequence.fetch_add(1, Ordering::Relaxed) + 1
+        self.traffic.sequence.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// The same for a frame with a part of a streamed message.
@@ -159,12 +168,12 @@ impl Peer {
 
     /// The ID of the next fragmented frame.
     pub(super) fn next_fragmented(&self) -> u64 {
-        self.fragmented.fetch_add(1, Ordering::Relaxed) + 1
+        self.traffic.fragmented.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// The frames that were sent to it by UDP.
     pub(super) fn frames_sent(&self) -> u64 {
-        self.sequence.load(Ordering::Relaxed)
+        self.traffic.sequence.load(Ordering::Relaxed)
     }
 
     /// The frames that its current process has delivered by UDP, modulo 2^32.
@@ -310,7 +319,7 @@ impl Peer {
             self.note_newest_frames(envelope.newest);
         }
         drop(inbound);
-        self.heard_at.fetch_max(now.as_nanos(), Ordering::Relaxed);
+        self.traffic.heard_at.fetch_max(now.as_nanos(), Ordering::Relaxed);
         self.reset_silence();
         Ok(age.lag)
     }
@@ -420,9 +429,9 @@ impl Peer {
 
     /// Stores its advertised status. Also used for this node's own entry in the view.
     pub fn say(&self, member_status: MemberStatus) {
-        self.member_status.store(member_status.pack(), Ordering::Release);
+        store_if_changed(&self.member_status, member_status.pack(), Ordering::Release);
         if member_status.settled {
-            self.settled.store(member_status.layout, Ordering::Release);
+            store_if_changed(&self.settled, member_status.layout, Ordering::Release);
         }
     }
 
@@ -452,8 +461,8 @@ impl Peer {
 
     /// Resets the failure detector, after a frame from the peer or a local pause.
     pub fn reset_silence(&self) {
-        self.asked_at.store(0, Ordering::Relaxed);
-        self.first_ping_at.store(0, Ordering::Relaxed);
+        store_if_changed(&self.asked_at, 0, Ordering::Relaxed);
+        store_if_changed(&self.first_ping_at, 0, Ordering::Relaxed);
     }
 
     /// It gets no ping now. Unless it has had one, its silence counts from here on.
@@ -469,7 +478,7 @@ impl Peer {
     /// When its last frame was accepted.
     #[must_use]
     pub fn heard_at(&self) -> Instant {
-        Instant::from_nanos(self.heard_at.load(Ordering::Relaxed))
+        Instant::from_nanos(self.traffic.heard_at.load(Ordering::Relaxed))
     }
 
     /// Records a heartbeat of a process that replays its log.
@@ -496,7 +505,10 @@ impl Peer {
     /// Records a request that expects a reply.
     pub fn note_asked(&self, now: Instant) {
         self.reachability.on_request(now);
-        let _ = self.asked_at.compare_exchange(0, now.as_nanos(), Ordering::Relaxed, Ordering::Relaxed);
+        // Unlike a failing compare-exchange, this only reads if a request is recorded already.
+        let _ = self
+            .asked_at
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |at| (at == 0).then_some(now.as_nanos()));
     }
 
     /// The time since the first request that no frame has followed; zero if there is none.
@@ -596,24 +608,24 @@ impl Peer {
 
     /// Adjusts the number of reads in flight.
     pub fn count_reads(&self, change: i64) {
-        self.reads_in_flight.fetch_add(change, Ordering::Relaxed);
+        self.traffic.reads_in_flight.fetch_add(change, Ordering::Relaxed);
     }
 
     /// Reads that wait for it.
     #[must_use]
     pub fn reads_in_flight(&self) -> i64 {
-        self.reads_in_flight.load(Ordering::Relaxed)
+        self.traffic.reads_in_flight.load(Ordering::Relaxed)
     }
 
     /// Adjusts the number of writes in flight.
     pub fn count_writes(&self, change: i64) {
-        self.writes_in_flight.fetch_add(change, Ordering::Relaxed);
+        self.traffic.writes_in_flight.fetch_add(change, Ordering::Relaxed);
     }
 
     /// Reads and writes that wait for it.
     #[must_use]
     pub fn in_flight(&self) -> i64 {
-        self.reads_in_flight() + self.writes_in_flight.load(Ordering::Relaxed)
+        self.reads_in_flight() + self.traffic.writes_in_flight.load(Ordering::Relaxed)
     }
 
     /// Takes the fill level from its report.

@@ -6,6 +6,7 @@
 
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use violet_base::atomics::store_if_changed;
 
 /// Whether this node's frames reach one peer.
 #[derive(Debug, Default)]
@@ -24,8 +25,10 @@ impl Reachability {
 
     /// The peer has replied or restarted, or this node has dropped the frames that it had received.
     pub fn reset(&self) {
-        self.unanswered_since.store(0, Ordering::Relaxed);
-        self.is_deaf.store(false, Ordering::Relaxed);
+        store_if_changed(&self.unanswered_since, 0, Ordering::Relaxed);
+        if self.is_deaf() {
+            self.is_deaf.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Without pings, a missing reply proves nothing.

@@ -9,6 +9,7 @@
 use super::rtt::Rtt;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
+use crossbeam_utils::CachePadded;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -31,7 +32,7 @@ const LIMITED_FOR: Duration = Duration::from_secs(3);
 /// The datagrams of one link.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    sent: AtomicU64,
+    sent: CachePadded<AtomicU64>,
     acknowledged: AtomicU64,
     /// 0 is unlimited.
     limit: AtomicU64,

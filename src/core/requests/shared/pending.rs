@@ -4,6 +4,7 @@
 //! Concurrent responses are therefore both applied, and a response to a finished operation finds nothing.
 
 use crate::ids::Token;
+use crate::outbox::Outbox;
 use crate::sorted::CompactSort;
 use crate::sync::Mutex;
 use crate::time::Instant;
@@ -11,21 +12,30 @@ use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use violet_base::atomics::store_if_changed;
 
 const SHARDS: usize = 16;
+/// The byte of a token from this bit on may name its shard, counted from 1.
+const SHARD_SHIFT: u32 = 56;
 /// Limit on timeouts handled per table and tick.
 const DUE_MAX: usize = 1_024;
 
 /// Operations of one kind.
 #[derive(Debug)]
 pub struct Pending<Op> {
-    next_token: AtomicU64,
-    len: AtomicUsize,
     len_max: usize,
+    counts: CachePadded<Counts>,
     /// Per shard, the nanoseconds of its earliest deadline, or `u64::MAX`.
-    earliest: [AtomicU64; SHARDS],
+    earliest: CachePadded<[AtomicU64; SHARDS]>,
     /// Locked one at a time.
     shards: Vec<CachePadded<Mutex<Shard<Op>>>>,
+}
+
+/// What every new operation writes.
+#[derive(Debug)]
+struct Counts {
+    next_token: AtomicU64,
+    len: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -57,10 +67,9 @@ impl<Op> Pending<Op> {
     pub fn new(len_max: usize, seed: u64) -> Self {
         let entries = || HashMap::with_hasher(RandomState::with_seeds(seed, 7, 8, 9));
         Self {
-            next_token: AtomicU64::new(1),
-            len: AtomicUsize::new(0),
+            counts: Counts { next_token: 1.into(), len: 0.into() }.into(),
             len_max,
-            earliest: [const { AtomicU64::new(u64::MAX) }; _],
+            earliest: [const { AtomicU64::new(u64::MAX) }; SHARDS].into(),
             shards: (0..SHARDS)
                 .map(|_| Mutex::new(Shard { entries: entries(), deadlines: BTreeSet::new() }).into())
                 .collect(),
@@ -69,13 +78,19 @@ impl<Op> Pending<Op> {
 
     /// A token for a new operation.
     pub fn token(&self) -> Token {
-        self.next_token.fetch_add(1, Ordering::Relaxed)
+        self.counts.next_token.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The same on the request path. Each worker uses one shard, so that a job moves its cache lines once and not per operation.
+    #[inline]
+    pub fn token_for(&self, outbox: &Outbox) -> Token {
+        self.token() | outbox.worker().map_or(0, |worker| (1 + worker % SHARDS) as Token) << SHARD_SHIFT
     }
 
     /// Operations in progress.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.len.load(Ordering::Relaxed)
+        self.counts.len.load(Ordering::Relaxed)
     }
 
     /// Counts matching operations by scanning the table.
@@ -144,7 +159,7 @@ impl<Op> Pending<Op> {
             return false;
         };
         place.insert(Entry { deadline, op });
-        self.len.fetch_add(1, Ordering::Relaxed);
+        self.counts.len.fetch_add(1, Ordering::Relaxed);
         shard.deadlines.insert((deadline, token));
         self.note_earliest(token, &shard);
         true
@@ -168,7 +183,7 @@ impl<Op> Pending<Op> {
                 None
             }
             Next::Remove => {
-                self.len.fetch_sub(1, Ordering::Relaxed);
+                self.counts.len.fetch_sub(1, Ordering::Relaxed);
                 shard.entries.remove(&token).map(|entry| entry.op)
             }
         };
@@ -183,9 +198,9 @@ impl<Op> Pending<Op> {
     /// Removes all operations, in token order.
     pub fn drain(&self) -> Vec<Op> {
         let mut all = Vec::new();
-        for (shard, earliest) in self.shards.iter().zip(&self.earliest) {
+        for (shard, earliest) in self.shards.iter().zip(&*self.earliest) {
             let mut shard = shard.lock();
-            self.len.fetch_sub(shard.entries.len(), Ordering::Relaxed);
+            self.counts.len.fetch_sub(shard.entries.len(), Ordering::Relaxed);
             all.extend(shard.entries.drain().map(|(token, entry)| (token, entry.op)));
             shard.deadlines.clear();
             earliest.store(u64::MAX, Ordering::Relaxed);
@@ -204,7 +219,7 @@ impl<Op> Pending<Op> {
         let tied = self
             .shards
             .iter()
-            .zip(&self.earliest)
+            .zip(&*self.earliest)
             .filter(|(_, at)| at.load(Ordering::Relaxed) <= earliest.as_nanos());
         let first = tied.filter_map(|(shard, _)| shard.lock().deadlines.first().copied()).min();
         first.filter(|(deadline, _)| *deadline <= now).map(|(_, token)| token)
@@ -230,18 +245,35 @@ impl<Op> Pending<Op> {
     }
 
     fn shard(&self, token: Token) -> &Mutex<Shard<Op>> {
-        &self.shards[token as usize % SHARDS]
+        &self.shards[shard_of(token)]
     }
 
     fn note_earliest(&self, token: Token, shard: &Shard<Op>) {
         let earliest = shard.deadlines.first().map_or(u64::MAX, |(deadline, _)| deadline.as_nanos());
-        self.earliest[token as usize % SHARDS].store(earliest, Ordering::Relaxed);
+        store_if_changed(&self.earliest[shard_of(token)], earliest, Ordering::Relaxed);
+    }
+}
+
+#[inline]
+fn shard_of(token: Token) -> usize {
+    match (token >> SHARD_SHIFT) as usize {
+        named @ 1..=SHARDS => named - 1,
+        _ => token as usize % SHARDS,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_operations_of_one_worker_share_a_shard() {
+        let pending = Pending::<()>::new(16, 1);
+        let outbox = Outbox::new(crate::metrics::Metrics::default().sheet()).of_worker(SHARDS + 3);
+        let tokens = [(); 2].map(|()| pending.token_for(&outbox));
+        assert!(tokens[0] < tokens[1]);
+        assert_eq!(tokens.map(shard_of), [3, 3]);
+    }
 
     #[test]
     fn operations_come_due_in_the_order_of_their_deadlines() {

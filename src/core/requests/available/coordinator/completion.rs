@@ -119,7 +119,7 @@ impl Coordinator {
     ) {
         let (others, room, needs_lead) =
             (members_to_query(turn, mutation), reservation.room(), permit.is_none());
-        let token = self.completion_checks.token();
+        let token = self.completion_checks.token_for(turn.outbox);
         // The check releases the witnesses, so a delayed first attempt can no longer rely on them.
         self.shared.replica.witnesses.decline(arrival.request, turn.now + self.shared.settings.reply_window);
         self.reply_cache.record_or_count(turn, arrival.request, Progress::Asking);

@@ -42,6 +42,7 @@ use crate::requests::shared::pending::Pending;
 use crate::requests::shared::progress::Progress;
 use crate::time::{Instant, UsualDuration};
 use completion::CompletionCheck;
+use crossbeam_utils::CachePadded;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Format, Status};
@@ -58,12 +59,12 @@ pub struct Coordinator {
     pub(super) completion_checks: Pending<CompletionCheck>,
     groups: Pending<group::WriteGroup>,
     /// The writes in `groups`. They count toward `pending_max`.
-    grouped_writes: AtomicUsize,
+    grouped_writes: CachePadded<AtomicUsize>,
     chains: chain::ChainIndex,
     leads: leads::Leads,
     handovers: handover::Handovers,
     /// Time until a replica acknowledges a write.
-    pub(super) usual_ack: UsualDuration,
+    pub(super) usual_ack: CachePadded<UsualDuration>,
 }
 
 /// What deduplication has made of a mutation.
@@ -92,11 +93,11 @@ impl Coordinator {
             writes: Pending::new(pending_max, seed),
             completion_checks: Pending::new(pending_max, seed),
             groups: Pending::new(pending_max, seed),
-            grouped_writes: AtomicUsize::new(0),
+            grouped_writes: CachePadded::default(),
             chains: chain::ChainIndex::default(),
             leads: leads::Leads::new(partitions),
             handovers: handover::Handovers::default(),
-            usual_ack: UsualDuration::default(),
+            usual_ack: CachePadded::default(),
         }
     }
 

@@ -174,7 +174,8 @@ impl Coordinator {
         permit: Permit,
         start: Start,
     ) {
-        let (token, mut op) = (self.writes.token(), self.new_op(turn, arrival, mutation, Some(permit)));
+        let (token, mut op) =
+            (self.writes.token_for(turn.outbox), self.new_op(turn, arrival, mutation, Some(permit)));
         if self.cannot_evaluate(turn, mutation) {
             turn.outbox.count(Metric::WritesCoordinated);
             return self.drop_unexecuted(turn, op.request);
@@ -301,7 +302,8 @@ impl Coordinator {
         let wiped = Version { time: self.shared.replica.wiped_at(), writer: 0 };
         op.version = self.shared.replica.meta(op.partition, &op.key).map_or(wiped, |meta| meta.version);
         (op.found, op.payload) = (Found::Everywhere, self.retry_payload(turn.now, arrival));
-        if let Err(cold) = self.replicate(turn, self.writes.token(), op, mutation.holders) {
+        let token = self.writes.token_for(turn.outbox);
+        if let Err(cold) = self.replicate(turn, token, op, mutation.holders) {
             self.reply_cache.record_or_count(turn, arrival.request, Progress::Replicated);
             self.park_write(turn, arrival, cold);
         }
