@@ -136,7 +136,9 @@ impl KeyOracle<'_> {
     fn visible(&self) -> impl Iterator<Item = &Write> {
         self.writes.iter().filter(|write| {
             let between = Window { since: write.window.since, ..self.read.window };
+            // A write that takes no simulated time is concurrent with a read of the same instant.
             write.window.until <= self.read.window.since
+                && (self.read.is_final || write.window.since < self.read.window.since)
                 && self.exceptions.must_persist(write)
                 && (self.read.is_final || self.exceptions.is_regular(between))
         })

@@ -112,6 +112,9 @@ struct Recovery<'a> {
     superseded: &'a Superseded,
     /// The number of entries so far.
     entries: usize,
+    /// The position of the current batch, and of the last one with a record.
+    page: u64,
+    last_record_page: u64,
     on_progress: &'a mut dyn FnMut(ReplayProgress),
 }
 
@@ -139,6 +142,7 @@ impl Replay for Recovery<'_> {
         match *entry {
             Entry::Record { key, version, value, form, request } => {
                 self.requests.push(Instant::from_nanos(version.time), request, Progress::Replicated);
+                self.last_record_page = self.page;
                 if form == Form::Item {
                     self.add_item(&Write { key, version, value, form, request });
                 }
@@ -164,6 +168,10 @@ impl Replay for Recovery<'_> {
         self.floors.learn(entry, &self.persisted);
         self.entries += 1;
         !self.superseded.contains(self.entries - 1) && self.restorer.add(entry, bytes)
+    }
+
+    fn on_batch(&mut self, page: u64) {
+        self.page = page;
     }
 
     fn on_gap(&mut self) {
@@ -203,11 +211,22 @@ impl DiskPlane {
             restorer,
             superseded,
             entries: 0,
+            page: 0,
+            last_record_page: 0,
             on_progress,
         };
         let loaded = load_windows(slots, &log, &mut recovery)?;
-        let Recovery { requests, mut persisted, floors, mut receipts, strict, restorer, entries, .. } =
-            recovery;
+        let Recovery {
+            requests,
+            mut persisted,
+            floors,
+            mut receipts,
+            strict,
+            restorer,
+            entries,
+            last_record_page,
+            ..
+        } = recovery;
         restorer.finish();
         if 0 < node.replica.usage().keys {
             node.end_join_check();
@@ -270,7 +289,7 @@ impl DiskPlane {
         if 0 < entries {
             node.replica.restore_receipts(
                 receipts,
-                (persisted.until.as_nanos(), entries),
+                (persisted.until.as_nanos(), entries, last_record_page),
                 integrity == Integrity::Salvaged,
             );
         }

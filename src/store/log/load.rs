@@ -444,6 +444,7 @@ fn apply_segment(
         }
         log.replay(number);
         loaded.gaps.learn(&head);
+        replay.on_batch(segment.geometry.position(segment.head.segment, at) / PAGE_BYTES as u64);
         if head.is_gap {
             replay.on_gap();
         }

@@ -18,6 +18,9 @@ pub trait Replay {
     /// Adds the next entry, which occupies these bytes of its segment. Returns whether the window must end with it.
     fn add(&mut self, entry: &Entry<'_>, bytes: Range<usize>) -> bool;
 
+    /// The following entries are in the batch at this position, which counts the pages since the log began.
+    fn on_batch(&mut self, _page: u64) {}
+
     /// Entries may be missing at this point. A gap stays in the log until compaction, even after it was repaired.
     fn on_gap(&mut self) {}
 

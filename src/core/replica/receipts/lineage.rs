@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Further bounds of one ancestor are merged into wider ones.
 const BOUNDS_MAX: usize = 4;
-/// A restart adds two ancestors. Above this number, the oldest and the newest are kept.
-const ANCESTORS_MAX: usize = 16;
+/// A restart adds three ancestors. Above this number, the oldest and the newest are kept.
+const ANCESTORS_MAX: usize = 24;
 
 /// A bound on the versions of some late values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,6 +43,8 @@ struct Ancestor {
     until: Checkpoint,
     /// The values that were late there, in the order of their arrival.
     late: Vec<LateValues>,
+    /// Set if it is a log, whose receipts state a length: one with at least this length covers all before `until`.
+    log_length: Option<Checkpoint>,
 }
 
 impl Ancestor {
@@ -64,6 +66,13 @@ impl Ancestor {
         }
     }
 
+    fn covered_by(&self, receipt: Checkpoint) -> Option<Checkpoint> {
+        match self.log_length {
+            Some(length) => (length <= receipt).then_some(self.until),
+            None => Some(self.unchanged_since(receipt).min(self.until)),
+        }
+    }
+
     /// The checkpoint before which it has received no value since `receipt` was sealed.
     fn unchanged_since(&self, receipt: Checkpoint) -> Checkpoint {
         let later = self.late.iter().filter(|late| receipt <= late.sealed);
@@ -81,7 +90,10 @@ pub(super) struct Lineage {
 
 impl Lineage {
     pub(super) fn new(copy: CopyId) -> Self {
-        Self { own: Ancestor { copy, until: Checkpoint::MAX, late: Vec::new() }, ancestors: Vec::new() }
+        Self {
+            own: Ancestor { copy, until: Checkpoint::MAX, late: Vec::new(), log_length: None },
+            ancestors: Vec::new(),
+        }
     }
 
     pub(super) fn copy(&self) -> CopyId {
@@ -105,9 +117,7 @@ impl Lineage {
         &self,
         receipts: impl Iterator<Item = (CopyId, Checkpoint)>,
     ) -> Option<Checkpoint> {
-        receipts
-            .filter_map(|(copy, until)| self.find(copy).map(|it| it.unchanged_since(until).min(it.until)))
-            .max()
+        receipts.filter_map(|(copy, until)| self.find(copy)?.covered_by(until)).max()
     }
 
     /// The checkpoint before which no value has arrived since `since` was sealed.
@@ -123,6 +133,7 @@ impl Lineage {
             {
                 Some(theirs) => {
                     ancestor.until = ancestor.until.min(theirs.until);
+                    ancestor.log_length = ancestor.log_length.max(theirs.log_length);
                     theirs.late.iter().for_each(|late| ancestor.add_late(*late));
                 }
                 None => ancestor.until = oldest,
@@ -143,6 +154,11 @@ impl Lineage {
     pub(super) fn restart(&mut self, copy: CopyId, until: Checkpoint) {
         let earlier = std::mem::replace(&mut self.own, Self::new(copy).own);
         self.add(Ancestor { until, ..earlier });
+    }
+
+    /// All values before `until` come from a log of this length.
+    pub(super) fn add_log_prefix(&mut self, log: CopyId, length: Checkpoint, until: Checkpoint) {
+        self.add(Ancestor { copy: log, until, late: Vec::new(), log_length: Some(length) });
     }
 
     /// Continues under the next ID after a loss. Receipts for the old one, if there are any, cover the rest up to `until`.
@@ -176,6 +192,15 @@ mod tests {
 
     fn covered(lineage: &Lineage, copy: u64, until: u32) -> Option<u32> {
         lineage.covered_by([(CopyId(copy), Checkpoint(until))].into_iter()).map(|it| it.0)
+    }
+
+    #[test]
+    fn only_a_log_that_is_at_least_as_long_covers_a_backup() {
+        let mut lineage = Lineage::new(CopyId(1));
+        lineage.add_log_prefix(CopyId(2), Checkpoint(7), Checkpoint(100));
+        let covered =
+            [6, 7, 8].map(|length| lineage.covered_by([(CopyId(2), Checkpoint(length))].into_iter()));
+        assert_eq!(covered, [None, Some(Checkpoint(100)), Some(Checkpoint(100))]);
     }
 
     #[test]

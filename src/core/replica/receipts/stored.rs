@@ -109,12 +109,23 @@ impl ReplayedReceipts {
     }
 }
 
+/// The receipt for what a copy had logged up to a page. It covers the unsealed values in an earlier backup of the directory, for
+/// which a process that ends soon afterwards leaves no other proof.
+///
+/// The page takes the place of the checkpoint. It stays below all real ones, so inheriting the receipt does not lower it.
+fn log_prefix(copy: CopyId, page: u64) -> (CopyId, Checkpoint) {
+    const PAGES_PER_ID: u64 = 1 << 30;
+    let id = xxh3_64([copy.0, page / PAGES_PER_ID].map(u64::to_le_bytes).as_flattened());
+    (CopyId(id), Checkpoint((page % PAGES_PER_ID) as u32))
+}
+
 impl Replica {
-    /// Continues from a log with this latest time and number of entries. One that has lost entries proves nothing to others.
+    /// Continues from a log with this latest time, number of entries and page of its last record. One that has lost entries
+    /// proves nothing to others.
     pub fn restore_receipts(
         &self,
         mut replayed: ReplayedReceipts,
-        (latest, entries): (u64, usize),
+        (latest, entries, page): (u64, usize, u64),
         is_salvaged: bool,
     ) {
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
@@ -131,10 +142,13 @@ impl Replica {
         let (run, mut own) = (book.run, Table::default());
         for (&partition, stored) in replayed.lineages.range(book.partitions()) {
             own.insert(partition, stored.copy(), replayed.sealed);
+            let (log, length) = log_prefix(stored.copy(), page);
+            own.insert(partition, log, length);
             book.change(partition, |lineage| {
                 lineage.clone_from(stored);
                 lineage.restart(directory, end);
                 lineage.restart(run, end);
+                lineage.add_log_prefix(log, length, end);
             });
         }
         // A replay that is short of memory drops expired items by the local clock, which may be wrong.

@@ -131,7 +131,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
             replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
         }
         let after = replica(3);
-        after.restore_receipts(replayed, (0, 3), is_salvaged);
+        after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
         after
     };
     let late = crate::log::Entry::LateValue { partition: 0, sealed: 100, after: 40 };
@@ -167,7 +167,7 @@ fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
         if drops {
             replica.drop_replayed_expired(crate::time::Instant::FAR);
         }
-        replica.restore_receipts(ReplayedReceipts::default(), (2, 2), false);
+        replica.restore_receipts(ReplayedReceipts::default(), (2, 2, 1), false);
         replica.receipted().contains(0)
     });
     assert_eq!(vouches, [true, false]);
