@@ -628,4 +628,14 @@ pub struct Bugs {
     pub lost_sites_are_evicted: bool,
     /// A node keeps a lost site in its layout although another member has evicted it.
     pub sites_are_retained_without_agreement: bool,
+    /// A turn stays valid through a stall, a fence and a new view.
+    pub turns_never_expire: bool,
+    /// A grouped write keeps a version that was reserved before a flush or a wipeout.
+    pub reserved_versions_ignore_floors: bool,
+    /// The age of a restarted write omits its stall.
+    pub restarts_lose_their_age: bool,
+    /// Nothing notices a thread that stalls inside a turn.
+    pub stalled_turns_are_not_detected: bool,
+    /// A thread that serves a connection hides a stalled listener.
+    pub connections_renew_the_heartbeat: bool,
 }

@@ -8,6 +8,7 @@ pub mod times;
 pub mod traffic;
 
 use crate::sync::Mutex;
+use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -186,6 +187,8 @@ metrics! {
         Rejoins "rejoins" "times" "Times this node reconnected after being partitioned from most members."
         RequestsHeld "requests_held" "requests" "Requests delayed while this node checked whether it was still partitioned."
         Fences "fences" "times" "Times this node fenced itself after a pause."
+        ThreadStalls "thread_stalls" "times" "Times one thread spent more than fence-after-ms in a handler while the others ran."
+        RequestsRestarted "requests_restarted" "requests" "Requests that started again because their thread stalled, or the cluster changed, while they ran."
         WritesMissed "writes_missed" "writes" "Writes that did not arrive in time, so their coordinator fenced the partition on this node."
         CommitQueued "commit_queued" "datagrams" "Replies and frames that waited for an fsync, with durability=sync."
         CommitQueueDropped "commit_queue_dropped" "datagrams" "Replies and frames dropped because too many were waiting for an fsync or for backup nodes."
@@ -282,11 +285,24 @@ pub struct Sheet {
     counts: [AtomicU64; Metric::ALL.len()],
     times: Times,
     traffic: traffic::Traffic,
+    /// When the running handler of the thread began, in nanoseconds; 0 between handlers.
+    busy_since: AtomicU64,
 }
 
 impl Sheet {
     fn new() -> Self {
-        Self { counts: [const { AtomicU64::new(0) }; _], times: Times::new(), traffic: Default::default() }
+        Self {
+            counts: [const { AtomicU64::new(0) }; _],
+            times: Times::new(),
+            traffic: Default::default(),
+            busy_since: AtomicU64::new(0),
+        }
+    }
+
+    /// Publishes when the thread's running handler began, or that it has ended.
+    #[inline]
+    pub fn set_busy_since(&self, since: Option<Instant>) {
+        self.busy_since.store(since.map_or(0, |it| it.as_nanos()), Ordering::Release);
     }
 
     /// Adds to a count. Only the sheet's own thread may call this: it is a load and a store.
@@ -319,6 +335,14 @@ impl Metrics {
         let sheet = Arc::new(Sheet::new());
         self.0.lock().push(Arc::clone(&sheet));
         sheet
+    }
+
+    /// When each running handler began.
+    #[must_use]
+    pub fn busy_since(&self) -> Vec<Instant> {
+        let sheets = self.0.lock();
+        let times = sheets.iter().map(|sheet| sheet.busy_since.load(Ordering::Acquire));
+        times.filter(|nanos| *nanos != 0).map(Instant::from_nanos).collect()
     }
 
     /// A count, over all threads.

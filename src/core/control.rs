@@ -20,6 +20,7 @@ mod pace;
 mod replica_count;
 mod retaining;
 pub mod shutdown;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod tick;
@@ -127,6 +128,7 @@ pub struct Control {
     forget_after: Duration,
     reply_window: Duration,
     pace: pace::Pace,
+    stalls: stalls::Stalls,
     /// The condition at the last full tick.
     condition: Condition,
     /// Some link carries enough to need a review in every tick.
@@ -226,6 +228,7 @@ impl Control {
             forget_after: Duration::from_millis(config.forget_after_ms),
             reply_window: Duration::from_millis(config.reply_window_ms),
             pace: pace::Pace::default(),
+            stalls: stalls::Stalls::default(),
             condition: node.states().condition(),
             has_busy_links: true,
             gathering: None,

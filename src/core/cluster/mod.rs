@@ -29,6 +29,7 @@ use placement::PartitionTable;
 use smallvec::SmallVec;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 pub use turn::Turn;
 
 /// The upper limit of the `replicas` setting.
@@ -91,6 +92,8 @@ pub struct ClusterView {
     /// Encoded [`MemberLists`].
     layout_lists: Vec<u8>,
     changed_replicas: Option<usize>,
+    /// The controller has published a later view.
+    is_superseded: AtomicBool,
 }
 
 /// The members that currently handle a partition: the first available ones on its preference list, up to the replica count,
@@ -169,6 +172,7 @@ impl ClusterView {
         let others = layouts.retired().iter().chain(layouts.previous()).chain(settled).map(Layout::list);
         MemberLists::push(&mut layout_lists, layouts.current().list(), others);
         Self {
+            is_superseded: AtomicBool::new(false),
             members,
             addresses,
             me: me as u16,
@@ -183,6 +187,17 @@ impl ClusterView {
             layout_lists,
             changed_replicas: layout::replicas_in(layouts.current().list()),
         }
+    }
+
+    /// Whether a later view has been published.
+    #[inline]
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Acquire)
+    }
+
+    /// Expires the turns that still use this view.
+    pub(crate) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::SeqCst);
     }
 
     /// The replica count if it was changed at runtime; `None` if the founding count applies.

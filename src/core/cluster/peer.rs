@@ -39,6 +39,8 @@ pub struct Peer {
     ejected_at: AtomicU64,
     /// When the first request since its last frame was sent; 0 = none.
     asked_at: AtomicU64,
+    /// See [`Peer::ignore_requests_before`].
+    requests_count_from: AtomicU64,
     pinged_at: AtomicU64,
     /// When the first ping since its last frame was sent; 0 = none.
     first_ping_at: AtomicU64,
@@ -502,8 +504,20 @@ impl Peer {
         }
     }
 
+    /// A stalled thread dates its requests by the start of its turn. They must not make the peer seem silent since then.
+    pub(crate) fn ignore_requests_before(&self, time: Instant) {
+        self.requests_count_from.fetch_max(time.as_nanos(), Ordering::Relaxed);
+    }
+
+    fn is_backdated(&self, time: Instant) -> bool {
+        time.as_nanos() < self.requests_count_from.load(Ordering::Relaxed)
+    }
+
     /// Records a request that expects a reply.
     pub fn note_asked(&self, now: Instant) {
+        if self.is_backdated(now) {
+            return;
+        }
         self.reachability.on_request(now);
         // Unlike a failing compare-exchange, this only reads if a request is recorded already.
         let _ = self
@@ -552,7 +566,7 @@ impl Peer {
     /// Whether a ping is due. If so, records it as sent.
     pub fn take_ping(&self, now: Instant, every: Duration) -> bool {
         let last = Instant::from_nanos(self.pinged_at.load(Ordering::Relaxed));
-        let due = every <= now.since(last);
+        let due = every <= now.since(last) && !self.is_backdated(now);
         if due {
             self.pinged_at.store(now.as_nanos(), Ordering::Relaxed);
             let first = &self.first_ping_at;

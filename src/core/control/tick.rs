@@ -101,6 +101,7 @@ impl Control {
     fn tick_membership(&mut self, now: Instant, outbox: &mut Outbox) -> bool {
         self.node.detect_pause(now, outbox);
         self.node.states().beat(now);
+        self.stalls.review(&self.node, now, outbox);
         self.membership.dials_alone = inject!(self.node.replica(), all_probe_down_members);
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);

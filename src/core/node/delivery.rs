@@ -54,6 +54,12 @@ impl Node {
         let in_flight = [
             self.requests.protocol.oldest_unconfirmed().map(|(began, _)| began),
             self.anti_entropy.pulling_since(),
+            // A stalled thread may be about to keep a hint.
+            self.metrics
+                .busy_since()
+                .into_iter()
+                .min()
+                .filter(|_| !inject!(self.replica, stalled_turns_are_not_detected)),
         ];
         let until = self
             .clock()

@@ -30,9 +30,10 @@ impl Node {
         }
     }
 
-    /// The same on a thread whose progress says nothing about the workers.
+    /// The same for a handler that does not show that datagrams are received, such as that of a connection.
+    #[inline]
     pub(super) fn detect_stalled_workers(&self, now: Instant, outbox: &mut Outbox) {
-        if self.states.are_workers_stalled(now) {
+        if self.states.are_workers_stalled(now) || inject!(self.replica, connections_renew_the_heartbeat) {
             self.detect_worker_pause(now, outbox)
         } else {
             self.detect_pause(now, outbox)
@@ -67,9 +68,14 @@ impl Node {
     /// `suspect-after-ms` from the first ping. Busy workers leave no gap in their heartbeat.
     pub(super) fn detect_backlog(&self, now: Instant, ping_received_at: Instant, outbox: &mut Outbox) {
         if self.states.fence_after() * 2 < now.since(ping_received_at) {
-            self.states.fence(now, SyncReason::Pause, ping_received_at);
-            self.on_pause(now, outbox);
+            self.fence_as_paused(now, ping_received_at, outbox);
         }
+    }
+
+    /// Fences this node because peers may have got no answers `since` then.
+    pub(crate) fn fence_as_paused(&self, now: Instant, since: Instant, outbox: &mut Outbox) {
+        self.states.fence(now, SyncReason::Pause, since);
+        self.on_pause(now, outbox);
     }
 
     #[cold]

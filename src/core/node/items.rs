@@ -84,7 +84,10 @@ impl Node {
             upkeep.aged_at = turn.now;
             self.replica.numbers.age();
         }
-        self.update_expiry_time(turn.now);
+        // The time of a stalled tick would bring expired items back.
+        if !self.requests.shared.has_expired(turn) {
+            self.update_expiry_time(turn.now);
+        }
         if let Some(strict) = self.strict() {
             return strict.delete_expired(turn);
         }

@@ -8,6 +8,7 @@ use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
 use crate::time::Instant;
+use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use violet_client::{Format, Key, Status};
 
@@ -21,19 +22,38 @@ impl Replica {
         may_use_reserve: bool,
         only_if_present: bool,
     ) -> (WriteOutcome, bool) {
-        self.apply_by(partition, write, only_if_present, |record| {
-            self.engine.write(partition, &write.key, record, may_use_reserve)
-        })
+        let store = |record: &Record<'_>| {
+            Ok::<_, Infallible>(self.engine.write(partition, &write.key, record, may_use_reserve))
+        };
+        let Ok(applied) = self.apply_by(partition, write, only_if_present, store);
+        applied
+    }
+
+    /// The same for a write from another member. Returns `None` if, under the key's lock, its turn `has_expired` or a wipeout has
+    /// overtaken it. The tombstone of a later delete may be gone by then.
+    pub(crate) fn apply_unless(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        may_use_reserve: bool,
+        only_if_present: bool,
+        has_expired: impl Fn() -> bool,
+    ) -> Option<(WriteOutcome, bool)> {
+        let is_cancelled = || has_expired() || self.has_wiped(write.version);
+        let store = |record: &Record<'_>| {
+            self.engine.write_unless(partition, &write.key, record, may_use_reserve, &is_cancelled).ok_or(())
+        };
+        self.apply_by(partition, write, only_if_present, store).ok()
     }
 
     #[inline(always)]
-    fn apply_by(
+    fn apply_by<E>(
         &self,
         partition: u16,
         write: &Write<'_>,
         only_if_present: bool,
-        store: impl Fn(&Record<'_>) -> Written,
-    ) -> (WriteOutcome, bool) {
+        store: impl Fn(&Record<'_>) -> Result<Written, E>,
+    ) -> Result<(WriteOutcome, bool), E> {
         let floor = self.wipe_floor.load(Ordering::Acquire);
         if write.version.time <= floor {
             // A conditional delete from before the wipeout has nothing left to delete.
@@ -42,7 +62,7 @@ impl Replica {
             if write.value.is_some() && !inject!(self, misses_ignore_wipeouts) {
                 self.proofs.note_gap(partition);
             }
-            return (outcome, false);
+            return Ok((outcome, false));
         }
         let Write { version, value, form, request, .. } = *write;
         if version.writer == 0 && !inject!(self, misses_ignore_wipeouts) {
@@ -59,15 +79,15 @@ impl Replica {
                 .write_if(partition, &write.key, record, &mut has_value)
                 .unwrap_or(Written::Older { existed: false })
         } else {
-            store(&record)
+            store(&record)?
         };
         while written == Written::NoSpace && self.make_room(partition) {
-            written = store(&record);
+            written = store(&record)?;
         }
         if form == Form::Item || has_items {
             self.after_write(partition, write, written);
         }
-        match written {
+        Ok(match written {
             Written::Stored { existed } | Written::Older { existed } if value.is_some() => {
                 (WriteOutcome::Applied, existed)
             }
@@ -83,7 +103,7 @@ impl Replica {
                 }
                 (WriteOutcome::NoSpace, false)
             }
-        }
+        })
     }
 
     /// Whether the engine has a value that reads do not see. Drops it if it is evicted, so that no set is merged with it.
@@ -166,10 +186,21 @@ impl Replica {
 
     /// The same for a record of a transfer whose page was [expected](Self::expect_copies).
     pub(super) fn store_copy(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
-        let (outcome, _) = self.apply_by(partition, write, false, |record| {
-            self.engine.write_copy(partition, &write.key, record)
+        let Ok((outcome, _)) = self.apply_by(partition, write, false, |record| {
+            Ok::<_, Infallible>(self.engine.write_copy(partition, &write.key, record))
         });
         self.drop_if_refused(partition, write, outcome)
+    }
+
+    /// The same with the check of [`Self::apply_unless`].
+    pub(crate) fn replace_unless(
+        &self,
+        partition: u16,
+        write: &Write<'_>,
+        has_expired: &dyn Fn() -> bool,
+    ) -> Option<WriteOutcome> {
+        let (outcome, _) = self.apply_unless(partition, write, true, false, has_expired)?;
+        Some(self.drop_if_refused(partition, write, outcome))
     }
 
     fn drop_if_refused(&self, partition: u16, write: &Write<'_>, outcome: WriteOutcome) -> WriteOutcome {

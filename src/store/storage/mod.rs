@@ -218,6 +218,16 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// The same for a record of a partition transfer. It may use the reserve, and is not [reported as late](Self::seal).
     fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written;
 
+    /// Like [`write`](Self::write), but does nothing if `is_cancelled`. That runs under the key's lock, and may not call the engine.
+    fn write_unless(
+        &self,
+        partition: u16,
+        key: &Key,
+        record: &Record<'_>,
+        may_use_reserve: bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Option<Written>;
+
     /// From now on, a value that this checkpoint covers is late. Returns the late values since the last call.
     fn seal(&self, checkpoint: tally::Checkpoint) -> tally::Arrivals;
 

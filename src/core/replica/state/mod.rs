@@ -125,6 +125,7 @@ impl ReplicaStates {
     }
 
     fn fence_locked(&self, history: &mut History, now: Instant, reason: SyncReason, since: Instant) {
+        self.heartbeats.expire_turns_before(now);
         let before = self.apply(history, Event::Fenced(reason));
         if reason == SyncReason::Pause {
             history.resumed_at = now;

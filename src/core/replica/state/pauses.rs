@@ -11,8 +11,10 @@
 //! - After a VM was paused with its clocks, peer frames seem to arrive too early.
 //!
 //! Pending writes continue after the fence, since old versions lose anyway. Sibling sets merge instead, so their
-//! coordinator asks the other holders before each update.
+//! coordinator asks the other holders before each update. A handler that has no version yet would get a new one, so
+//! fences and heartbeats also expire the turns that they overtake.
 
+use super::timeouts::RETRY_BYPASS_DIVISOR;
 use super::{ReplicaStates, SyncReason};
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,12 +28,23 @@ pub(super) struct Heartbeats {
     fence_after: AtomicU64,
     controller: AtomicU64,
     workers: AtomicU64,
+    /// See [`ReplicaStates::turns_valid_from`].
+    turns_valid_from: AtomicU64,
 }
 
 impl Heartbeats {
     pub(super) fn new(fence_after: Duration, now: Instant) -> Self {
         let (controller, workers) = (now.as_nanos().into(), now.as_nanos().into());
-        Self { fence_after: (fence_after.as_nanos() as u64).into(), controller, workers }
+        Self {
+            fence_after: (fence_after.as_nanos() as u64).into(),
+            controller,
+            workers,
+            turns_valid_from: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn expire_turns_before(&self, time: Instant) {
+        self.turns_valid_from.fetch_max(time.as_nanos(), Ordering::AcqRel);
     }
 }
 
@@ -49,7 +62,20 @@ impl ReplicaStates {
 
     /// The controller's heartbeat. Call [`Self::check_controller`] first.
     pub fn beat(&self, now: Instant) {
-        self.heartbeats.controller.fetch_max(now.as_nanos(), Ordering::Release);
+        self.renew(&self.heartbeats.controller, now);
+    }
+
+    /// A turn that began earlier precedes the last fence, or has lasted so long that a retry may have bypassed this node.
+    #[inline]
+    #[must_use]
+    pub fn turns_valid_from(&self) -> Instant {
+        Instant::from_nanos(self.heartbeats.turns_valid_from.load(Ordering::Acquire))
+    }
+
+    #[inline(never)]
+    fn renew(&self, heartbeat: &AtomicU64, now: Instant) {
+        self.heartbeats.expire_turns_before(now - self.fence_after() / RETRY_BYPASS_DIVISOR);
+        heartbeat.fetch_max(now.as_nanos(), Ordering::Release);
     }
 
     /// Returns whether this call fenced the node because the controller was paused.
@@ -72,12 +98,13 @@ impl ReplicaStates {
             return self.end_pause(workers, last, now);
         }
         if WORKER_PRECISION < idle {
-            workers.store(now.as_nanos(), Ordering::Release);
+            self.renew(workers, now);
         }
         false
     }
 
     /// Whether [`Self::check_workers`] would find a pause.
+    #[inline]
     pub fn are_workers_stalled(&self, now: Instant) -> bool {
         let Heartbeats { fence_after, workers, .. } = &self.heartbeats;
         let last = workers.load(Ordering::Acquire).max(self.fenced_at().as_nanos());

@@ -2,10 +2,13 @@
 
 use super::reply_cache::RequestId;
 use crate::cluster::link::Demand;
-use crate::ids::RequestKey;
+use crate::ids::{MemberId, RequestKey};
 use crate::peer::FastPath;
 use crate::requests::op::{Op, OwnedOp};
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
+
+/// Limit on deferred requests: 10 MB at 10 KB each.
+pub(super) const DEFERRED_MAX: usize = 1_024;
 
 /// A mutation as it arrived at this node.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +27,17 @@ pub(crate) struct WaitingOp {
     /// Its age when it began to wait.
     pub(super) waited: Duration,
     pub(super) hops: u8,
+}
+
+/// A request that the front end routes in a later turn.
+#[derive(Debug)]
+pub(super) struct Deferred {
+    pub(super) request: WaitingOp,
+    pub(super) since: Instant,
+    /// Unreachable members were probed after it arrived.
+    pub(super) has_asked: bool,
+    /// It is the copy of a retry that went to this coordinator, and runs only if that stays silent.
+    pub(super) forwarded_to: Option<MemberId>,
 }
 
 impl Arrival<'_> {

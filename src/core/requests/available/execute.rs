@@ -5,6 +5,7 @@
 //!
 //! Invariant: a result is stored only over the record that it was evaluated against.
 
+use crate::cluster::Turn;
 use crate::ids::{Form, Version};
 use crate::peer::Write;
 use crate::requests::op::{Change, is_conditional};
@@ -13,7 +14,6 @@ use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
 use crate::storage::siblings::{CausalContext, Dot};
 use crate::storage::{ColdValue, Existing, Meta, Written};
-use crate::time::Instant;
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Status, Value};
 
@@ -38,6 +38,8 @@ pub(super) enum Executed {
     InvalidContext,
     /// It needs a value that is only on disk.
     Cold(ColdValue),
+    /// The turn [has expired](Shared::has_expired), and nothing was stored.
+    Expired,
 }
 
 impl Shared {
@@ -49,36 +51,43 @@ impl Shared {
     #[inline(always)]
     pub(super) fn execute<'a>(
         &self,
-        now: Instant,
+        turn: &Turn<'_>,
         update: &Update<'a>,
         write: &mut Write<'a>,
         scratch: &'a mut Vec<u8>,
         mut permit: impl FnMut(Decision, Option<&Meta>) -> Option<Versioning>,
     ) -> Executed {
         if let Change::Item(command) = update.change {
-            return self.execute_item(now, update, command, write, scratch, &mut permit);
+            return self.execute_item(turn, update, command, write, scratch, &mut permit);
         }
         let (mut declined, mut has_value) = (None, false);
-        let stored = self.store(now, update.partition, write, |held| {
-            let live = held.filter(|meta| !meta.removed);
-            let decision = evaluate(update.change, live, &ItemInputs::default(), scratch);
-            let versioning = permit(decision, held);
-            (declined, has_value) = (versioning.is_none().then_some(decision), live.is_some());
-            versioning.filter(|_| !matches!(decision, Decision::UpdateSiblings))
-        });
+        let stored = self.store(
+            turn.now,
+            update.partition,
+            write,
+            || self.has_expired(turn),
+            |held| {
+                let live = held.filter(|meta| !meta.removed);
+                let decision = evaluate(update.change, live, &ItemInputs::default(), scratch);
+                let versioning = permit(decision, held);
+                (declined, has_value) = (versioning.is_none().then_some(decision), live.is_some());
+                versioning.filter(|_| !matches!(decision, Decision::UpdateSiblings))
+            },
+        );
         match (stored, declined) {
             // A concurrent wipeout is ordered after the write.
             (Stored::Applied | Stored::Wiped, _) => Executed::Stored,
             (Stored::NoSpace, _) => Executed::NoSpace,
+            (Stored::Expired, _) => Executed::Expired,
             (Stored::Declined, Some(decision)) => Executed::Declined(decision),
-            (Stored::Declined, None) => self.update_siblings(now, update, has_value, write, scratch),
+            (Stored::Declined, None) => self.update_siblings(turn, update, has_value, write, scratch),
         }
     }
 
     #[inline(never)]
     fn execute_item<'a>(
         &self,
-        now: Instant,
+        turn: &Turn<'_>,
         update: &Update<'a>,
         command: &Command<'_>,
         write: &mut Write<'a>,
@@ -88,25 +97,37 @@ impl Shared {
         let is_refresh = command.verb == Verb::Touch && command.expiry == Expiry::Keep;
         let (decision, version) = loop {
             item.clear();
-            let Decided { decision, seen } = match self.decide(now, update, item) {
+            let Decided { decision, seen } = match self.decide(turn.now, update, item) {
                 Ok(decided) => decided,
                 Err(cold) => return Executed::Cold(cold),
             };
             let seen = seen.map(|meta| meta.version);
             if let Decision::Unchanged(status) = decision {
+                // The key may be missing only because it was handed off meanwhile.
+                if self.has_expired(turn) {
+                    return Executed::Expired;
+                }
                 return Executed::Failed { status, seen: seen.unwrap_or_default() };
             }
             let (mut attempt, mut has_changed) = (update.write(decision, item), false);
-            let stored = self.store(now, update.partition, &mut attempt, |held| {
-                has_changed = is_conditional(command) && held.map(|meta| meta.version) != seen;
-                if has_changed {
-                    return None;
-                }
-                permit(decision, held).map(|chosen| if is_refresh { Versioning::Backdated } else { chosen })
-            });
+            let stored = self.store(
+                turn.now,
+                update.partition,
+                &mut attempt,
+                || self.has_expired(turn),
+                |held| {
+                    has_changed = is_conditional(command) && held.map(|meta| meta.version) != seen;
+                    if has_changed {
+                        return None;
+                    }
+                    permit(decision, held)
+                        .map(|chosen| if is_refresh { Versioning::Backdated } else { chosen })
+                },
+            );
             match stored {
                 Stored::Applied => break (decision, attempt.version),
                 Stored::NoSpace => return Executed::NoSpace,
+                Stored::Expired => return Executed::Expired,
                 Stored::Declined if !has_changed => return Executed::Declined(decision),
                 Stored::Declined | Stored::Wiped => {}
             }
@@ -119,7 +140,7 @@ impl Shared {
     #[inline(never)]
     fn update_siblings<'a>(
         &self,
-        now: Instant,
+        turn: &Turn<'_>,
         update: &Update<'a>,
         may_use_reserve: bool,
         write: &mut Write<'a>,
@@ -132,7 +153,11 @@ impl Shared {
         };
         let mut executed = Executed::InvalidContext;
         let mut add = |Existing { meta, siblings, losses }| {
-            let version = self.version(now, meta.map(|meta| meta.version), Versioning::Next);
+            let version = self.version(turn.now, meta.map(|meta| meta.version), Versioning::Next);
+            if self.has_expired(turn) {
+                executed = Executed::Expired;
+                return None;
+            }
             let writer = Dot::writer_after(version.writer, losses);
             let (siblings, dot) = match &context {
                 Some(context) => {
@@ -154,7 +179,7 @@ impl Shared {
             set,
         ) {
             Err(cold) => Executed::Cold(cold),
-            Ok(_) if matches!(executed, Executed::InvalidContext) => executed,
+            Ok(_) if matches!(executed, Executed::InvalidContext | Executed::Expired) => executed,
             Ok(Written::NoSpace) => Executed::NoSpace,
             Ok(Written::Stored { .. } | Written::Older { .. }) => {
                 (write.value, write.form) = (Some(Value { bytes: set, version: 0 }), Form::Set);

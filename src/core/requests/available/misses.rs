@@ -22,6 +22,7 @@ impl Shared {
         turn.view.is_settled()
             && status.state == ReplicaState::InSync
             && (turn.view.replicas_of(partition).len() == 1 || is_complete())
+            && !self.has_expired(turn)
     }
 
     /// The same for the read of another member, which must have the same replicas in its view.

@@ -269,6 +269,11 @@ impl ReplyCache {
         self.forget_if(request, |known| known == Progress::Asking);
     }
 
+    /// Forgets a mutation that this node has admitted and not executed, unless it has learned of another execution since.
+    pub fn forget_unexecuted(&self, request: RequestKey) {
+        self.forget_if(request, |known| matches!(known, Progress::Running | Progress::Asking));
+    }
+
     fn forget_if(&self, request: RequestKey, condition: impl Fn(Progress) -> bool) {
         let table = &mut self.shards[self.shard_of(request)].lock().table;
         let (index, known) = table.find(request.short());

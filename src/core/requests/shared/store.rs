@@ -1,15 +1,18 @@
 //! Applies a client's change to the local copy: [`Shared::decide`] evaluates it, and [`Shared::store`] versions and stores
 //! the result.
 //!
-//! Invariant: checking the current record, assigning the version and storing the write are one atomic engine call.
+//! Invariant: checking the current record, assigning the version, validating the turn and storing the write are one atomic
+//! engine call. See "Stalled threads" in docs/internals/replication.md.
 
 use super::Shared;
 use super::evaluate::{Decision, ItemInputs, evaluate, needs_value};
+use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::{Write, WriteOutcome};
 use crate::requests::op::{Change, Extension, is_conditional};
 use crate::storage::{ColdValue, Meta};
 use crate::time::Instant;
+use std::sync::atomic::{Ordering, fence};
 use violet_client::wire::item::{Expiry, Verb};
 use violet_client::{Key, Value};
 
@@ -52,6 +55,8 @@ pub(crate) enum Stored {
     /// A concurrent wipeout has a later version.
     Wiped,
     NoSpace,
+    /// The turn has expired, so the result of the check means nothing.
+    Expired,
 }
 
 impl<'a> Update<'a> {
@@ -119,24 +124,38 @@ impl Shared {
         }
     }
 
-    /// Sets a write's version and stores it, unless `check` declines the current record. That runs under the key's lock, and
-    /// again if memory had to be freed.
+    /// Whether a turn's time and view are too old to act on: its thread has stalled, the node was fenced, or there is a new view.
+    /// Ask after choosing a version or reading a record, and under the lock of what is to change. An expired turn stays expired.
+    #[inline(always)]
+    pub(crate) fn has_expired(&self, turn: &Turn<'_>) -> bool {
+        // A thread expires old turns before it advances the clock, so these loads must follow that of the clock.
+        fence(Ordering::Acquire);
+        (turn.now < self.states.turns_valid_from() || turn.view.is_superseded())
+            && !inject!(self.replica, turns_never_expire)
+    }
+
+    /// Sets a write's version and stores it, unless `check` declines the current record or the turn `has_expired`. Both run under
+    /// the key's lock, and again if memory had to be freed.
     #[inline(always)]
     pub(crate) fn store(
         &self,
         now: Instant,
         partition: u16,
         write: &mut Write<'_>,
+        has_expired: impl Fn() -> bool,
         mut check: impl FnMut(Option<&Meta>) -> Option<Versioning>,
     ) -> Stored {
-        let mut assigned = None;
+        let mut assigned = Err(Stored::Declined);
         let outcome = self.replica.apply_if(partition, write, |held| {
             let replaced = held.as_ref().map(|meta| meta.version);
-            assigned = check(held.as_ref()).map(|versioning| self.version(now, replaced, versioning));
-            assigned
+            let version = check(held.as_ref()).map(|versioning| self.version(now, replaced, versioning));
+            assigned = if has_expired() { Err(Stored::Expired) } else { version.ok_or(Stored::Declined) };
+            assigned.ok()
         });
-        let Some(version) = assigned else { return Stored::Declined };
-        write.version = version;
+        write.version = match assigned {
+            Ok(version) => version,
+            Err(unstored) => return unstored,
+        };
         match outcome {
             Some(WriteOutcome::Applied) => Stored::Applied,
             Some(WriteOutcome::NoSpace) => Stored::NoSpace,

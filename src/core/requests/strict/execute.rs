@@ -65,7 +65,10 @@ impl Strict {
         {
             return unchanged(Status::OutOfSpace);
         }
-        if self.shared.store(now, partition, &mut write, |_| Some(Versioning::Next)) != Stored::Applied {
+        // The turn was validated under the partition's lock, which is still held.
+        if self.shared.store(now, partition, &mut write, || false, |_| Some(Versioning::Next))
+            != Stored::Applied
+        {
             self.note_full(now);
             return unchanged(Status::OutOfSpace);
         }

@@ -55,6 +55,11 @@ impl Strict {
         if !link.may_order() && !is_unchecked {
             return Routed::Hold;
         }
+        // The completion record of a retry may have come and gone during a stall.
+        if self.shared.has_expired(turn) {
+            turn.outbox.count(Metric::RequestsRestarted);
+            return Routed::Hold;
+        }
         let decoded;
         let action = match op {
             Some(op) => Some(&op.action),

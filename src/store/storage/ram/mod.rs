@@ -178,6 +178,23 @@ impl Engine for Ram {
         })
     }
 
+    fn write_unless(
+        &self,
+        partition: u16,
+        key: &Key,
+        record: &Record<'_>,
+        may_use_reserve: bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Option<Written> {
+        let (shard, place) = self.locate(partition, key);
+        let mut shard = shard.lock();
+        if is_cancelled() {
+            return None;
+        }
+        let old = shard.find(place, key);
+        Some(shard.write(place, key, old, record, limit(may_use_reserve), &self.shards))
+    }
+
     fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
         let mut arrivals = Arrivals::default();
         self.shards.iter().for_each(|shard| shard.lock().seal(checkpoint, self.shards.len(), &mut arrivals));

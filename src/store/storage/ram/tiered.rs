@@ -173,6 +173,23 @@ impl Engine for Tiered {
         })
     }
 
+    fn write_unless(
+        &self,
+        partition: u16,
+        key: &Key,
+        record: &Record<'_>,
+        may_use_reserve: bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Option<Written> {
+        let (shard, place) = self.ram.locate(partition, key);
+        let mut shard = shard.lock();
+        if is_cancelled() {
+            return None;
+        }
+        let old = shard.find(place, key);
+        Some(shard.write_in_tier(place, key, old, record, limit(may_use_reserve), &self.ram.shards))
+    }
+
     fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
         self.ram.seal(checkpoint)
     }

@@ -150,9 +150,16 @@ impl Coordinator {
         let patience = self.shared.settings.hint_after
             + farthest.unwrap_or_default()
             + self.slowness(arrival.waited, arrival.hops);
-        self.completion_checks.insert(token, turn.now + patience, op);
+        self.completion_checks.insert(token, Instant::FAR, op);
         if needs_lead {
             self.await_lead(turn, mutation.partition, token);
+        }
+        // Only a valid turn sets the timer. After a stall the check would time out at once, as if no member had a record.
+        let arm = |_: &mut _| {
+            (if self.shared.has_expired(turn) { Next::Remove } else { Next::WakeAt(turn.now + patience) }, ())
+        };
+        if let Some(((), Some(_))) = self.completion_checks.update(token, arm) {
+            self.restart_admitted(turn, arrival, turn.now);
         }
     }
 
@@ -330,7 +337,7 @@ impl Coordinator {
         if matches!(reservation, Reservation::Refused) {
             return self.refuse_space(turn, arrival, &mutation, None, start);
         }
-        self.run_write(turn, arrival, &mutation, permit, start);
+        self.run_write(turn, arrival, &mutation, permit, start, check.asked_at);
     }
 
     /// Returns the reservation of a mutation that may be evaluated now. Any other is checked again, forwarded or dropped.

@@ -249,7 +249,9 @@ impl Coordinator {
         {
             return;
         }
-        self.holder.store_fetched(turn, record);
+        if !self.holder.store_fetched(turn, record) {
+            return;
+        }
         let holder = turn.view.member(sender.member).id;
         self.advance_check(turn, token, |op| {
             if let Some(check) = op.records.as_mut().filter(|check| check.waiting.contains(&holder)) {

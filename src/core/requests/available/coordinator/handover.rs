@@ -71,7 +71,7 @@ impl State {
 }
 
 impl Coordinator {
-    /// Calls [`Self::on_permit`] as soon as this node leads the partition.
+    /// Calls [`Self::on_permit`] as soon as this node leads the partition. Does nothing in an expired turn.
     #[cold]
     pub(super) fn await_lead(&self, turn: &mut Turn<'_>, partition: u16, token: Token) {
         self.change_handovers(turn, |turn, state| {
@@ -219,6 +219,10 @@ impl Coordinator {
     fn change_handovers(&self, turn: &mut Turn<'_>, change: impl FnOnce(&Turn<'_>, &mut State) -> Vec<u16>) {
         let (mut asks, mut answers, mut permits) = (Notices::new(), Notices::new(), Vec::new());
         let mut state = self.handovers.state.lock();
+        if self.shared.has_expired(turn) {
+            // Its claim would miss new holders, or time out before any has answered. Members repeat their notices.
+            return self.handovers.due.wake_at(turn.now);
+        }
         for partition in change(turn, &mut state) {
             self.advance_claim(turn, &mut state, partition, &mut asks, &mut permits);
             self.answer_requests(turn, &mut state, partition, &mut answers);

@@ -19,13 +19,14 @@ mod leads;
 mod plan;
 pub mod put;
 pub mod replicate;
+pub mod restart;
 pub mod room;
 pub mod siblings;
 pub mod undo;
 pub mod write_op;
 pub mod write_timeout;
 
-use super::arrival::Arrival;
+use super::arrival::{Arrival, DEFERRED_MAX, Deferred};
 use super::holder::Holder;
 use super::mutation::Mutation;
 use super::reply_cache::{Admission, Cost, ReplyCache, RequestId};
@@ -57,6 +58,8 @@ pub struct Coordinator {
     pub(super) holder: Arc<Holder>,
     pub(super) writes: Pending<WriteOp>,
     pub(super) completion_checks: Pending<CompletionCheck>,
+    /// Both this role and the front end add to it, and the front end runs them.
+    pub(super) deferred: Pending<Deferred>,
     groups: Pending<group::WriteGroup>,
     /// The writes in `groups`. They count toward `pending_max`.
     grouped_writes: CachePadded<AtomicUsize>,
@@ -92,6 +95,7 @@ impl Coordinator {
             holder,
             writes: Pending::new(pending_max, seed),
             completion_checks: Pending::new(pending_max, seed),
+            deferred: Pending::new(DEFERRED_MAX.min(pending_max), seed),
             groups: Pending::new(pending_max, seed),
             grouped_writes: CachePadded::default(),
             chains: chain::ChainIndex::default(),
@@ -174,7 +178,12 @@ impl Coordinator {
             Admitted::Finished(status) => return self.shared.answer_again(turn, client, status, None),
             Admitted::No => return,
         }
-        self.shared.replica.wipe(self.shared.clock.next(turn.now));
+        let floor = self.shared.clock.next(turn.now);
+        if self.shared.has_expired(turn) {
+            self.reply_cache.forget_unexecuted(request);
+            return turn.outbox.count(Metric::DroppedUnavailable);
+        }
+        self.shared.replica.wipe(floor);
         // Clients wipe all nodes together, so earlier out-of-space refusals are obsolete.
         turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
         self.reply_cache.record_or_count(turn, request, Progress::Done(Status::Success));

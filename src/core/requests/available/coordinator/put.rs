@@ -89,7 +89,7 @@ impl Coordinator {
                 self.refuse_space(turn, arrival, mutation, permit, Start::Unchecked)
             }
             (Some(permit), _) if !needs_check => {
-                self.run_write(turn, arrival, mutation, permit, Start::Unchecked)
+                self.run_write(turn, arrival, mutation, permit, Start::Unchecked, turn.now)
             }
             (permit, _) => self.check_completion(turn, arrival, mutation, permit, reservation, None),
         }
@@ -173,6 +173,7 @@ impl Coordinator {
         mutation: &Mutation<'_>,
         permit: Permit,
         start: Start,
+        admitted_at: Instant,
     ) {
         let (token, mut op) =
             (self.writes.token_for(turn.outbox), self.new_op(turn, arrival, mutation, Some(permit)));
@@ -184,22 +185,21 @@ impl Coordinator {
         let (update, mut scratch) = (self.update_of(arrival.op, change, op.request), Vec::new());
         let (mut write, mut plan, mut must_check) = (update.plain_write(), Plan::Refuse, false);
         let may_be_stale = change.is_removal() && self.may_have_stale_tombstone(turn, mutation);
-        let executed =
-            self.shared.execute(turn.now, &update, &mut write, &mut scratch, |decision, mut held| {
-                if (matches!(decision, Decision::UpdateSiblings)
-                    && self.must_check_siblings(turn, mutation, start))
-                    || (start == Start::Unchecked && self.may_hit_gap(turn, partition, change, held))
-                {
-                    must_check = true;
-                    return None;
-                }
-                if let Some(tombstone) = held.take_if(|meta| may_be_stale && meta.removed) {
-                    self.shared.clock.observe(tombstone.version.time);
-                    op.had_tombstone = true;
-                }
-                plan = self.plan(turn, holders, arrival.fast_path.as_ref(), decision, held, &mut op);
-                if let Plan::Store(versioning) = plan { Some(versioning) } else { None }
-            });
+        let executed = self.shared.execute(turn, &update, &mut write, &mut scratch, |decision, mut held| {
+            if (matches!(decision, Decision::UpdateSiblings)
+                && self.must_check_siblings(turn, mutation, start))
+                || (start == Start::Unchecked && self.may_hit_gap(turn, partition, change, held))
+            {
+                must_check = true;
+                return None;
+            }
+            if let Some(tombstone) = held.take_if(|meta| may_be_stale && meta.removed) {
+                self.shared.clock.observe(tombstone.version.time);
+                op.had_tombstone = true;
+            }
+            plan = self.plan(turn, holders, arrival.fast_path.as_ref(), decision, held, &mut op);
+            if let Plan::Store(versioning) = plan { Some(versioning) } else { None }
+        });
         let is_miss = matches!(executed, Executed::Failed { status: Status::NoSuchKey, .. });
         if must_check || (is_miss && start == Start::Unchecked && self.has_gap(turn, partition)) {
             let records = op.permit.as_ref().and_then(|permit| self.begin_reading(turn, mutation, permit));
@@ -212,8 +212,9 @@ impl Coordinator {
                 records,
             );
         }
-        turn.outbox.count(Metric::WritesCoordinated);
+        turn.outbox.count_many(Metric::WritesCoordinated, u64::from(!matches!(executed, Executed::Expired)));
         match executed {
+            Executed::Expired => return self.restart_admitted(turn, arrival, admitted_at),
             Executed::Stored => op.version = write.version,
             Executed::StoredSibling { dot, existed } => {
                 (op.version, op.found) = (write.version, Found::at_coordinator(existed));

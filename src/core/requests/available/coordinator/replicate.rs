@@ -472,6 +472,9 @@ impl Coordinator {
             }
         };
         let write = Write { version: self.shared.clock.next(turn.now), ..held };
+        if self.shared.has_expired(turn) {
+            return self.insert_write(turn, token, op);
+        }
         if op.kind != Kind::RemoveIfPresent {
             let is_unchanged = |meta: Option<Meta>| (meta?.version == held.version).then_some(write.version);
             if self.shared.replica.apply_if(op.partition, &write, is_unchanged).is_none() {

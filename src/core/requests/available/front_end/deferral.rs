@@ -1,30 +1,17 @@
 //! Holds requests back until the node has joined, and while it checks whether it is still isolated or a coordinator has failed.
+//! Also runs the requests that were [restarted](crate::requests::available::coordinator::restart).
 
 use super::FrontEnd;
 use crate::cluster::{Turn, isolation};
-use crate::ids::{MemberId, Token};
+use crate::ids::Token;
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
-use crate::requests::available::arrival::{Arrival, WaitingOp};
+use crate::requests::available::arrival::{Arrival, Deferred, WaitingOp};
 use crate::requests::op::Op;
 use crate::requests::shared::clients::REPEAT_AFTER_MIN;
 use crate::requests::shared::pending::Next;
-use crate::time::{Duration, Instant};
-
-/// Limit on requests deferred during isolation: 10 MB at 10 KB each.
-pub(super) const DEFERRED_MAX: usize = 1_024;
-
-/// A request that waits while this node checks whether it is still isolated.
-#[derive(Debug)]
-pub(super) struct Deferred {
-    request: WaitingOp,
-    since: Instant,
-    /// Unreachable members were probed after it arrived.
-    has_asked: bool,
-    /// It is the copy of a retry that went to this coordinator, and runs only if that stays silent.
-    forwarded_to: Option<MemberId>,
-}
+use crate::time::Duration;
 
 impl FrontEnd {
     /// The retry of a logged write is dropped rather than refused, so that its client keeps the ID.
@@ -40,7 +27,7 @@ impl FrontEnd {
     /// Defers a request for `time`.
     #[cold]
     pub(super) fn defer(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration, time: Duration) {
-        if self.deferred.is_full() {
+        if self.coordinator.deferred.is_full() {
             return self.coordinator.shed_write(turn, &self.arrival(op, waited, 0), Metric::ShedPending);
         }
         turn.outbox.count(Metric::RequestsHeld);
@@ -53,7 +40,7 @@ impl FrontEnd {
         };
         // Probes are rate-limited. Wait for the next one, since the network may have healed after the last.
         let time = if has_asked { time } else { isolation::ASK_EVERY };
-        self.deferred.insert(self.deferred.token(), turn.now + time, deferred);
+        self.coordinator.deferred.insert(self.coordinator.deferred.token(), turn.now + time, deferred);
     }
 
     /// Pings a coordinator that the first attempt has [not watched](super::sampling), and keeps a copy of the retry, so that
@@ -66,7 +53,7 @@ impl FrontEnd {
             && member.peer.silent_for(turn.now) <= time
             && member.peer.heard_at() < asked_at;
         if !is_unchecked
-            || self.deferred.is_full()
+            || self.coordinator.deferred.is_full()
             || self.shared.lags(turn)
             || inject!(self.shared.replica, retries_do_not_check_coordinators)
         {
@@ -80,8 +67,8 @@ impl FrontEnd {
         turn.outbox.count(Metric::InternalRequests);
         let request = WaitingOp::new(arrival.op, arrival.waited, arrival.hops);
         let copy = Deferred { request, since: turn.now, has_asked: true, forwarded_to: Some(member.id) };
-        self.deferred.insert(
-            self.deferred.token(),
+        self.coordinator.deferred.insert(
+            self.coordinator.deferred.token(),
             asked_at + time + time / 8 + member.peer.round_trip(),
             copy,
         );
@@ -99,13 +86,13 @@ impl FrontEnd {
 
     /// Serves requests that were deferred for long enough.
     pub(crate) fn serve_due(&self, turn: &mut Turn<'_>) {
-        self.deferred.each_due(turn.now, |token| self.serve_deferred(turn, token));
+        self.coordinator.deferred.each_due(turn.now, |token| self.serve_deferred(turn, token));
     }
 
     /// Dispatches a deferred request, unless the node is still isolated and has yet to probe for it.
     fn serve_deferred(&self, turn: &mut Turn<'_>, token: Token) {
         let time = self.shared.states.holds_requests_for();
-        let held = self.deferred.update(token, |deferred| match time {
+        let held = self.coordinator.deferred.update(token, |deferred| match time {
             Some(time) if !std::mem::replace(&mut deferred.has_asked, true) => {
                 (Next::WakeAt(turn.now + time), ())
             }
@@ -128,7 +115,17 @@ impl FrontEnd {
         {
             return turn.outbox.count(Metric::DroppedDuplicate);
         }
-        let WaitingOp { op, waited, hops } = deferred.request;
+        let WaitingOp { op, mut waited, hops } = deferred.request;
+        if !inject!(self.shared.replica, restarts_lose_their_age) {
+            waited += turn.now.since(deferred.since);
+        }
+        // A pause may have frozen the clock, so that the request is older than it seems.
+        if deferred.since < self.shared.states.fenced_at() {
+            return turn.outbox.count(Metric::DroppedFenced);
+        }
+        if self.shared.settings.patience < waited {
+            return turn.outbox.count(Metric::DroppedOld);
+        }
         if deferred.forwarded_to.is_some() {
             // The copy must count as a retry too, although it follows one so closely.
             let request = self.shared.request_key(&op.as_op());
@@ -139,6 +136,6 @@ impl FrontEnd {
                 true,
             );
         }
-        self.route(turn, &op.as_op(), waited + turn.now.since(deferred.since), hops);
+        self.route(turn, &op.as_op(), waited, hops);
     }
 }

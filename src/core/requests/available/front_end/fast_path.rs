@@ -103,6 +103,9 @@ impl FrontEnd {
             (self.coordinator.update_of(arrival.op, &mutation.change, arrival.request), Vec::new());
         let decision = shared.decide(turn.now, &update, &mut item).ok()?.decision;
         let write = Write { version: shared.clock.next(turn.now), ..update.write(decision, &item) };
+        if shared.has_expired(turn) {
+            return None;
+        }
         let coordinator = turn.view.member(leader).id;
         let (others, mine): (InlineVec<&HolderInfo>, InlineVec<_>) =
             holders.iter().partition(|holder| holder.member != turn.view.me());

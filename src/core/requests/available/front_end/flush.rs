@@ -52,6 +52,10 @@ impl FrontEnd {
             self.shared.answer_status(turn, &client, NOT_ACTIVATED);
         } else {
             let floor = self.shared.clock.next(turn.now).time;
+            if self.shared.has_expired(turn) {
+                // Its connection retries it, unless it has timed out.
+                return turn.outbox.count(Metric::DroppedUnavailable);
+            }
             let flush = Flush {
                 client,
                 started: turn.now,

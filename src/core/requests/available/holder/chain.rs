@@ -23,7 +23,11 @@ impl Holder {
             return;
         }
         let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
-        let (outcome, existed) = self.take_write(turn, &write, SessionId::of(id), None, replaces, false);
+        let Some((outcome, existed)) =
+            self.take_write(turn, &write, SessionId::of(id), None, replaces, false)
+        else {
+            return;
+        };
         if self.shared.is_sync() && !inject!(self.shared.replica, chains_skip_fsync) {
             // The coordinator continues by fan-out, which waits for this node's fsync.
             let stored = Message::Stored { token, outcome, existed };

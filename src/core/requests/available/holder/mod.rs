@@ -80,11 +80,16 @@ impl Holder {
         if self.sheds(turn, &write) {
             return;
         }
-        let (outcome, existed) = self.take_write(turn, &write, session, hint_for, replaces, only_if_present);
+        let Some((outcome, existed)) =
+            self.take_write(turn, &write, session, hint_for, replaces, only_if_present)
+        else {
+            return;
+        };
         self.shared.send(turn, from, &Message::Stored { token, outcome, existed });
     }
 
     /// Stores a write, with a hint if this node is a fallback replica. Also returns whether the key had a value.
+    /// An expired turn drops the write, and its coordinator sends it again.
     pub(super) fn take_write(
         &self,
         turn: &mut Turn<'_>,
@@ -93,7 +98,7 @@ impl Holder {
         hint_for: Option<MemberId>,
         replaces: bool,
         only_if_present: bool,
-    ) -> (WriteOutcome, bool) {
+    ) -> Option<(WriteOutcome, bool)> {
         let partition = Shared::partition_of(turn, &write.key);
         // An orphaned partition may have values that this node never saw, so always store the tombstone.
         let only_if_present = only_if_present && !self.shared.states.is_orphan(partition);
@@ -101,7 +106,10 @@ impl Holder {
         let write = Write { version: self.version_of(turn, write), ..*write };
         // A witnessed write may already be acknowledged. Like an overwrite, it may use reserved memory.
         let stays = replaces || self.shared.replica.witnesses.awaits(&write.key);
-        let (mut outcome, existed) = self.shared.replica.apply(partition, &write, stays, only_if_present);
+        let (mut outcome, existed) =
+            self.shared
+                .replica
+                .apply_unless(partition, &write, stays, only_if_present, || self.shared.has_expired(turn))?;
         if stays && outcome == WriteOutcome::NoSpace {
             // Drop the old value so that it cannot be served stale.
             turn.outbox.count(Metric::RefusedSpace);
@@ -134,7 +142,7 @@ impl Holder {
         if was_wiped && !inject!(self.shared.replica, wiped_writes_start_over) {
             outcome = WriteOutcome::Applied;
         }
-        (outcome, existed)
+        Some((outcome, existed))
     }
 
     /// Whether this node knew the request before the coordinator's write arrived. If so, a wipeout in between is
@@ -169,7 +177,8 @@ impl Holder {
         let partition = Shared::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let write = &Write { version: self.version_of(turn, write), ..*write };
-        if self.shared.replica.replace(partition, write) == WriteOutcome::NoSpace {
+        let Some(outcome) = self.replace(turn, partition, write) else { return };
+        if outcome == WriteOutcome::NoSpace {
             turn.outbox.count(Metric::RefusedSpace);
             // The hint must end either way, or a full node would never finish its catch-up.
             if self.shared.link.speaks(&turn.view.member(from).peer, NOTICES_SINCE) {
@@ -214,6 +223,11 @@ impl Holder {
             self.shared.send(turn, to, &Message::Hint { write: *write });
         }
         kept
+    }
+
+    /// Stores a record that other replicas have too, unless the turn has expired.
+    fn replace(&self, turn: &Turn<'_>, partition: u16, write: &Write<'_>) -> Option<WriteOutcome> {
+        self.shared.replica.replace_unless(partition, write, &|| self.shared.has_expired(turn))
     }
 
     fn version_of(&self, turn: &Turn<'_>, write: &Write<'_>) -> Version {

@@ -132,19 +132,23 @@ impl Holder {
         is_overtaken
     }
 
-    /// Stores the answer to a record query, if it is newer and fits.
-    pub(crate) fn store_fetched(&self, turn: &Turn<'_>, record: &Write<'_>) {
+    /// Stores the answer to a record query, if it is newer and fits. Returns false if the answer must count as lost.
+    #[must_use]
+    pub(crate) fn store_fetched(&self, turn: &Turn<'_>, record: &Write<'_>) -> bool {
         let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &record.key));
         let held = replica.meta(partition, &record.key).map(|meta| meta.version);
         self.shared.clock.observe(record.version.time);
         if record.version <= held.unwrap_or_default() || replica.is_saturated() {
-            return;
+            return true;
         }
         // A new key must leave the reserve to overwrites and deletes.
         let outcome = match held {
-            Some(_) => replica.replace(partition, record),
-            None => replica.apply(partition, record, false, false).0,
+            Some(_) => self.replace(turn, partition, record),
+            None => replica
+                .apply_unless(partition, record, false, false, || self.shared.has_expired(turn))
+                .map(|it| it.0),
         };
-        turn.outbox.count_many(Metric::RecordsFetched, (outcome == WriteOutcome::Applied).into());
+        turn.outbox.count_many(Metric::RecordsFetched, (outcome == Some(WriteOutcome::Applied)).into());
+        outcome.is_some()
     }
 }

@@ -210,10 +210,9 @@ impl Holder {
         record: &Write<'_>,
     ) {
         let witnesses = &self.shared.replica.witnesses;
-        if !witnesses.awaits(&record.key) {
+        if !witnesses.awaits(&record.key) || !self.store_fetched(turn, record) {
             return;
         }
-        self.store_fetched(turn, record);
         if let Some(witnessed) = witnesses.note_answer(&record.key, token, turn.view.member(from).id)
             && self.coordinator_of(turn, &witnessed).is_none()
             && self.may_replay(turn, &witnessed)
@@ -291,15 +290,16 @@ impl Holder {
             self.ask_for_later_write(turn, witnessed);
             return false;
         }
-        self.replay_witnessed(turn, witnessed);
-        true
+        self.replay_witnessed(turn, witnessed)
     }
 
     /// Applies a witnessed write whose coordinator failed, and stores hints for the other replicas.
-    fn replay_witnessed(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) {
+    /// Returns false if that is left to a later turn.
+    fn replay_witnessed(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) -> bool {
         let write = witnessed.write();
         let partition = Shared::partition_of(turn, &write.key);
-        if self.shared.replica.replace(partition, &write) == WriteOutcome::Applied {
+        let Some(outcome) = self.replace(turn, partition, &write) else { return false };
+        if outcome == WriteOutcome::Applied {
             self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);
             for &primary in turn.view.replicas_of(partition) {
                 if primary != turn.view.me() {
@@ -308,5 +308,6 @@ impl Holder {
             }
         }
         self.shared.replica.witnesses.release(&write.key, write.request);
+        true
     }
 }
