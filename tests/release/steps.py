@@ -60,7 +60,7 @@ class Step:
 SCENARIOS = (
     "restart-empty rolling-restart suspend suspend-few-hints machine-stops mass-restart restart-full power-cut "
     "power-cut-sync switch-to-sync slow-disk old-copy values-on-disk grow-shrink second-round halves bad-node "
-    "locked-down disk-damage disk-damage-strict disk-damage-backups hundred many-keys"
+    "locked-down disk-damage disk-damage-strict disk-damage-backups thread-stalls hundred many-keys"
 )
 
 #: The scenarios that do not fit the default budget as they are.

@@ -23,6 +23,7 @@ mod power_loss;
 mod restarts;
 mod rounds;
 mod sync;
+mod thread_stalls;
 mod trial;
 mod values_on_disk;
 
@@ -94,6 +95,15 @@ const SCENARIOS: &[Scenario] = &[
         settings: &[],
         layout: Layout::Loopback,
         run: machines::stand_still,
+    },
+    Scenario {
+        name: "thread-stalls",
+        about: "single threads of 8 workers stall at random, also during a join and a leave: every read is right",
+        nodes: 4,
+        keys: 300,
+        settings: &["workers=8", "inline-batch=0"],
+        layout: Layout::Loopback,
+        run: thread_stalls::run,
     },
     Scenario {
         name: "mass-restart",
