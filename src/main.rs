@@ -400,6 +400,7 @@ fn simulate(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         request.runs().for_each(|run| print(&generator::script_of(&run, swarm::profile_of(&run))));
         return Ok(ExitCode::SUCCESS);
     }
+    request.check_build().map_err(|reason| Failure::SimInput { reason })?;
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = request.threads.unwrap_or_else(cores);
     if let Some(file) = command::record(matches) {

@@ -191,9 +191,14 @@ const IMPURE: &[&str] = &[
     "eprintln!",
 ];
 
-/// These run independent simulations or stress tests in parallel.
-const THREADED: [&str; 4] =
-    ["log/buffer/tests.rs", "sim/many.rs", "ram/tests/threads.rs", "reply_cache/tests.rs"];
+/// These run independent simulations or stress tests in parallel, or use a thread as a coroutine.
+const THREADED: [&str; 5] = [
+    "sim/coroutine.rs",
+    "log/buffer/tests.rs",
+    "sim/many.rs",
+    "ram/tests/threads.rs",
+    "reply_cache/tests.rs",
+];
 
 /// The crates without I/O.
 const PURE: [&str; 4] = ["src/base", "src/store", "src/core", "src/sim"];

@@ -2,6 +2,7 @@
 
 use super::Bugs;
 use super::features::Draw;
+use super::host::Hold;
 use super::profile::FaultProfile;
 use super::size::Size;
 use super::swarm::{Options, Run};
@@ -157,7 +158,7 @@ pub fn command() -> Command {
 }
 
 fn named_profiles() -> impl Iterator<Item = FaultProfile> {
-    FaultProfile::ALL.into_iter().chain([FaultProfile::Scripts])
+    FaultProfile::ALL.into_iter().chain([FaultProfile::Scripts, FaultProfile::Interleavings])
 }
 
 /// Whether the generated scripts are wanted, and no run.
@@ -240,6 +241,14 @@ pub fn request(matches: &ArgMatches, timeline: Option<Timeline>) -> Request {
 }
 
 impl Request {
+    /// Checks that this build can make the runs.
+    ///
+    /// # Errors
+    /// They need a test build.
+    pub fn check_build(&self) -> Result<(), String> {
+        if self.options.profile == Some(FaultProfile::Interleavings) { Hold::check_build() } else { Ok(()) }
+    }
+
     /// All runs, one after the other.
     pub fn runs(&self) -> impl Iterator<Item = Options> {
         let profiles =

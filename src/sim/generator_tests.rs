@@ -21,7 +21,9 @@ fn text_of(options: &Options) -> String {
 #[test]
 fn a_sample_of_scripts_loses_and_revives_nothing() {
     let mut pruned = 0;
-    for (profile, count) in [("scripts", 70), ("expiry", 4), ("restarts", 4), ("restores", 4)] {
+    for (profile, count) in
+        [("scripts", 70), ("interleavings", 8), ("expiry", 4), ("restarts", 4), ("restores", 4)]
+    {
         for options in runs(profile, count) {
             let run = swarm::run(&Options { shrinks: true, ..options.clone() });
             assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
@@ -55,6 +57,20 @@ fn every_fault_meets_every_mode_with_and_without_memory_pressure_and_sites() {
             assert_eq!(met.len(), if is_forbidden { 0 } else { 4 }, "{mode}, {fault}");
         }
     }
+}
+
+#[test]
+fn holds_change_no_other_step_and_repeat_exactly() {
+    let others = |options| {
+        let text = text_of(&options);
+        Vec::from_iter(
+            text.lines().filter(|it| !it.starts_with("hold ") && !it.starts_with("run ")).map(str::to_owned),
+        )
+    };
+    assert!(runs("scripts", 20).map(others).eq(runs("interleavings", 20).map(others)));
+    let hash = |profile| runs(profile, 1).map(|it| swarm::run(&it).trace_hash).next();
+    let interleaved = hash("interleavings");
+    assert!(interleaved == hash("interleavings") && interleaved != hash("scripts"));
 }
 
 /// A run that breaks the claim with the bug, and none without it. To save time, only scripts with all these words are played.

@@ -9,6 +9,7 @@ mod backups;
 mod controller;
 mod damage;
 mod disk_state;
+mod holds;
 mod inspection;
 mod keeper;
 mod loading;
@@ -19,6 +20,7 @@ mod thread;
 
 pub use controller::Preemption;
 pub use disk_state::DiskState;
+pub use holds::{Handler, Hold};
 pub use inspection::Report;
 pub use keeper::LOG_BYTES;
 pub use loading::REPLAY_STEP;
@@ -107,6 +109,7 @@ pub struct Process {
     preempted: Option<Tick>,
     /// The output of that tick so far.
     unflushed: Outbox,
+    holds: holds::Holds,
     data: Thread,
     controller: Thread,
     keeper: Option<Keeper>,
@@ -564,13 +567,16 @@ impl Host {
         let datagram = if ticks_first { None } else { self.take_datagram(local) };
         let process = self.process.as_mut()?;
         let mut done_at = now;
-        if let Some(queued) = &datagram {
-            let is_peer = queued.bytes.starts_with(&PEER_MAGIC);
+        let handled = datagram.as_ref().map(|queued| queued.bytes.len() as u64);
+        if let Some(Queued { from, received_at, bytes }) = datagram {
+            let is_peer = bytes.starts_with(&PEER_MAGIC);
             process.outbox.count(if is_peer { Metric::PeerDatagrams } else { Metric::ClientDatagrams });
-            let Queued { from, received_at, ref bytes } = *queued;
-            let datagram = Datagram { from, to: OwnAddress::default(), received_at, bytes };
             process.outbox.set_bundling(Bundling::Bursts);
-            process.node.handle(local, &datagram, &mut process.outbox);
+            process.run(if is_peer { Handler::Frame } else { Handler::Request }, move |node, outbox| {
+                let datagram = Datagram { from, to: OwnAddress::default(), received_at, bytes: &bytes };
+                node.handle(local, &datagram, outbox);
+                None
+            });
             process.seal();
             done_at = now + cost;
         }
@@ -578,14 +584,19 @@ impl Host {
         if ticks_first || tick_moment <= local {
             process.data.ticks_first = false;
             process.data.ticked_at = local;
-            process.node.tick(local, &mut process.outbox);
+            // Only the listener ticks.
+            if process.held().all(|held| held != Handler::Tick) {
+                process.run(Handler::Tick, move |node, outbox| {
+                    node.tick(local, outbox);
+                    None
+                });
+            }
             done_at = done_at + cost;
         }
         process.data.busy_until = done_at;
         let tick_moment = process.node.next_deadline().max(process.data.ticked_at + TICK_INTERVAL_MIN);
         let is_idle = self.peers.is_empty() && self.clients.is_empty() && self.next_client.is_none();
         let next_at = if is_idle { self.global(tick_moment).max(done_at) } else { done_at };
-        let handled = datagram.map(|queued| queued.bytes.len() as u64);
         Some(Stepped { leaves_at: done_at, next_at, handled })
     }
 

@@ -7,7 +7,8 @@
 //! [`record`] remembers them, [`timeline`] plays scenario files of the testbed. Scripts under `scenarios/` play
 //! single cases, and [`generator`] draws further ones, which [`oracle`] judges.
 //!
-//! Deliberately not here: races between workers. Each datagram, and each step of a controller tick, is atomic.
+//! Each handler, and each step of a controller tick, is atomic, unless a [`Hold`](host::Hold) stops it before a lock.
+//! Deliberately not here: races between two lock points, and weak memory ordering.
 
 #[macro_use]
 extern crate violet_cli_support;
@@ -16,6 +17,7 @@ pub mod checker;
 pub mod client;
 pub mod command;
 pub mod convergence;
+mod coroutine;
 pub mod failover;
 pub mod fault_log;
 pub mod faults;
@@ -51,6 +53,6 @@ pub use violet_base::inject::Bugs;
 pub use violet_store::simulated::{disk, segment_disk};
 
 use crate as sim;
-use violet_base::{config, ids, limits, metrics, peer, sorted, time};
+use violet_base::{config, ids, inject, limits, metrics, peer, sorted, sync, time};
 use violet_core::{cluster, control, memcached, node, outbox, replica, requests};
 use violet_store::{backup, log, storage};

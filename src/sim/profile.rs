@@ -74,6 +74,8 @@ pub enum FaultProfile {
     Crowded,
     /// A [generated script](super::generator) with any faults; not chosen by a seed.
     Scripts,
+    /// The same script, in which threads are also [held](super::host::Hold); not chosen by a seed.
+    Interleavings,
     /// What a scenario file says; not chosen by a seed.
     Timeline,
 }
@@ -210,6 +212,7 @@ impl FaultProfile {
             Self::Congested => "congested",
             Self::Crowded => "crowded",
             Self::Scripts => "scripts",
+            Self::Interleavings => "interleavings",
             Self::Timeline => "timeline",
         }
     }
@@ -218,7 +221,12 @@ impl FaultProfile {
     #[must_use]
     pub fn trouble_min(self) -> Duration {
         Duration::from_secs(match self {
-            Self::Timeline | Self::Scripts | Self::Expiry | Self::Restarts | Self::Restores => 0,
+            Self::Timeline
+            | Self::Scripts
+            | Self::Interleavings
+            | Self::Expiry
+            | Self::Restarts
+            | Self::Restores => 0,
             Self::Calm
             | Self::Skewed
             | Self::Rough
@@ -239,7 +247,7 @@ impl FaultProfile {
     /// Whether its runs are [generated scripts](super::generator).
     #[must_use]
     pub fn is_scripted(self) -> bool {
-        matches!(self, Self::Scripts | Self::Expiry | Self::Restarts | Self::Restores)
+        matches!(self, Self::Scripts | Self::Interleavings | Self::Expiry | Self::Restarts | Self::Restores)
     }
 
     /// Whether ways are as long as around the world.

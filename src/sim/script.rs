@@ -10,6 +10,7 @@ mod batch;
 mod checked;
 mod damage;
 mod flow;
+mod holds;
 mod identity;
 mod items;
 mod offer;
@@ -193,6 +194,9 @@ impl Script {
     /// replay NODE TIME|stalls|continues    its later processes take TIME to replay their logs / that stops / goes on
     /// join NODE via NODE / leave NODE      a spare, or a member that has left, becomes one; it leaves as planned
     /// stall NODE TIME                      the threads that work on requests stand still, its controller does not
+    /// hold NODE request|frame|tick at N for TIME    the thread that reaches the Nth lock point in such handlers stops
+    ///                                      there until TIME from now; test builds only
+    /// held NODE                            its handlers that are stopped
     /// starve NODE TIME                     its threads lose their core for up to TIME now and then
     /// stall-controller NODE TIME           deschedules its controller once, after it next publishes a view
     /// preempt NODE TIME                    deschedules its controller at random inside ticks, for up to TIME
@@ -283,6 +287,8 @@ impl Script {
                 Ok(if is_accepted { Vec::new() } else { vec!["refused".into()] })
             }
             "rest" => self.rest(),
+            "hold" => self.hold(rest),
+            "held" => self.list_held(rest),
             "offer" => self.offer(rest),
             "flood" => self.flood(rest),
             "idle" => self.await_idle(),

@@ -14,6 +14,7 @@ mod finality_tests;
 mod flow_tests;
 mod generator_tests;
 mod handover_tests;
+mod interleaving_tests;
 mod item_tests;
 mod limit_tests;
 mod memcached_tests;

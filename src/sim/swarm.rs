@@ -440,6 +440,7 @@ impl Stage {
             | FaultProfile::Sync
             | FaultProfile::Used
             | FaultProfile::Scripts
+            | FaultProfile::Interleavings
             | FaultProfile::Expiry
             | FaultProfile::Restarts
             | FaultProfile::Congested

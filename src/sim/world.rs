@@ -10,6 +10,7 @@ mod cold_reads;
 mod cpu;
 mod datagrams;
 mod events;
+mod holds;
 mod identity;
 mod impairments;
 mod loading;
@@ -458,6 +459,7 @@ impl World {
                 }
                 Event::Verbs => self.verbs.take().into_iter().for_each(|load| self.add_verbs(load)),
                 Event::Stream(stream) => self.write_stream(stream),
+                Event::EndHold(node) => self.end_holds(node),
                 Event::Flush => self.begin_flush(),
                 Event::Items => self.items.take().into_iter().for_each(|load| self.add_items(load)),
             }

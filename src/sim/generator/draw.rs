@@ -5,9 +5,12 @@
 
 use super::Cluster;
 use super::plan::{Hindrance, Plan, Step, Stop, Write};
+use crate::sim::host::{Handler, Hold};
 use crate::sim::oracle::Verb;
 use crate::sim::profile::FaultProfile;
 use crate::sim::swarm::Options;
+use crate::time::Duration;
+use std::num::NonZeroUsize;
 use violet_link::Rng;
 
 /// Adds the steps of one fault, mostly on the given node.
@@ -34,6 +37,10 @@ const WAITS_MS: [u64; 10] = [1, 20, 20, 200, 200, 700, 2_000, 2_000, 7_000, 12_0
 const AGED_MS: u64 = 7_000;
 /// With more writes of one key, the last would hide what has happened to the others.
 const WRITES_PER_KEY_MAX: usize = 3;
+/// The threads that are held before each step with requests.
+const HOLDS_PER_STEP: usize = 3;
+/// About the lock points that such a step causes in one kind of handler of a node.
+const POINTS_MAX: usize = 40;
 
 /// The plan of a seed.
 pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
@@ -60,6 +67,9 @@ pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
     for _ in 0..1 + drawing.rng.index(5) {
         let kind = drawing.pick(&kinds);
         drawing.round(kind);
+    }
+    if profile == FaultProfile::Interleavings {
+        drawing.add_holds();
     }
     Plan { cluster, steps: drawing.steps }
 }
@@ -171,6 +181,21 @@ impl Drawing {
             self.steps.push(Step::Run { ms });
         }
         self.steps.extend([Step::Churn, Step::Run { ms: 1_000 }]);
+    }
+
+    /// Stops threads inside the requests, so that the following steps overtake them. It draws last, and so changes no other step.
+    fn add_holds(&mut self) {
+        for step in std::mem::take(&mut self.steps) {
+            if matches!(step, Step::Write { .. } | Step::Read(_)) {
+                for _ in 0..HOLDS_PER_STEP {
+                    let (node, handler) = (self.node(), self.pick(&Handler::ALL));
+                    let point = NonZeroUsize::MIN.saturating_add(self.rng.index(POINTS_MAX));
+                    let time = Duration::from_millis(self.pick(&WAITS_MS));
+                    self.steps.push(Step::Hold(node, Hold { handler, point, time }));
+                }
+            }
+            self.steps.push(step);
+        }
     }
 
     fn wait(&mut self) {

@@ -4,7 +4,9 @@
 //! manual forbids, yields no command. Every script ends all its faults before it verifies the keys.
 
 use super::Cluster;
+use crate::sim::host::Hold;
 use crate::sim::oracle::Verb;
+use crate::time::Duration;
 use std::collections::BTreeSet;
 
 /// Overfills nodes that are short of memory within a second, for each copy of the data that the cluster has room for.
@@ -36,6 +38,8 @@ pub(super) enum Step {
     Churn,
     Stop(usize, Stop),
     Pause(usize),
+    /// Stops one thread.
+    Hold(usize, Hold),
     /// Starts or resumes this node, or else the next one that is away.
     Return(usize),
     /// Chooses the release of a node's next process.
@@ -93,6 +97,7 @@ impl Plan {
             lines: vec![self.cluster.command()],
             states: [vec![State::Up; self.cluster.nodes], vec![State::Spare]].concat(),
             is_cut: false,
+            held_for: Duration::ZERO,
             blocked: BTreeSet::new(),
             backed_up: BTreeSet::new(),
         };
@@ -118,6 +123,8 @@ struct Renderer<'a> {
     lines: Vec<String>,
     states: Vec<State>,
     is_cut: bool,
+    /// All holds end within this time.
+    held_for: Duration,
     blocked: BTreeSet<usize>,
     backed_up: BTreeSet<usize>,
 }
@@ -128,7 +135,15 @@ impl Renderer<'_> {
             return;
         }
         match *step {
-            Step::Run { ms } => self.lines.push(format!("run {ms}ms")),
+            Step::Run { ms } => {
+                self.lines.push(format!("run {ms}ms"));
+                self.held_for = self.held_for.saturating_sub(Duration::from_millis(ms));
+            }
+            Step::Hold(node, Hold { handler, point, time }) => {
+                let (name, ms) = (handler.name(), time.as_millis());
+                self.lines.push(format!("hold n{node} {name} at {point} for {ms}ms"));
+                self.held_for = self.held_for.max(time);
+            }
             Step::Write { ref writes, waits } => {
                 let text = |it: &Write| format!("{} k{} via n{}", it.verb.name(), it.key, it.via);
                 let writes: Vec<_> = writes.iter().filter(|it| self.is_up(it.via)).map(text).collect();
@@ -187,7 +202,9 @@ impl Renderer<'_> {
         match *step {
             Step::Run { .. } | Step::Return(_) | Step::Heal => true,
             Step::Write { ref writes, .. } => writes.iter().any(|write| self.is_up(write.via)),
-            Step::Read(node) | Step::Pause(node) | Step::BlockTcp(node) => self.is_up(node),
+            Step::Read(node) | Step::Hold(node, _) | Step::Pause(node) | Step::BlockTcp(node) => {
+                self.is_up(node)
+            }
             Step::Churn => self.cluster.is_short(),
             Step::Stop(node, Stop::Terminate) => self.is_up(node) && may_end(node),
             Step::Stop(node, Stop::Crash | Stop::Power) => {
@@ -274,6 +291,9 @@ impl Renderer<'_> {
     fn verify(&mut self) {
         self.heal();
         (0..self.states.len()).for_each(|node| self.bring_back(node));
+        if !self.held_for.is_zero() {
+            self.add(&Step::Run { ms: self.held_for.as_millis() as u64 });
+        }
         if self.lines.last().is_some_and(|line| line != "verify") {
             self.lines.extend(["run 2s".into(), "verify".into()]);
         }

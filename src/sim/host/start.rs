@@ -125,6 +125,7 @@ impl Host {
             metrics,
             outbox,
             preempted: None,
+            holds: <_>::default(),
             unflushed,
             data,
             controller,

@@ -23,6 +23,7 @@ impl Stage {
             | FaultProfile::Full
             | FaultProfile::Used
             | FaultProfile::Scripts
+            | FaultProfile::Interleavings
             | FaultProfile::Expiry
             | FaultProfile::Restarts
             | FaultProfile::Sick

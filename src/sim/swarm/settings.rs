@@ -65,6 +65,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         | FaultProfile::Upgrades
         | FaultProfile::Used
         | FaultProfile::Scripts
+        | FaultProfile::Interleavings
         | FaultProfile::Expiry
         | FaultProfile::Restarts
         | FaultProfile::Restores

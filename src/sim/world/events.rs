@@ -57,6 +57,8 @@ pub(super) enum Event {
     Items,
     /// So do those of [`World::verbs`](super::World::verbs).
     Verbs,
+    /// The time of a hold on this node is over.
+    EndHold(usize),
     /// The next write of a stream.
     Stream(Stream),
     /// A client sends `flush_all`.

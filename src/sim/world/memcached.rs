@@ -8,12 +8,12 @@ use super::events::Event;
 use crate::cluster::link::streamed_message;
 use crate::memcached::{Connection, Context, Options, Room};
 use crate::outbox::{Bundling, Destination, Send};
-use crate::sim::host::{Host, Plane, State};
+use crate::sim::host::{Handler, Host, Plane, State};
 use crate::sim::item_load::{ItemLoad, STEP_EVERY};
 use crate::sim::verbs::{self, VerbLoad};
 use crate::time::{Duration, Instant};
 
-/// How often a connection checks whether its paused node has resumed.
+/// How often a connection checks whether its paused node or held thread has resumed.
 const PAUSE_POLL: Duration = Duration::from_millis(10);
 
 /// A client's connection.
@@ -21,7 +21,8 @@ const PAUSE_POLL: Duration = Duration::from_millis(10);
 pub struct Session {
     pub(super) node: usize,
     boot: u32,
-    connection: Connection,
+    /// `None` while a held thread has it.
+    pub(super) connection: Option<Box<Connection>>,
     wake_at: Instant,
     /// What the client has received.
     pub received: Vec<u8>,
@@ -55,7 +56,7 @@ impl World {
         self.sessions.push(Session {
             node,
             boot,
-            connection,
+            connection: Some(Box::new(connection)),
             wake_at,
             received: Vec::new(),
             is_closed: false,
@@ -96,13 +97,21 @@ impl World {
         else {
             return session.is_closed = true;
         };
-        let (connection, context) = (
-            &mut session.connection,
-            Context { node: &process.node, options: &options, connections: 1, room: Room::Ample },
-        );
+        let Some(mut connection) = session.connection.take() else {
+            return self.push(self.now + PAUSE_POLL, Event::Session { index, reply });
+        };
         reply.iter().for_each(|reply| connection.on_reply(now, reply, Room::Ample).count(&process.outbox));
         process.outbox.set_bundling(Bundling::Bursts);
-        connection.advance(&context, now, &mut process.outbox, &mut Vec::new());
+        let served = process.run(Handler::Request, move |node, outbox| {
+            let context = Context { node, options: &options, connections: 1, room: Room::Ample };
+            connection.advance(&context, now, outbox, &mut Vec::new());
+            Some((index, connection))
+        });
+        let Some((_, connection)) = served else {
+            session.wake_at = self.now;
+            return self.push(self.now + PAUSE_POLL, Event::Session { index, reply: None });
+        };
+        let connection = session.connection.insert(connection);
         session.received.extend_from_slice(connection.output());
         connection.on_sent(now, connection.output().len());
         session.is_closed = connection.is_finished();
