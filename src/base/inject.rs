@@ -44,6 +44,12 @@ pub struct Bugs {
     pub groups_commit_on_first_response: bool,
     /// A grouped write that a replica refused counts as stored.
     pub groups_ignore_refusals: bool,
+    /// A full node collects the tombstones of expired items although an absent member has no receipts.
+    pub expiries_need_no_receipts: bool,
+    /// A write group keeps no hints for the replicas that it skips.
+    pub groups_keep_no_hints: bool,
+    /// Compaction fills the log buffer beyond the level at which client writes are shed.
+    pub compaction_crowds_out_clients: bool,
     /// A read group reports a miss that only one replica has confirmed.
     pub groups_trust_one_miss: bool,
     /// A replica answers a read group although it may not serve the keys.

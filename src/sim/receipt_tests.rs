@@ -1,23 +1,25 @@
 //! Each rule of pruning is needed: with receipts, and beside a release that keeps none.
 
 use super::Bugs;
-use super::script::{play, play_with};
+use super::script::play_with;
 
-/// Tests that a scenario passes its checks, and plays differently with one injected bug. `$edit` adapts the scenario.
+/// Tests that a scenario passes its checks, and plays differently with one injected bug. `$edit` adapts the scenario, and both
+/// runs have the bugs of `$base`.
 macro_rules! needed {
-    ($edit:expr; $($bug:ident: $scenario:literal,)*) => {$(
+    ($edit:expr, $base:expr; $($bug:ident: $scenario:literal,)*) => {$(
         #[test]
         fn $bug() {
             let scenario = $edit(include_str!(concat!("scenarios/", $scenario, ".txt")));
-            let played = play(&scenario).unwrap();
+            let played = play_with(&scenario, $base).unwrap();
             assert!(!played.contains("FAILED"), "{played}");
-            assert_ne!(play_with(&scenario, Bugs { $bug: true, ..Bugs::default() }).unwrap(), played);
+            assert_ne!(play_with(&scenario, Bugs { $bug: true, ..$base }).unwrap(), played);
         }
     )*};
 }
 
 needed! {
-    String::from;
+    String::from, Bugs::default();
+    expiries_need_no_receipts: "expiry_without_receipts",
     restarts_close_gaps: "gap_outlives_restart",
     evictions_close_gaps: "gap_outlives_restart",
     failed_listings_are_empty: "restart_without_tcp",
@@ -33,7 +35,9 @@ needed! {
 }
 
 needed! {
-    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s");
+    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s"),
+    // The real release collects these tombstones, which makes the returning node prune.
+    Bugs { expiries_need_no_receipts: true, ..Bugs::default() };
     survivors_had_all: "power_replicas_off_for_long",
     newer_directory_is_discarded: "restart_after_evicting_all",
     skipped_writes_are_not_marked: "restart_twice_keeps_sole_writes",

@@ -40,7 +40,7 @@ pub(super) struct EarlyGc {
     /// See [`Horizons::goes_by_age`].
     goes_by_age: bool,
     /// The opposite of [`Horizons::lacks_receipts`], so that a starting node keeps the tombstones until its first review.
-    has_receipts: bool,
+    may_hurry_expiries: bool,
     /// The returning members that were told that they have missed no tombstone.
     holds: VecMap<MemberId, Hold>,
 }
@@ -94,7 +94,7 @@ impl Node {
             deletes,
             is_rebalancing: !turn.view.is_settled(),
             goes_by_age: early.goes_by_age,
-            lacks_receipts: !early.has_receipts,
+            lacks_receipts: !early.may_hurry_expiries,
             expiries: deletes.max(early.expiries.min(delivered).as_nanos().min(held_from)),
             urgent_deletes,
             urgent_expiries: delivered.as_nanos().min(if is_handing_off {
@@ -128,8 +128,11 @@ impl Node {
         early.goes_by_age =
             has_release_before(HANDOVERS_SINCE) || inject!(self.replica, tombstones_go_by_age);
         early.expiries = if may_advance { due } else { early.expiries.min(due) };
-        early.has_receipts =
-            !has_release_before(RECEIPTS_SINCE) && untracked_until <= early.expiries.as_nanos();
+        // Beside a release that cannot prune, `expiries` never advances, so the tombstones would stay for good.
+        early.may_hurry_expiries = (!has_release_before(RECEIPTS_SINCE)
+            && untracked_until <= early.expiries.as_nanos())
+            || has_release_before(PRUNING_SINCE)
+            || inject!(self.replica, expiries_need_no_receipts);
         early.holds.retain(|id, hold| {
             let is_syncing = view
                 .index_of(*id)

@@ -73,21 +73,32 @@ impl State {
                 // All other replicas were wiped while this node was absent, so it would have been wiped too.
                 local.replica.forget_until(partition, wiped_at);
             }
-            let is_orphan = turn.view.has_lost_oldest_replicas(partition, |replica| turn.is_usable(replica));
+            // A replica that the sync has skipped has passed nothing on, so it counts as down.
+            let is_source = |replica| {
+                turn.is_usable(replica) && (replica == turn.view.me() || since <= source(replica).verified_at)
+            };
+            let is_orphan = turn.view.has_lost_oldest_replicas(partition, is_source);
             if is_orphan {
                 local.states.note_orphan(partition);
             }
-            self.note_descent(local, turn, partition, is_orphan);
+            self.note_descent(local, turn, partition, is_source, is_orphan);
             local.states.end_sync(&synced);
         }
     }
 
     /// Records what a copy that was just synced descends from.
-    fn note_descent(&self, local: &Local, turn: &Turn<'_>, partition: u16, is_orphan: bool) {
+    fn note_descent(
+        &self,
+        local: &Local,
+        turn: &Turn<'_>,
+        partition: u16,
+        is_source: impl Fn(u16) -> bool,
+        is_orphan: bool,
+    ) {
         let (completeness, now) = (&local.replica.completeness, local.clock.latest(turn.now).as_nanos());
         let sources = || {
-            let usable = turn.view.other_replicas(partition).filter(|owner| turn.is_usable(*owner));
-            usable.filter_map(|owner| self.partners.get(&turn.view.member(owner).id)?.items.get(&partition))
+            let copied = turn.view.other_replicas(partition).filter(|owner| is_source(*owner));
+            copied.filter_map(|owner| self.partners.get(&turn.view.member(owner).id)?.items.get(&partition))
         };
         let serving = sources().filter(|item| item.is_served).filter_map(|item| item.origin).min();
         completeness.on_synced(

@@ -183,7 +183,7 @@ impl Replica {
     /// Logs the sealed checkpoint if it covers more than the last one did.
     pub(super) fn log_seal(&self, book: &mut Book) {
         match book.logged {
-            _ if !self.admits_gc() => {}
+            _ if !self.admits_bookkeeping() => {}
             None => self.log_book(book),
             Some(logged) if logged < book.needed.min(book.sealed) => {
                 book.logged = Some(book.sealed);
@@ -197,7 +197,7 @@ impl Replica {
         if partitions.is_empty() || !self.keeps_data() {
             return;
         }
-        if book.logged.is_none() && self.admits_gc() {
+        if book.logged.is_none() && self.admits_bookkeeping() {
             return self.log_book(book);
         }
         for groups in book.group_lineages(partitions.iter().map(|it| (*it, *it))).chunks(LINEAGES_PER_NOTE) {
@@ -207,7 +207,7 @@ impl Replica {
 
     /// Logs a note that adds proof. If the log is crowded, the whole state is logged later.
     pub(super) fn log_if_room(&self, book: &mut Book, note: &Note) {
-        book.logged.take_if(|_| !self.admits_gc());
+        book.logged.take_if(|_| !self.admits_bookkeeping());
         if book.logged.is_some() {
             self.log_note(note);
         }

@@ -130,6 +130,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
         ] {
             replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
         }
+        drop(book);
         let after = replica(3);
         after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
         after
