@@ -1,9 +1,9 @@
 //! Notices a single thread that stalls inside a handler while the others keep the heartbeats going.
 //!
-//! Its own writes are safe, because its turn expires. But it may hold a lock that
-//! keeps the node from answering a peer, which then skips it. So the node fences itself, as after a pause.
+//! Its own writes are safe, because its turn expires. But it may hold a lock that keeps the node from answering a peer,
+//! which then skips it. So the node fences itself, as after a pause.
 //!
-//! Invariant: each stall counts once, however long it lasts.
+//! Invariant: each stall counts at most once, however long it lasts.
 
 use crate::events::Level;
 use crate::metrics::Metric;

@@ -11,7 +11,7 @@ use super::scope::LoggedFloors;
 use crate::config::{Config, Durability, Values, WriteRule};
 use crate::ids::{Form, RequestKey};
 use crate::log::{
-    Damage, Entry, Geometry, Integrity, Loaded, Location, Log, Outcome, ReadSlot, Replay, ReplayError,
+    Damage, Entry, Geometry, Integrity, Loaded, Location, Log, Outcome, Pace, ReadSlot, Replay, ReplayError,
     ReplayProgress, SegmentBytes, Slots, Superseded, Task, Times, Unreadable, Writer, load_windows,
 };
 use crate::outbox::Outbox;
@@ -56,6 +56,7 @@ pub struct DiskPlane {
     writer: Writer,
     /// The epoch that is being compacted, and the partition and cursor at which that continues.
     compacting: Option<(u64, u16, Cursor)>,
+    pace: Pace,
     /// Compacts instead, with `values=disk`.
     cleaner: Cleaner,
     /// When the log was last told that the node is there.
@@ -319,6 +320,7 @@ impl DiskPlane {
             log,
             writer,
             compacting: None,
+            pace: Pace::default(),
             cleaner: Cleaner::default(),
             seen_at: now,
             seen_offset: 0,
@@ -423,7 +425,7 @@ impl DiskPlane {
         let Some(strict) = self.node.strict() else { return };
         if now < self.relog_at
             || !self.is_ready()
-            || !self.log.admits_compaction()
+            || !self.log.admits_background(true)
             || !self.writer.waits_for_completions(now)
         {
             return;
@@ -468,7 +470,7 @@ impl DiskPlane {
         self.node.replica.commit_queue().is_some_and(|queue| queue.release(outbox, bytes_max))
     }
 
-    /// Compaction: appends the live records of the oldest epoch again, as fast as the disk takes them.
+    /// Compaction: appends the live records of the oldest epoch again.
     fn compact(&mut self, now: Instant) {
         if !self.is_ready() || self.log.is_read_only() {
             return;
@@ -481,14 +483,21 @@ impl DiskPlane {
         let waiting = self.log.waiting_bytes();
         let room =
             if self.log.is_sync() { waiting + waiting.max(COMPACTED_BYTES_PER_GROUP) } else { usize::MAX };
-        for _ in 0..RECORDS_PER_TASK / in_each.min(RECORDS_PER_PAGE) {
-            if partition == partitions || self.log.is_crowded() || room <= self.log.waiting_bytes() {
-                break;
+        // While a paced compaction passes live data, the log grows by about a third of that.
+        let is_urgent =
+            self.node.has_less_disk_than(self.writer.held_bytes() + self.node.replica.logged_bytes())
+                || self.writer.is_overdue()
+                || inject!(self.node.replica, compaction_crowds_out_clients);
+        let mut pages = 0..RECORDS_PER_TASK / in_each.min(RECORDS_PER_PAGE);
+        self.pace.run(now, &self.log, is_urgent, || {
+            let continues =
+                partition < partitions && self.log.waiting_bytes() < room && pages.next().is_some();
+            if continues {
+                let next = self.node.replica.compact(partition, epoch, cursor);
+                (partition, cursor) = (partition + u16::from(next.is_none()), next.unwrap_or_default());
             }
-            let next = self.node.replica.compact(partition, epoch, cursor);
-            partition += u16::from(next.is_none());
-            cursor = next.unwrap_or_default();
-        }
+            continues
+        });
         self.compacting = (partition < partitions).then_some((epoch, partition, cursor));
         if self.compacting.is_none() {
             self.node.persist_all();
@@ -585,6 +594,35 @@ mod tests {
         let smaller = Config { memory_mib: memory_mib * 3 / 4, ..config };
         let refusal = start_with(&smaller, &mut disk, now).map(drop).expect_err("it does not fit");
         assert!(matches!(refusal, Damage::Refused { source: ReplayError::MemoryLimit, .. }), "{refusal}");
+    }
+
+    #[test]
+    fn compacting_unchanged_data_sheds_no_write_and_bounds_the_log() {
+        for compaction_crowds_out_clients in [false, true] {
+            let mut disk = Disk::small();
+            let (node, mut plane) = start(&mut disk, Instant::ZERO);
+            node.replica
+                .bugs
+                .get_or_init(|| crate::inject::Bugs { compaction_crowds_out_clients, ..<_>::default() });
+            let mut has_shed = false;
+            // The first thousand keys never change. The disk takes six tasks for each write.
+            for step in 0..8_000 {
+                let now = Instant::ZERO + step * Duration::from_millis(20);
+                has_shed |= plane.log.is_behind();
+                assert!(write(&node, step.min(1_000), 1 + u64::from(step), Some(&[1; 8_000]), |_| true));
+                for _ in 0..6 {
+                    let Some(task) = plane.next_task(now) else { break };
+                    let outcome = disk.obey(&task);
+                    plane.on_done(now, task, outcome);
+                }
+            }
+            let state = plane.log.state();
+            assert_eq!(has_shed, compaction_crowds_out_clients);
+            assert!(
+                2 <= state.compactions && state.held_bytes < 4 * node.replica.logged_bytes(),
+                "{state:?}"
+            );
+        }
     }
 
     #[test]

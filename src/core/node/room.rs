@@ -32,6 +32,11 @@ impl Node {
         self.disk_bytes.store(held_bytes.saturating_add(usable_bytes), Ordering::Relaxed);
     }
 
+    /// Whether the filesystem is known to have no room for a log of this length.
+    pub(super) fn has_less_disk_than(&self, log_bytes: u64) -> bool {
+        (1..log_bytes).contains(&self.disk_bytes.load(Ordering::Relaxed))
+    }
+
     /// The size of the files in which its log grows.
     pub(super) fn slot_bytes(&self) -> u64 {
         self.replica.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64

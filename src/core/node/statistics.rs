@@ -128,6 +128,7 @@ impl Node {
             // Null without a log.
             "disk": self.replica.log_state().map(|log| serde_json::json!({
                 "log_bytes": log.held_bytes,
+                "compactions": log.compactions,
                 "waiting_bytes": log.waiting_bytes,
                 "unsafe_bytes": log.unsynced_bytes,
                 "full": log.is_full,

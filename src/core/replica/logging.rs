@@ -15,12 +15,22 @@ impl Replica {
         self.log.as_ref().is_none_or(|log| log.admits_gc())
     }
 
+    /// See [`Log::admits_bookkeeping`].
+    pub(super) fn admits_bookkeeping(&self) -> bool {
+        self.log.as_ref().is_none_or(|log| log.admits_bookkeeping())
+    }
+
+    /// Whether a further page of records may be requested from another member.
+    pub(crate) fn admits_repair(&self) -> bool {
+        self.log.as_ref().is_none_or(|log| log.admits_repair())
+    }
+
     /// Whether outdated records may be dropped now. Other members wait for that, so a read-only node drops as many as its log
     /// buffer takes. If it restarts before they are written, it finds the same outdated directory.
     pub(crate) fn admits_discards(&self) -> bool {
         self.log
             .as_ref()
-            .is_none_or(|log| if log.is_read_only() { !log.is_crowded() } else { !log.is_behind() })
+            .is_none_or(|log| if log.is_read_only() { !log.is_crowded() } else { log.admits_repair() })
     }
 
     /// Whether the log cannot grow.

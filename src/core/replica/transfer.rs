@@ -218,7 +218,7 @@ impl Pull {
         } else {
             return Step::Done;
         };
-        if self.stage != Stage::Keys && (replica.is_behind() || !self.to_load.is_empty()) {
+        if self.stage != Stage::Keys && (!replica.admits_repair() || !self.to_load.is_empty()) {
             return Step::WaitForDisk;
         }
         if self.stage == Stage::Records {

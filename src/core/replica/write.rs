@@ -30,7 +30,7 @@ impl Replica {
     }
 
     /// The same for a write from another member. Returns `None` if, under the key's lock, its turn `has_expired` or a wipeout has
-    /// overtaken it. The tombstone of a later delete may be gone by then.
+    /// overtaken it. The tombstone of a later delete may be gone by then. A conditional delete revives nothing, and is not checked.
     pub(crate) fn apply_unless(
         &self,
         partition: u16,
@@ -192,7 +192,7 @@ impl Replica {
         self.drop_if_refused(partition, write, outcome)
     }
 
-    /// The same with the check of [`Self::apply_unless`].
+    /// [`Self::replace`] with the check of [`Self::apply_unless`].
     pub(crate) fn replace_unless(
         &self,
         partition: u16,

@@ -11,6 +11,7 @@
 //!
 //! This module has no threads, files or clocks. See `format` for the on-disk layout.
 
+mod background;
 mod buffer;
 mod entry;
 mod format;
@@ -36,6 +37,7 @@ mod unpinned;
 mod window;
 mod writer;
 
+pub use background::Pace;
 pub use entry::{Entry, Unreadable};
 pub use format::{FORMAT, Head, PAGE_BYTES, Page};
 pub use geometry::{Geometry, SEGMENT_BYTES};
@@ -126,6 +128,8 @@ pub struct Log {
     is_detached: AtomicBool,
     /// Bytes that it takes on the disk.
     held_bytes: AtomicU64,
+    /// See [`LogState::compactions`].
+    compactions: AtomicU64,
 }
 
 /// How a log is doing.
@@ -133,6 +137,8 @@ pub struct Log {
 pub struct LogState {
     /// Bytes that it takes on the disk.
     pub held_bytes: u64,
+    /// How often compaction has replaced all segments, in this process.
+    pub compactions: u64,
     /// Bytes of entries that are not written yet.
     pub waiting_bytes: u64,
     /// Bytes of entries that a power cut would take, those that wait included.
@@ -194,6 +200,7 @@ impl Log {
             is_blocked: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
             held_bytes: AtomicU64::new(0),
+            compactions: AtomicU64::new(0),
         }
     }
 
@@ -372,12 +379,6 @@ impl Log {
         self.buffer_bytes_max / 2 <= self.waiting_bytes()
     }
 
-    /// Whether compaction may append more. It continues after client writes have stopped, so they cannot starve it.
-    #[must_use]
-    pub fn admits_compaction(&self) -> bool {
-        self.waiting_bytes() < self.buffer_bytes_max / 8 * 5 && !self.is_read_only()
-    }
-
     #[inline]
     fn is_stuck(&self) -> bool {
         self.pressure.load(Ordering::Relaxed) == Pressure::AllWrites as u8
@@ -406,14 +407,6 @@ impl Log {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed) || self.is_detached.load(Ordering::Relaxed)
-    }
-
-    /// Whether tombstone GC may append entries. On a full disk it leaves the last slots to a running compaction. If none
-    /// is running it proceeds, because only GC can then give compaction something to reclaim.
-    #[must_use]
-    pub fn admits_gc(&self) -> bool {
-        let yields = self.is_stuck() && self.is_compacting.load(Ordering::Relaxed);
-        !(self.is_crowded() || self.is_read_only() || yields)
     }
 
     /// Whether every change of a record is fsynced.
@@ -459,6 +452,7 @@ impl Log {
         let quarantine = self.quarantine.lock();
         LogState {
             held_bytes: self.held_bytes.load(Ordering::Relaxed),
+            compactions: self.compactions.load(Ordering::Relaxed),
             waiting_bytes: self.waiting_bytes() as u64,
             unsynced_bytes: self.end().saturating_sub(self.durable_offset()),
             is_full: self.is_full(),

@@ -67,12 +67,6 @@ impl Log {
         self.urgent.load(Ordering::Relaxed)
     }
 
-    /// Whether a background job may append. It leaves room for clients.
-    #[must_use]
-    pub fn admits_background(&self) -> bool {
-        self.waiting_bytes() < self.buffer_bytes_max / 8 * 3
-    }
-
     /// The epoch of new entries.
     #[must_use]
     pub fn epoch(&self) -> u64 {

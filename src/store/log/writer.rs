@@ -180,6 +180,8 @@ pub struct Writer {
     release: Option<(u64, u64)>,
     /// Slots that no segment needs, once the last batch is safe.
     leaving: Vec<u32>,
+    /// The log counts as compacted once more when this segment is freed.
+    compaction_end: Option<u64>,
     standing_bytes: usize,
     /// The segments up to this number are compacted however short the log is.
     rewritten: u64,
@@ -280,6 +282,7 @@ impl Writer {
             epochs: VecDeque::new(),
             release: None,
             leaving: Vec::new(),
+            compaction_end: None,
             standing_bytes: 0,
             rewritten: 0,
             refused_at: None,
@@ -459,7 +462,7 @@ impl Writer {
         self.written = log_end;
         // Entries need another batch behind them that says that they are safe.
         self.is_closing &= self.unsynced_since.is_some() || 0 < written;
-        self.let_go();
+        self.let_go(log);
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
         let integrity = self.integrity(log);
         let head =
@@ -575,6 +578,13 @@ impl Writer {
         self.due_epoch(now, self.may_compact_early(self.epochs.get(1)?.segment))
     }
 
+    /// Whether compaction must not wait for other writers: the log is far too long, or has damage.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        let bytes_max = self.geometry.log_bytes_min() + (LOG_SHARE + 1) * self.standing_bytes;
+        bytes_max < self.segments.len() * self.segment_bytes() || self.must_pass_damage()
+    }
+
     fn due_epoch(&self, now: Instant, may_be_early: bool) -> Option<u64> {
         let (log_bytes, limit) = (
             self.segments.len() * self.segment_bytes(),
@@ -615,13 +625,17 @@ impl Writer {
     }
 
     /// Lets segments go that are not needed when everything that is written by now can be read.
-    fn let_go(&mut self) {
+    fn let_go(&mut self, log: &Log) {
         let Some((first, _)) = self.release.take_if(|(_, after)| *after <= self.written) else { return };
         let count = first.min(self.newest()).saturating_sub(self.first) as usize;
         self.leaving.extend(self.segments.drain(..count));
         self.filled.drain(..count);
         self.closed_at.drain(..count);
         self.first += count as u64;
+        if self.compaction_end.take_if(|end| *end < self.first).is_some() {
+            log.compactions.fetch_add(1, Relaxed);
+        }
+        self.compaction_end = self.compaction_end.or(Some(self.newest()));
         if inject!(self, slots_are_free_too_soon) {
             self.free.append(&mut self.leaving);
         }

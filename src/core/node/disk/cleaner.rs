@@ -102,7 +102,7 @@ impl Cleaner {
         read: ReadSlot<'_>,
     ) -> Step {
         let is_its_turn = STEP_BYTES <= self.credit_bytes || parts.log.waiting_bytes() == 0;
-        if !is_its_turn || !parts.log.admits_compaction() {
+        if !is_its_turn || !parts.log.admits_background(writer.is_compaction_urgent()) {
             return Step::Nothing;
         }
         self.follow_lost(now, parts, writer);

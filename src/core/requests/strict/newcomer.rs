@@ -265,7 +265,7 @@ impl Strict {
         {
             return self.end_batch(turn, copies, id, Duration::ZERO);
         }
-        if batch.ticket.is_some() || self.shared.replica.is_behind() {
+        if batch.ticket.is_some() || !self.shared.replica.admits_repair() {
             return;
         }
         let request = match &mut batch.stage {

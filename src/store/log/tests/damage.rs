@@ -173,22 +173,27 @@ fn the_scrub_finds_what_replay_would_refuse_and_memory_repairs_it() {
 #[test]
 fn the_scrub_keeps_its_rate_and_takes_no_reused_slot_for_damage() {
     let ((mut node, mut disk), mut scrubber) = (written(100, 5), Scrubber::default());
+    let swap_extents = |one: &Log, other: &Log| {
+        let first = std::mem::take(&mut *one.extent.lock());
+        let second = std::mem::replace(&mut *other.extent.lock(), first);
+        *one.extent.lock() = second;
+    };
     let mut seconds = 100..;
     for step in 0..200 {
         let mut read_bytes = 0;
         // The log moves on between the choice of a slot and the read.
         let log = Log::with_geometry(GEOMETRY, 0, 0);
-        std::mem::swap(&mut *log.extent.lock(), &mut *node.log.extent.lock());
+        swap_extents(&log, &node.log);
         let done = scrubber.step(&log, 2, &mut |slot, at, bytes| {
             for second in seconds.by_ref().take(if step % 70 == 5 { 200 } else { 1 }) {
                 node.record(0, Some(9_000));
                 while node.work(NOW + Duration::from_secs(second), &mut disk, false) {}
             }
-            std::mem::swap(&mut *log.extent.lock(), &mut *node.log.extent.lock());
+            swap_extents(&log, &node.log);
             read_bytes = bytes.len();
             disk.read_at(slot, at, bytes)
         });
-        std::mem::swap(&mut *log.extent.lock(), &mut *node.log.extent.lock());
+        swap_extents(&log, &node.log);
         assert!(done.found.is_none() && read_bytes <= GEOMETRY.scrub_read_bytes(), "{done:?}");
         assert!(Duration::from_secs(read_bytes as u64) / (2 << 20) <= done.pause);
     }

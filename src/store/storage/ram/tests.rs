@@ -298,7 +298,7 @@ fn an_index_shrinks_with_what_it_holds() {
 #[test]
 fn nothing_is_written_between_a_precondition_and_its_write() {
     let (engine, _) = engine(32 << 20);
-    let shard_is_locked = || engine.place(0).0.is_locked();
+    let shard_is_locked = || engine.place(0).0.try_lock().is_none();
     for expected in 1..=3 {
         let written = engine.write_if(0, &key(0), Record::default(), &mut |meta| {
             assert!(shard_is_locked());

@@ -183,9 +183,7 @@ impl Strict {
         replay: &mut Replay,
         (asks, chains): (&mut Asks, &Chains),
     ) -> Progress {
-        while let Some(fetch) =
-            replay.fetches.front_mut().filter(|_| cloud.log.admits_background() && !cloud.log.is_behind())
-        {
+        while let Some(fetch) = replay.fetches.front_mut().filter(|_| cloud.log.admits_repair()) {
             let is_recent =
                 replay.recent <= fetch.part.segment && !inject!(self, completions_are_not_recovered);
             if let Some(bytes) = fetch.pages.pop_front() {

@@ -171,9 +171,9 @@ impl Strict {
 
     fn clean(&self, now: Instant, cloud: &RamCloud, upkeep: &mut Upkeep) {
         let Some((Pass { epoch, is_early }, partition, cursor)) = &mut upkeep.pass else { return };
-        for _ in (0..PAGES_PER_STEP)
-            .take_while(|_| cloud.log.admits_background() && cloud.log.end() < upkeep.clean_until)
-        {
+        for _ in (0..PAGES_PER_STEP).take_while(|_| {
+            cloud.log.admits_background(upkeep.is_tight) && cloud.log.end() < upkeep.clean_until
+        }) {
             let next = self.shared.replica.compact(*partition, *epoch, *cursor);
             if next.is_none() && *is_early {
                 self.log_records_again(now, *partition);

@@ -33,7 +33,7 @@ impl Shard {
     /// A delete's share of the backlog.
     #[cold]
     pub(super) fn assist_sweep(&mut self, slot: usize) {
-        if self.log_admits_gc() {
+        if self.log.as_ref().is_none_or(|log| log.admits_bookkeeping()) {
             for kind in Tombstone::OF_DELETES {
                 self.sweep_partition(slot, kind, self.backlog_before, SWEPT_PER_DELETE);
             }

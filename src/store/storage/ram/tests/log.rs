@@ -102,11 +102,14 @@ fn gc_waits_for_a_slow_disk() {
     let (mut disk, now) = (Disk::small(), Instant::ZERO);
     let (engine, log, mut writer) = restored(&mut disk, now);
     agree_on_all(&engine, 1);
-    (0..12_000).for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
+    (0..16_000).for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
     engine.sweep(2);
-    assert_eq!((log.is_crowded(), engine.usage().tombstones), (true, 12_000));
-    write_all(&log, &mut writer, &mut disk, now);
-    (0..2).for_each(|_| engine.sweep(2));
+    assert_eq!((log.is_crowded(), engine.usage().tombstones), (true, 16_000));
+    for _ in 0..8 {
+        write_all(&log, &mut writer, &mut disk, now);
+        engine.sweep(2);
+        assert!(!log.is_behind());
+    }
     assert_eq!(engine.usage().tombstones, 0);
 }
 
