@@ -98,7 +98,7 @@ STEPS = [
     Step("snapshot-check", brief="SNAPSHOTS=20", builds="test-build"),
     # A shorter soak writes too little to tell whether resources level off.
     Step("soak", brief="SOAK_OPTIONS=--minutes=15"),
-    Step("instructions", needs="valgrind", is_real_time=False, brief=None),
+    Step("instructions", needs="valgrind", is_real_time=False),
     Step("sim-check", is_real_time=False, brief=None),
     Step("sim-scripts", is_real_time=False, brief="SIM_BUDGET=180"),
     Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45"),

@@ -153,6 +153,8 @@ impl Host {
         };
         let mode =
             if versions.newest < ENCRYPTION_SINCE { PeerEncryption::Accept } else { config.peer_encryption };
-        Accord::new(key, shared).speaking(versions).encrypting(mode, u128::from(seed) << u64::BITS)
+        // Random in all bits, as on a real node. Otherwise all members would share one set of the key cache.
+        let first_frame = xxhash_rust::xxh3::xxh3_128(&seed.to_le_bytes());
+        Accord::new(key, shared).speaking(versions).encrypting(mode, first_frame)
     }
 }

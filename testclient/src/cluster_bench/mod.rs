@@ -11,6 +11,7 @@ pub mod load;
 mod ratios;
 pub mod sample;
 pub mod subjects;
+pub mod turns;
 
 use std::time::{Duration, Instant};
 
@@ -222,28 +223,30 @@ impl Bench {
     fn fill(&mut self, subject: Subject) -> Result<()> {
         let Some(cluster) = self.clusters.of(subject) else { return Ok(()) };
         let cell = Cell { name: "fill", clients: FILL_CLIENTS, asks_first: false };
-        let filled = clients(subject, cluster, cell, self.seed, 0).and_then(|clients| Ok(clients.preload()?));
+        let filled = cluster.take_turn(|| Ok(clients(subject, cluster, cell, self.seed, 0)?.preload()?));
         filled.context(subject.name())
     }
 
     /// Loads a cluster; what was counted in this time, and what it cost.
     fn load<T>(
-        &mut self,
+        &self,
         subject: Subject,
+        cluster: &Running,
         cell: Cell,
         look: impl Fn(&Running) -> T,
-    ) -> Result<Option<Measured<T>>> {
-        self.loads += 1;
-        let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
+    ) -> Result<Measured<T>> {
         let mut clients = clients(subject, cluster, cell, self.seed, self.loads).context(subject.name())?;
         Times { warm_up: WARM_UP, measured: self.sample }
             .measure(&mut clients, || look(cluster))
-            .map(Some)
             .context(subject.name())
     }
 
     fn sample(&mut self, subject: Subject, cell: Cell, round: u32) -> Result<Option<Sample>> {
-        let found = self.load(subject, cell, |cluster| Counters::look(&cluster.pids))?;
+        self.loads += 1;
+        let measure = |cluster: &Running| {
+            cluster.take_turn(|| self.load(subject, cluster, cell, |it| Counters::look(&it.pids)))
+        };
+        let found = self.clusters.of(subject).map(measure).transpose()?;
         self.clusters.check()?;
         Ok(found.map(|Measured { tally, before, after, .. }| {
             let (used, each) = (after.since(&before), |count| count as f64 / tally.answered.max(1) as f64);
@@ -271,13 +274,16 @@ impl Bench {
     }
 
     fn calls(&mut self, subject: Subject, cell: Cell) -> Result<Option<Calls>> {
+        self.loads += 1;
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
         // It counts a little longer than requests are: the warm-up and the load are alike.
         let time = WARM_UP + self.sample;
-        let Some(counting) = counters::count_calls(&cluster.pids, time) else { return Ok(None) };
-        let found = self.load(subject, cell, |_| ())?;
-        let calls = counting.finish();
-        Ok(found.zip(calls).map(|(Measured { tally, .. }, calls)| {
+        let counted = cluster.take_turn(|| {
+            let Some(counting) = counters::count_calls(&cluster.pids, time) else { return Ok(None) };
+            let found = self.load(subject, cluster, cell, |_| ())?;
+            Ok(counting.finish().map(|calls| (found, calls)))
+        })?;
+        Ok(counted.map(|(Measured { tally, .. }, calls)| {
             let requests = tally.answered as f64 * time.as_secs_f64() / self.sample.as_secs_f64();
             Calls {
                 row: Row { subject, cell: cell.name },

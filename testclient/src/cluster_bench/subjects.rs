@@ -12,6 +12,7 @@ use violet_cli_support::child;
 use violet_measure::bench::slots_of;
 use violet_measure::bench::{Children, Peer, is_installed};
 
+use super::turns;
 use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
 
@@ -37,11 +38,27 @@ pub struct Running {
 }
 
 impl Running {
+    /// Runs `work` on the resumed cluster, which stays [suspended](turns) afterwards.
+    pub fn take_turn<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let await_ready = || match &self.processes {
+            Processes::Own(cluster) => cluster.await_whole(),
+            Processes::Others(_, is_ready) => {
+                let since = Instant::now();
+                while !self.servers.iter().all(is_ready) {
+                    ensure!(since.elapsed() <= START_MAX, "it has taken over {} s", START_MAX.as_secs());
+                    std::thread::sleep(START_LOOK);
+                }
+                Ok(())
+            }
+        };
+        turns::take(&self.pids, await_ready, work)
+    }
+
     /// Fails if one of its processes has exited.
     pub fn check(&mut self) -> Result<()> {
         let loss = match &mut self.processes {
             Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
-            Processes::Others(children) => loss(children),
+            Processes::Others(children, _) => loss(children),
         };
         loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
     }
@@ -56,7 +73,8 @@ impl From<OwnCluster> for Running {
 /// What keeps it running.
 enum Processes {
     Own(OwnCluster),
-    Others(Children),
+    /// With the test whether a server is ready after a suspension.
+    Others(Children, fn(&SocketAddr) -> bool),
 }
 
 fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Children> {
@@ -85,15 +103,15 @@ fn await_ready(children: &mut Children, name: &str, mut is_ready: impl FnMut() -
     Ok(())
 }
 
-fn running(servers: Vec<SocketAddr>, children: Children) -> Running {
-    Running { servers, pids: children.pids(), processes: Processes::Others(children) }
+fn running(servers: Vec<SocketAddr>, children: Children, is_ready: fn(&SocketAddr) -> bool) -> Running {
+    Running { servers, pids: children.pids(), processes: Processes::Others(children, is_ready) }
 }
 
 fn ports(first: u16, count: usize) -> Vec<SocketAddr> {
     (first..).take(count).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect()
 }
 
-/// Violet as it is out of the box.
+/// Violet on its defaults, except that a cluster gets the timeouts for taking turns.
 ///
 /// # Errors
 /// One sentence.
@@ -109,7 +127,7 @@ pub fn violet(
         directory: directory.join("violet"),
         port,
         admin_port: None,
-        settings: settings.to_vec(),
+        settings: turns::with_long_timeouts(settings, nodes),
         has_data: false,
     };
     violet_at(&home, nodes)
@@ -132,7 +150,7 @@ pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> 
     TcpListener::bind(servers[0]).map_err(|error| anyhow!("port {port} for {name}: {error}; see --port"))?;
     let mut children = start(vec![command], directory, name)?;
     await_ready(&mut children, name, || TcpStream::connect(servers[0]).is_ok())?;
-    Ok(running(servers, children))
+    Ok(running(servers, children, |_| true))
 }
 
 /// The bare relay.
@@ -150,7 +168,7 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running> {
     let mut children = start((0..NODES).map(command).collect(), directory, "relay")?;
     // A port that is taken has its node.
     await_ready(&mut children, "relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
-    Ok(running(servers, children))
+    Ok(running(servers, children, |_| true))
 }
 
 /// Starts Redis or Valkey: one node, or masters with [`REPLICAS`] replicas each. Only several masters need cluster mode,
@@ -185,12 +203,19 @@ pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&s
     if 1 < masters.len() {
         form_cluster(&mut children, name, nodes, masters.len())?;
     }
-    let has_replicas = |&node: &SocketAddr| {
-        let replication = tell(node, "INFO replication").unwrap_or_default();
-        replication.matches("state=online").count() == REPLICAS.min(count - 1)
-    };
+    let has_replicas = |&node: &SocketAddr| online_replicas(node) == REPLICAS.min(count - 1);
     await_ready(&mut children, name, || masters.iter().all(has_replicas))?;
-    Ok(running(masters.to_vec(), children))
+    // A suspension must not look like a failure. Set earlier, these timeouts would slow the cluster's formation.
+    for (&node, timeout) in
+        nodes.iter().flat_map(|it| [(it, "cluster-node-timeout 600000"), (it, "repl-timeout 600")])
+    {
+        tell(node, &format!("CONFIG SET {timeout}"))?;
+    }
+    Ok(running(masters.to_vec(), children, |master| online_replicas(*master) == REPLICAS))
+}
+
+fn online_replicas(master: SocketAddr) -> usize {
+    tell(master, "INFO replication").unwrap_or_default().matches("state=online").count()
 }
 
 fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], masters: usize) -> Result<()> {
@@ -273,10 +298,11 @@ pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running> {
     };
     let mut children = start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
     children.directories.push(home.clone());
-    let is_healthy =
-        |&member| http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""));
+    let is_healthy = |&member: &SocketAddr| {
+        http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""))
+    };
     await_ready(&mut children, "etcd", || clients.iter().all(is_healthy))?;
-    Ok(running(clients, children))
+    Ok(running(clients, children, is_healthy))
 }
 
 /// The response of an etcd member, headers included.

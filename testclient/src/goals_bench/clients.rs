@@ -14,6 +14,7 @@ use super::sample::{BEST_CASE, MEMCACHED, VIOLET};
 use crate::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
+use crate::cluster_bench::turns::with_long_timeouts;
 use crate::servers::own::Home;
 
 /// A Violet node's default `memory-mib`.
@@ -82,7 +83,7 @@ impl Side {
             directory: runner.directory.join(format!("violet-{port}")),
             port,
             admin_port: None,
-            settings: runner.arguments.settings.clone(),
+            settings: with_long_timeouts(&runner.arguments.settings, load.nodes),
             has_data: false,
         })?;
         let note = matches!(endpoint.protocol, Protocol::VioletUnbatched)
@@ -122,7 +123,7 @@ impl Side {
 
     /// Runs `work`, checks that no process exited meanwhile, and names the series in errors.
     fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
-        let result = work(self);
+        let result = self.cluster.take_turn(|| work(self));
         self.cluster.check().and(result).context(self.series)
     }
 }

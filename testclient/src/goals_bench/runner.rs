@@ -38,7 +38,7 @@ pub struct Runner<'a> {
     pub directory: PathBuf,
     processors: Processors,
     pub peers: Vec<Peer>,
-    sustained_seconds: u32,
+    pub sustained_seconds: u32,
     pub seed: u64,
     pub rounds: u32,
     pub sample: Duration,
@@ -316,7 +316,7 @@ impl<'a> Runner<'a> {
 impl Subject {
     /// Runs `work`, checks that no process exited meanwhile, and names the subject in errors.
     fn run<T>(&mut self, work: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
-        let result = work(&self.cluster);
+        let result = self.cluster.take_turn(|| work(&self.cluster));
         self.cluster.check().and(result).context(self.name)
     }
 

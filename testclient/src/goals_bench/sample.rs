@@ -69,6 +69,17 @@ pub fn take(
     interval: Duration,
     count: u32,
 ) -> Result<Vec<Sample>> {
+    take_while(series, stream, pids, (warm_up, interval), |taken| Ok(taken < count))
+}
+
+/// The same while `needs_more` says so. It gets the number of samples so far.
+pub fn take_while(
+    series: &'static str,
+    stream: &mut dyn Stream,
+    pids: &[u32],
+    (warm_up, interval): (Duration, Duration),
+    mut needs_more: impl FnMut(u32) -> Result<bool>,
+) -> Result<Vec<Sample>> {
     let own_nanos = || process::cpu_nanos(&[std::process::id()]).unwrap_or(0);
     let each_nanos = || Vec::from_iter(pids.iter().map(|&pid| process::cpu_nanos(&[pid]).unwrap_or(0)));
     let read = || (Instant::now(), own_nanos(), Counters::look(pids), each_nanos());
@@ -76,7 +87,7 @@ pub fn take(
     let wrong_in_warm_up = stream.tally().wrong;
     let mut samples = Vec::new();
     stream.tally().begin_measuring();
-    for _ in 0..count {
+    while needs_more(samples.len() as u32)? {
         let (started, own_before, before, each_before) = read();
         stream.run(interval)?;
         let (ended, own_after, after, each_after) = read();

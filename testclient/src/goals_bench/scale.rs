@@ -67,7 +67,7 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
         Scale::Steadiness => own(&|cluster| {
             runner.take_seconds(&mut course_load(runner, &cluster.servers, 1_024)?, &cluster.pids())
         }),
-        Scale::Redis => own(&|cluster| against_redis(runner, cluster)),
+        Scale::Redis => against_redis(runner, nodes),
         Scale::Rate => against_release(runner, nodes, &|series, cluster| {
             closed_loop(runner, series, cluster, 64, PERIOD)
         }),
@@ -132,18 +132,26 @@ fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Resu
     Ok(samples)
 }
 
-fn against_redis(runner: &Runner<'_>, cluster: &OwnCluster) -> Result<Vec<Sample>> {
+fn against_redis(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
     let peer = *runner.peers.first().ok_or_else(|| skip("Redis is not installed"))?;
-    let redis =
-        subjects::peer(peer, &runner.directory, runner.arguments.port + PORTS, cluster.servers.len(), &[])?;
+    let (directory, port) = (&runner.directory, runner.arguments.port);
+    let mut violet = runner.pinned(Pinning::Free, || {
+        subjects::violet(&runner.violet, &runner.arguments.settings, directory, port, nodes)
+    })?;
+    violet.take_turn(|| {
+        Ok(Pipelined::new(COURSE, &violet.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?)
+    })?;
+    let redis = subjects::peer(peer, directory, port + PORTS, nodes, &[])?;
     let open = |round| {
         Pipelined::new(Protocol::Resp(subjects::REPLICAS), &redis.servers, workload(runner.seed, 64), round)
     };
     open(0)?.preload()?;
-    runner.interleave(&mut [VIOLET, peer.name()], |series, round| match *series {
-        VIOLET => closed_loop(runner, VIOLET, cluster, 64, runner.sample),
-        _ => runner.take_round(series, &mut open(round)?, &redis),
-    })
+    let samples = runner.interleave(&mut [VIOLET, peer.name()], |series, round| match *series {
+        VIOLET => violet
+            .take_turn(|| runner.take_round(series, &mut course_load(runner, &violet.servers, 64)?, &violet)),
+        _ => redis.take_turn(|| runner.take_round(series, &mut open(round)?, &redis)),
+    });
+    violet.check().and(samples)
 }
 
 fn course_load(runner: &Runner<'_>, servers: &[SocketAddr], clients: usize) -> Result<Pipelined> {

@@ -3,8 +3,9 @@
 //! See "Steady service" in `docs/benchmarks.md`.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_client::Client;
 use violet_measure::bench::Pinning;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Verb, Workload};
@@ -12,6 +13,7 @@ use violet_measure::bench::pipelined::{Pipelined, Protocol, Verb, Workload};
 use super::outcome::Measured;
 use super::rows::Steady;
 use super::runner::Runner;
+use super::sample::{self, VIOLET};
 use super::strict::{STRICT, await_complete_chains};
 use crate::cluster_bench::PORTS;
 use crate::interrupt::Stop;
@@ -27,6 +29,9 @@ const FILL_VALUE_BYTES: usize = 1_000;
 /// More than such a record takes, so that the fill approaches its share from below.
 const FILL_RECORD_BYTES: f64 = 1_250.0;
 const FILL_ROUNDS_MAX: u64 = 30;
+/// A row with a log runs until each node has compacted all of it this often, and fails if that takes longer.
+const COMPACTIONS: u64 = 2;
+const SECONDS_MAX: u32 = 900;
 
 pub fn measure(runner: &Runner<'_>, method: Steady) -> Measured {
     let (nodes, pinning) = if method == Steady::Expiring { (1, Pinning::Apart) } else { (3, Pinning::Free) };
@@ -70,7 +75,33 @@ fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[Sock
             open(Verb::Set, hot)?
         }
     };
-    Ok((runner.take_seconds(&mut load, &cluster.pids())?, note))
+    if cluster.scratch.is_none() || runner.arguments.quick || runner.arguments.sustained_seconds.is_some() {
+        return Ok((runner.take_seconds(&mut load, &cluster.pids())?, note));
+    }
+    let mut client = Client::new(cluster.servers.clone())?.patient();
+    let wanted = compactions(&mut client, &cluster.servers)? + COMPACTIONS;
+    let needs_more = |seconds| {
+        ensure!(seconds < SECONDS_MAX, "the logs were not compacted {COMPACTIONS} times in {SECONDS_MAX} s");
+        Ok(seconds < runner.sustained_seconds || compactions(&mut client, &cluster.servers)? < wanted)
+    };
+    let samples = sample::take_while(
+        VIOLET,
+        &mut load,
+        &cluster.pids(),
+        (Duration::ZERO, Duration::from_secs(1)),
+        needs_more,
+    )?;
+    note += &format!("; {} s, through {COMPACTIONS} compactions", samples.len());
+    Ok((samples, note))
+}
+
+/// The fewest complete compactions of any node's log.
+fn compactions(client: &mut Client, nodes: &[SocketAddr]) -> Result<u64> {
+    nodes.iter().try_fold(u64::MAX, |fewest, node| {
+        let stats: serde_json::Value = serde_json::from_str(&client.stats(*node)?)?;
+        let count = stats["disk"]["compactions"].as_u64();
+        Ok(fewest.min(count.context("these nodes do not count compactions; pass --sustained-seconds")?))
+    })
 }
 
 /// Adds keys until records take [`FILL_SHARE`] of a node's capacity, and returns the exact share.

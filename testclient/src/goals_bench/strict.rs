@@ -18,6 +18,7 @@ use super::runner::{Runner, SESSIONS, check_replies};
 use super::sample::{self, DEFAULT_MODE, ETCD, Sample, VIOLET};
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, Running};
+use crate::cluster_bench::turns::with_long_timeouts;
 use crate::load::IdKind;
 use crate::servers::own::Home;
 use crate::servers::scratch::Scratch;
@@ -110,7 +111,7 @@ impl Subject {
             directory: runner.directory.join(format!("violet-modes-{index}")),
             port: runner.arguments.port + index * PORTS,
             admin_port: None,
-            settings: runner.arguments.settings.iter().cloned().chain(own).collect(),
+            settings: with_long_timeouts(&runner.arguments.settings, nodes).into_iter().chain(own).collect(),
             has_data: true,
         };
         let mut subject =
@@ -164,7 +165,7 @@ impl Subject {
 
     /// Runs `work`, checks that no process exited meanwhile, and names the series in errors.
     fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
-        let result = work(self);
+        let result = self.cluster.take_turn(|| work(self));
         self.cluster.check().and(result).context(self.series)
     }
 }

@@ -132,6 +132,15 @@ impl OwnCluster {
         START_MAX.max(Duration::from_secs(self.servers.len() as u64))
     }
 
+    /// Waits until each node counts all, and none is syncing.
+    ///
+    /// # Errors
+    /// What is left to do at the timeout.
+    pub fn await_whole(&self) -> Result<()> {
+        HealthPoller::new(&self.servers, Format::Protobuf)?.await_counts(&self.servers, self.start_max())?;
+        self.await_settled()
+    }
+
     /// Waits until no node is syncing.
     ///
     /// # Errors
