@@ -47,8 +47,8 @@ use fields::Reader;
 use greeting::{Accord, FoundingCount};
 use mac::{Mac, TAG_BYTES};
 pub use message::{
-    Answered, Certainty, ClientAddress, CompletionRecord, FastPath, GroupEntry, GroupOutcome, MemberLists,
-    Message, ReadRole, Room, Roots, Write, WriteOutcome,
+    Answered, Certainty, ClientAddress, CompletionRecord, Fallback, FastPath, GroupEntry, GroupOutcome,
+    MemberLists, Message, ReadRole, Room, Roots, Write, WriteOutcome,
 };
 pub use partition_set::PartitionSet;
 pub use policy::EncryptionPolicy;
@@ -115,6 +115,8 @@ pub const RETAINED_SITES_SINCE: u8 = 8;
 pub const RECORD_QUERIES_SINCE: u8 = 9;
 /// Since this version members exchange receipts, and prune only the records that those cover.
 pub const RECEIPTS_SINCE: u8 = 9;
+/// Since this version an entry of a write group may name a [`Fallback`].
+pub const GROUPED_HINTS_SINCE: u8 = 9;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -238,3 +238,64 @@ fn probes_that_wait_in_a_receive_queue_do_not_make_a_peer_distant() {
         assert_eq!(has_seemed_far, queueing_counts_as_rtt);
     }
 }
+
+#[test]
+fn groups_skip_a_down_replica_and_leave_its_hints() {
+    // With four nodes, a fallback replica keeps them.
+    for (nodes, groups_keep_no_hints) in [(3, false), (4, false), (3, true)] {
+        let bugs = Bugs { groups_keep_no_hints, ..Bugs::default() };
+        let mut cluster = Cluster::with_bugs(nodes, &[("forget-after-ms", "600000"), ("data", "data")], bugs);
+        let keys: Vec<_> = (0..64).map(|number| key_of(&format!("k{number}"))).collect();
+        let living: Vec<_> = (0..nodes - 1).collect();
+        cluster.0.crash(nodes - 1);
+        // The first writes take the partitions over, and ask about retries for a reply window.
+        for first in [0, 100] {
+            cluster.0.run_for(Duration::from_secs(20));
+            cluster.run_batch(puts(first, &keys, 10));
+        }
+        cluster.0.run_for(Duration::from_secs(12));
+        let totals = |cluster: &Cluster| {
+            [Metric::GroupedRequests, Metric::HintsKept]
+                .map(|it| living.iter().map(|node| cluster.count(*node, it)).sum::<u64>())
+        };
+        let marked_until =
+            |cluster: &Cluster| cluster.node(0).replica().with_unreplicated(|it| it.skipping.until);
+        let (before, marked_before) = (totals(&cluster), marked_until(&cluster));
+        assert_eq!(cluster.run_batch(puts(200, &keys, 10)), [Status::Success; 64]);
+        let (after, hosts) = (totals(&cluster), &cluster.0.hosts);
+        let is_missed = |key: &&Key| {
+            hosts[0].preference_list(key).0.iter().take(3).any(|it| *it == hosts[nodes - 1].address)
+        };
+        let hints = if groups_keep_no_hints { 0 } else { keys.iter().filter(is_missed).count() as u64 };
+        assert_eq!([after[0] - before[0], after[1] - before[1]], [64, hints], "{nodes} nodes");
+        assert!(marked_before < marked_until(&cluster), "{nodes} nodes");
+    }
+}
+
+#[test]
+fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
+    let mut cluster = Cluster::new(3, &[]);
+    let (keys, node) = (cluster.keys_coordinated_by(0, 64), cluster.node(0));
+    let hex: String = keys[5].as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    let poll = || {
+        ["{}", r#"{"over_ms":3}"#, &format!(r#"{{"key":"{hex}"}}"#)].map(|query| {
+            let (request, mut response) =
+                ([&[crate::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
+            assert!(node.answer_bulk(
+                crate::ids::MemberId::PROGRAM,
+                &request,
+                &mut |_, _, _| Ok(()),
+                &mut response
+            ));
+            String::from_utf8(response).unwrap()
+        })
+    };
+    poll();
+    let sent = cluster.handle(0, CLIENT, &puts(0, &keys, 10));
+    cluster.0.run_for(Duration::from_millis(4));
+    cluster.deliver(cluster.0.hosts[0].address, sent);
+    assert_eq!([Metric::GroupedRequests, Metric::UngroupedKey].map(|it| cluster.count(0, it)), [63, 1]);
+    let [hot, slow, steps] = poll();
+    assert!(hot.contains(r#""requests":64"#), "{hot}");
+    assert_eq!([slow, steps].map(|it| it.matches("answered by").count()), [64, 1]);
+}

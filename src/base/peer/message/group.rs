@@ -1,17 +1,19 @@
 //! The entries of [`Message::Writes`](super::Message::Writes).
 //!
 //! ```text
-//! flags(1) place(1) [session(13)] write ...        zeros may follow the last entry
+//! flags(1) place(1) [session(13)] [fallback(16)] write ...        zeros may follow the last entry
 //! ```
 
-use super::super::fields::{ReadWrite, Reader, push_session, push_write};
+use super::super::fields::{ReadWrite, Reader, push_session, push_u64, push_write};
 use super::Write;
+use crate::ids::MemberId;
 use violet_client::wire::batch::REQUESTS_MAX;
 use violet_client::wire::session::SessionId;
 
 const IS_ENTRY: u8 = 1;
 const REPLACES: u8 = 2;
 const HAS_SESSION: u8 = 4;
+const HAS_FALLBACK: u8 = 8;
 
 /// One write of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +24,19 @@ pub struct GroupEntry<'a> {
     pub replaces: bool,
     /// The request's client session.
     pub session: Option<SessionId>,
+    /// Since [`GROUPED_HINTS_SINCE`](crate::peer::GROUPED_HINTS_SINCE).
+    pub fallback: Option<Fallback>,
     /// What to store.
     pub write: Write<'a>,
+}
+
+/// A receiver that takes the place of an unavailable replica, and keeps the hint for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fallback {
+    /// That receiver.
+    pub holder: MemberId,
+    /// The replica.
+    pub hint_for: MemberId,
 }
 
 /// A holder's response to one frame of a group, with a bit per [place](GroupEntry::place).
@@ -43,10 +56,17 @@ impl<'a> GroupEntry<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.extend([
-            IS_ENTRY | flag(self.replaces, REPLACES) | flag(self.session.is_some(), HAS_SESSION),
+            IS_ENTRY
+                | flag(self.replaces, REPLACES)
+                | flag(self.session.is_some(), HAS_SESSION)
+                | flag(self.fallback.is_some(), HAS_FALLBACK),
             self.place,
         ]);
         push_session(out, self.session);
+        if let Some(Fallback { holder, hint_for }) = self.fallback {
+            push_u64(out, holder.0);
+            push_u64(out, hint_for.0);
+        }
         push_write(out, &self.write);
     }
 
@@ -60,6 +80,12 @@ impl<'a> GroupEntry<'a> {
                 place: reader.u8().filter(|place| usize::from(*place) < REQUESTS_MAX)?,
                 replaces: flags & REPLACES != 0,
                 session: reader.session_if(flags & HAS_SESSION != 0)?,
+                fallback: match flags & HAS_FALLBACK {
+                    0 => None,
+                    _ => {
+                        Some(Fallback { holder: MemberId(reader.u64()?), hint_for: MemberId(reader.u64()?) })
+                    }
+                },
                 write: reader.write()?,
             })
         });

@@ -17,7 +17,7 @@ use super::scan::Coverage;
 use super::stream::Part;
 use crate::ids::{Form, MemberId, OwnAddress, RequestKey, Token, Version};
 pub use answered::{ANSWERED_MAX, Answered};
-pub use group::{GroupEntry, GroupOutcome};
+pub use group::{Fallback, GroupEntry, GroupOutcome};
 pub use lists::{MemberLists, Roots};
 use std::net::SocketAddr;
 use violet_client::wire::session::SessionId;

@@ -165,13 +165,17 @@ fn samples_3() -> Vec<Message<'static>> {
     let write =
         Write { key, version: Version { time: 7, writer: 9 }, value: None, form: Form::Plain, request };
     let group = [
-        GroupEntry { place: 63, replaces: true, session, write },
-        GroupEntry { place: 0, replaces: false, session: None, write },
+        GroupEntry { place: 63, replaces: true, session, fallback: None, write },
+        GroupEntry { place: 0, replaces: false, session: None, fallback: None, write },
     ];
     let mut entries = Vec::new();
     group.iter().for_each(|entry| entry.encode(&mut entries));
     entries.extend([0; 3]);
     assert!(GroupEntry::decode_all(&entries).eq(group));
+    let fallback = Some(Fallback { holder: MemberId(3), hint_for: MemberId(4) });
+    let (hinted, mut bytes) = (GroupEntry { fallback, ..group[0] }, Vec::new());
+    hinted.encode(&mut bytes);
+    assert!(GroupEntry::decode_all(&bytes).eq([hinted]));
     let mut samples = vec![
         Message::Write { token: 1, write, session, hint_for: None, replaces: true, only_if_present: false },
         Message::Witness { token: 1, coordinator: MemberId(8), write, session },

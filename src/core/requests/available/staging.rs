@@ -3,6 +3,7 @@
 //! Invariant: the operations for one key start in order. Once one is declined, so are the rest.
 
 use crate::cluster::Turn;
+use crate::metrics::Metric;
 use crate::requests::op::Op;
 use crate::requests::shared::{PerRequest, Shared};
 use violet_client::Key;
@@ -37,7 +38,9 @@ impl Shared {
             let is_next = declined == 0
                 || !declined_keys.contains(&(op.partition, &op.key))
                 || inject!(self.replica, batches_reorder_a_key);
-            if !is_next || !try_start(turn, op) {
+            let may_join = is_next && !self.watch.traces(turn.now, &op.key);
+            if !may_join || !try_start(turn, op) {
+                turn.outbox.count_many(Metric::UngroupedKey, u64::from(!may_join && op.client.mutates));
                 declined |= 1 << index;
                 declined_keys.push((op.partition, &op.key));
             }
@@ -51,4 +54,12 @@ impl Shared {
         keys.extend(local.map(|op| (op.partition, &op.key)));
         self.replica.prefetch(&keys);
     }
+}
+
+/// The replica that normally coordinates a partition's writes.
+#[inline]
+pub(super) fn first_available(turn: &Turn<'_>, partition: u16) -> Option<u16> {
+    let is_available =
+        |it: &u16| *it == turn.view.me() || turn.view.is_available(*it, turn.now, turn.suspect_after);
+    turn.view.replicas_of(partition).iter().copied().find(is_available)
 }

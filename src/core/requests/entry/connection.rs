@@ -7,12 +7,12 @@ use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::requests::access::Permission;
-use crate::requests::op::{LocalCommand, Op, ReplyTo};
+use crate::requests::op::{LocalCommand, Op, ReplyTo, metric_of};
 use crate::requests::shared::items::Outcome;
 use crate::requests::shared::queue_delay::TARGET;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use violet_client::MessageId;
+use violet_client::{Key, MessageId};
 
 impl Requests {
     /// Executes a command at once, if this node can do that alone. Otherwise it must be submitted.
@@ -24,7 +24,11 @@ impl Requests {
         local: LocalCommand<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Outcome<'a>> {
-        self.protocol.execute_alone(turn, permission, local, scratch)
+        let outcome = self.protocol.execute_alone(turn, permission, local, scratch);
+        if self.shared.watch.is_on(turn.now) && outcome.is_some() {
+            self.shared.watch.sample(local.key, metric_of(local.command.verb));
+        }
+        outcome
     }
 
     /// Starts up to 64 operations in order. Like a datagram, each may be lost, so the caller retries them.
@@ -81,12 +85,16 @@ impl Requests {
     }
 
     /// Whether commands may be merged before they are submitted. A trace would not show them.
-    pub(crate) fn allows_merging(&self, turn: &Turn<'_>) -> bool {
-        self.shared.settings.batch_execution == BatchExecution::Grouped && !self.shared.watch.is_on(turn.now)
+    pub(crate) fn allows_merging(&self, turn: &Turn<'_>, key: &Key) -> bool {
+        self.shared.settings.batch_execution == BatchExecution::Grouped
+            && !self.shared.watch.traces(turn.now, key)
     }
 
     /// Counts a command that another one's request will answer.
-    pub(crate) fn note_merged(turn: &mut Turn<'_>) {
+    pub(crate) fn note_merged(&self, turn: &mut Turn<'_>, key: &Key) {
+        if self.shared.watch.is_on(turn.now) {
+            self.shared.watch.sample(key, Metric::RequestsPut);
+        }
         turn.outbox.take_up(turn.now).count(Metric::RequestsPut);
         [Metric::InternalRequests, Metric::Answered, Metric::MemcachedMerged]
             .into_iter()

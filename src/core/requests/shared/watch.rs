@@ -10,10 +10,12 @@ use crate::requests::op::{Action, ReplyTo};
 use crate::sorted::VecMap;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
+use crossbeam_utils::CachePadded;
 use serde_json::{Value as Json, json};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Key;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The duration of the lease.
 const KEEP: Duration = Duration::from_secs(20);
@@ -34,7 +36,11 @@ const STEPS_MAX: usize = 1_024;
 pub struct Watch {
     /// The end of the last lease, in nanoseconds. It is written under the lock.
     until: AtomicU64,
-    requests: AtomicU64,
+    /// Summaries of the subscriptions, which spare most requests the lock: a [bit](bit_of) for each traced key, and the lowest
+    /// threshold of a slow log in milliseconds.
+    traced: AtomicU64,
+    slow_from_ms: AtomicU64,
+    requests: CachePadded<AtomicU64>,
     /// A leaf lock. Text is formatted and serialized outside it, to keep critical sections short.
     watchers: Mutex<VecMap<Subscription, Watcher>>,
 }
@@ -75,10 +81,44 @@ struct Slow {
     how: String,
 }
 
+fn bit_of(key: &Key) -> u64 {
+    1 << (xxh3_64(key.as_bytes()) % 64)
+}
+
 impl Watch {
     #[inline]
     pub(crate) fn is_on(&self, now: Instant) -> bool {
         now.as_nanos() < self.until.load(Ordering::Relaxed)
+    }
+
+    /// Whether a watcher wants every step of this key's requests, which only the path of single requests reports.
+    #[inline]
+    pub(crate) fn traces(&self, now: Instant, key: &Key) -> bool {
+        self.is_on(now) && self.is_traced(key)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn is_traced(&self, key: &Key) -> bool {
+        self.slow_from_ms.load(Ordering::Relaxed) == 0
+            || (self.may_be_traced(key) && self.watchers.lock().keys().any(|to| to.key == Some(*key)))
+    }
+
+    fn may_be_traced(&self, key: &Key) -> bool {
+        let traced = self.traced.load(Ordering::Relaxed);
+        traced != 0 && traced & bit_of(key) != 0
+    }
+
+    /// Counts a request for the hot keys.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn sample(&self, key: &Key, kind: Metric) {
+        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLED) {
+            let mut watchers = self.watchers.lock();
+            for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
+                watcher.hot.sample(*key, usize::from(kind != Metric::RequestsGet));
+            }
+        }
     }
 
     /// Renews a watcher's lease and returns its data, draining its slow log and trace.
@@ -111,6 +151,10 @@ impl Watch {
                 Watcher { polled_at: now, hot: collected.hot.clone(), ..Watcher::default() },
             );
         }
+        let traced = watchers.keys().filter_map(|to| to.key.as_ref()).fold(0, |bits, key| bits | bit_of(key));
+        let slow_from = watchers.keys().filter_map(|to| to.over).min();
+        self.traced.store(traced, Ordering::Relaxed);
+        self.slow_from_ms.store(slow_from.map_or(u64::MAX, |it| it.as_millis() as u64), Ordering::Relaxed);
         let until = watchers.values().map(|watcher| (watcher.polled_at + KEEP).as_nanos()).max();
         self.until.store(until.unwrap_or(0), Ordering::Relaxed);
         drop(watchers);
@@ -128,13 +172,7 @@ impl Watch {
         action: &Action<'_>,
         from: &ReplyTo,
     ) {
-        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLED) {
-            let place = usize::from(action.metric() != Metric::RequestsGet);
-            let mut watchers = self.watchers.lock();
-            for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
-                watcher.hot.sample(*key, place);
-            }
-        }
+        self.sample(key, action.metric());
         let name = match action.metric() {
             Metric::RequestsGet => "get",
             Metric::RequestsRemove => "remove",
@@ -164,6 +202,9 @@ impl Watch {
     #[cold]
     #[inline(never)]
     pub(crate) fn on_step(&self, now: Instant, key: &Key, what: impl FnOnce() -> String) {
+        if !self.may_be_traced(key) {
+            return;
+        }
         let step = || (now, what());
         self.publish(|to| to.key == Some(*key), step, |watcher| &mut watcher.steps, STEPS_MAX);
     }
@@ -176,6 +217,9 @@ impl Watch {
         took: Duration,
         how: impl FnOnce() -> String,
     ) {
+        if took.as_millis() < self.slow_from_ms.load(Ordering::Relaxed).into() {
+            return;
+        }
         let slow = || Slow { at, key: *key, name, took, how: how() };
         self.publish(
             |to| to.over.is_some_and(|over| over <= took),

@@ -54,12 +54,14 @@ impl Coordinator {
             return turn.outbox.count(Metric::PeerMalformed);
         }
         let Some(waited) = self.receive(turn, ops.len() as u64, waited_ms, sender.late_by) else { return };
-        let may_group =
-            shared.settings.batch_execution == BatchExecution::Grouped && !shared.watch.is_on(turn.now);
+        let may_group = shared.settings.batch_execution == BatchExecution::Grouped;
         let age = if inject!(shared.replica, late_forwards_are_grouped) { Duration::ZERO } else { waited };
         let mut grouping = Grouping::new(self, turn, ops.len(), age, 1, Replies::default());
         let declined = shared.start_in_stages(turn, &ops, |turn, op| {
-            may_group && op.action.change().is_some_and(|change| grouping.try_add(turn, op, &change))
+            may_group
+                && op.action.change().is_some_and(|change| {
+                    grouping.try_add(turn, op, &change).map_err(|reason| turn.outbox.count(reason)).is_ok()
+                })
         });
         turn.outbox.count_many(Metric::GroupedRequests, ops.len() as u64 - u64::from(declined.count_ones()));
         grouping.replicate(turn);

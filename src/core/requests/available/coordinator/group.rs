@@ -1,6 +1,6 @@
 //! Write groups: the writes of one slice, replicated with one pending entry and one frame per replica and MTU.
 //!
-//! A group covers only the healthy case; [`super::grouping`] decides what joins one. At the first refusal or timeout it
+//! A group covers only holders that answer; [`super::grouping`] decides what joins one. At the first refusal or timeout it
 //! is split into ordinary [`WriteOp`]s, which retransmit and store hints.
 //!
 //! Invariant: a group commits when each of its writes satisfies the write rule, and stays until every replica has them all.
@@ -14,7 +14,7 @@ use crate::cluster::Turn;
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::ids::{RequestKey, Token, Version};
 use crate::metrics::Metric;
-use crate::peer::{GroupOutcome, Message};
+use crate::peer::{Fallback, GroupOutcome, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::GroupCommitted;
 use crate::requests::shared::entries::Scatter;
@@ -60,6 +60,7 @@ pub(super) struct GroupedWrite {
     pub(super) version: Version,
     pub(super) had_tombstone: bool,
     pub(super) permit: Permit,
+    pub(super) fallback: Option<Fallback>,
     /// The value of its reply.
     pub(super) payload: Range<u32>,
     /// The two fields of [`Counted`].
@@ -157,6 +158,18 @@ impl Coordinator {
             replies.add(self, turn, &finished, committed.one(kind.status(group.existed(place))), replicas);
         }
         replies.send(&self.shared, turn);
+        if self.shared.watch.is_on(turn.now) {
+            self.report_to_watchers(turn.now, &group.writes);
+        }
+    }
+
+    #[cold]
+    fn report_to_watchers(&self, now: Instant, writes: &GroupedWrites) {
+        for GroupedWrite { key, kind, .. } in &writes.all {
+            let name = if *kind == Kind::Put { "put" } else { "remove" };
+            let how = || "answered by its coordinator, which wrote to all replicas".to_owned();
+            self.shared.watch.on_answered(now, key, name, now.since(writes.received_at), how);
+        }
     }
 
     #[cold]
@@ -178,7 +191,7 @@ impl Coordinator {
         let (writes, write) = (&group.writes, &group.writes.all[place]);
         let targets = group.targets_of(place).map(|target| Target {
             member: target.member,
-            hint_for: None,
+            hint_for: write.fallback.filter(|it| it.holder == target.member).map(|it| it.hint_for),
             state: if target.waiting >> place & 1 == 1 {
                 TargetState::Waiting
             } else {

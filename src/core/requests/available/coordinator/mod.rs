@@ -7,6 +7,7 @@
 
 pub mod chain;
 pub mod completion;
+mod degraded;
 pub mod doubt;
 mod fast_path;
 mod forwarded;

@@ -451,14 +451,18 @@ impl Coordinator {
             .filter(|target| matches!(target.state, TargetState::Acknowledged | TargetState::Waiting));
         let is_skipped =
             |replica| !reached.clone().any(|target| target.member == turn.view.member(replica).id);
-        if turn.view.other_replicas(op.partition).any(is_skipped)
-            && !inject!(self.shared.replica, skipped_writes_are_not_marked)
-        {
+        if turn.view.other_replicas(op.partition).any(is_skipped) {
+            self.mark_skip(turn, op.version, reached.next().is_none());
+        }
+    }
+
+    /// Marks a write that has skipped a replica. It `is_sole` if no other member gets it.
+    pub(super) fn mark_skip(&self, turn: &Turn<'_>, version: Version, is_sole: bool) {
+        if !inject!(self.shared.replica, skipped_writes_are_not_marked) {
             let time = self.shared.clock.latest(turn.now);
             // A refresh in a cache has a much older version, and adds no data.
-            let version = op.version.time.max((time - self.shared.settings.reply_window).as_nanos());
-            let offset =
-                self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), reached.next().is_none());
+            let version = version.time.max((time - self.shared.settings.reply_window).as_nanos());
+            let offset = self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), is_sole);
             if !inject!(self.shared.replica, marks_skip_fsync) {
                 turn.outbox.require(offset);
             }

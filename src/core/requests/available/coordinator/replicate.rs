@@ -151,21 +151,20 @@ impl Coordinator {
                 self.send_write(turn, token, op, target, write);
             }
         }
-        self.keep_uncovered_hints(turn, op, write, holders);
+        if op.kind != Kind::RemoveIfPresent && !op.kind.has_failed() {
+            self.keep_uncovered_hints(turn, op.partition, write, holders);
+        }
     }
 
     /// Stores hints for unavailable replicas that have no other fallback replica.
-    fn keep_uncovered_hints(
+    pub(super) fn keep_uncovered_hints(
         &self,
         turn: &mut Turn<'_>,
-        op: &WriteOp,
+        partition: u16,
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
-        if op.kind == Kind::RemoveIfPresent || op.kind.has_failed() {
-            return;
-        }
-        for &primary in turn.view.replicas_of(op.partition) {
+        for &primary in turn.view.replicas_of(partition) {
             let is_holder = holders.iter().any(|holder| holder.member == primary);
             let me = turn.view.me();
             let is_covered =

@@ -1,0 +1,63 @@
+//! The holders of a grouped write whose partition has an unavailable replica.
+//!
+//! Invariant: such a write leaves the hints and log marks that it would leave alone, before any client learns of it.
+
+use super::Coordinator;
+use super::write_op::Kind;
+use crate::cluster::{Holders, Turn};
+use crate::metrics::Metric;
+use crate::peer::{Fallback, GROUPED_HINTS_SINCE, Write};
+use crate::requests::shared::InlineVec;
+
+/// Where such a write goes.
+pub(super) struct Degraded {
+    holders: Holders,
+    /// The holders except this node.
+    pub(super) others: InlineVec<u16>,
+    pub(super) fallback: Option<Fallback>,
+}
+
+impl Coordinator {
+    /// The holders of a partition of which this node is the first available replica, or why a group cannot serve them.
+    #[cold]
+    pub(super) fn degraded_holders(&self, turn: &Turn<'_>, partition: u16) -> Result<Degraded, Metric> {
+        if self.took_over_recently(turn, partition) {
+            return Err(Metric::UngroupedFailover);
+        }
+        let (view, holders) = (turn.view, self.shared.holders(turn, partition));
+        let (_, rest) = holders
+            .as_slice()
+            .split_first()
+            .filter(|(first, _)| first.member == view.me())
+            .ok_or(Metric::UngroupedFailover)?;
+        let mut fallbacks = rest.iter().filter_map(|it| {
+            Some(Fallback { holder: view.member(it.member).id, hint_for: view.member(it.fallback_for?).id })
+        });
+        let (fallback, others) =
+            (fallbacks.next(), rest.iter().map(|it| it.member).collect::<InlineVec<_>>());
+        let decodes = |other: &u16| self.shared.link.speaks(&view.member(*other).peer, GROUPED_HINTS_SINCE);
+        // An entry names at most one fallback replica.
+        if fallback.is_some() && (fallbacks.next().is_some() || !others.iter().all(decodes)) {
+            return Err(Metric::UngroupedReplica);
+        }
+        Ok(Degraded { holders, others, fallback })
+    }
+
+    /// Keeps the hints and the mark for a write that was just stored.
+    #[cold]
+    pub(super) fn note_skipped(
+        &self,
+        turn: &mut Turn<'_>,
+        degraded: &Degraded,
+        partition: u16,
+        kind: Kind,
+        write: &Write<'_>,
+    ) {
+        if !inject!(self.shared.replica, groups_keep_no_hints) {
+            self.keep_uncovered_hints(turn, partition, write, degraded.holders.as_slice());
+        }
+        if kind == Kind::Put && self.shared.replica.keeps_data() {
+            self.mark_skip(turn, write.version, degraded.others.is_empty());
+        }
+    }
+}
