@@ -129,7 +129,7 @@ plan: build ## Run a test plan (PLAN=name or file) on its own nodes; results in 
 
 ##@ Profiling and benchmarks
 .PHONY: flamegraph flamegraph-all flamegraph-diff flamegraph-index flamegraph-list bench bench-quick bench-goals bench-cluster \
-  bench-cores bench-memcached bench-python generator lookups
+  bench-cores footprint bench-memcached bench-python generator lookups
 
 flamegraph: build ## Profile an episode before and after its change (EPISODE=n), or one configuration (CONFIG=name [NAME=x])
 	$(TEST) flame take $(if $(EPISODE),--episode $(EPISODE)) $(if $(CONFIG),--config $(CONFIG)) $(if $(NAME),--name $(NAME)) $(FLAME_HOW)
@@ -164,6 +164,9 @@ bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey a
 bench-cores: build ## Benchmark one node by worker and client count (2 minutes, needs an idle machine)
 	@mkdir -p $(DIR)
 	$(TEST) bench --cores --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-cores.json --markdown $(DIR)/bench-cores.md $(BENCH_OPTIONS)
+
+footprint: build ## Measure the code that one wakeup of the listener runs, by function (1 minute; OTHER=path adds another build); needs valgrind
+	@$(call with_valgrind,python3 -B testclient/footprint.py $(VIOLET) $(OTHER))
 
 bench-memcached: build ## Compare one node with memcached: throughput under memcaslap, and cache hit ratio (5 minutes); needs both on PATH
 	exec python3 -B tests/clients/bench.py --violet $(VIOLET)

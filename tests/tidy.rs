@@ -9,6 +9,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "src/base",
         &[
+            "atomics",
             "sorted",
             "inject",
             "sync",

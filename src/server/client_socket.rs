@@ -10,6 +10,7 @@ use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 use crate::tls::{self, Session};
 use mio::net::TcpStream;
+use smallvec::SmallVec;
 use std::io::{ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
@@ -139,20 +140,25 @@ impl ClientSocket {
         let (stream, mut sent) = (&mut self.stream, 0);
         let mut session = self.guard.as_mut().and_then(|guard| guard.layer.session());
         loop {
-            let written = match (connection.output_parts(), &mut session) {
-                ([[], [], []], None) => return sent,
-                ([only, [], []], None) => uninterrupted(|| stream.write(only)),
-                (parts, None) => uninterrupted(|| stream.write_vectored(&parts.map(IoSlice::new))),
-                ([[], [], []], Some(session)) => {
+            let written = match (connection.output_bytes(), &mut session) {
+                (0, None) => return sent,
+                (bytes, None) if bytes == connection.output().len() => {
+                    uninterrupted(|| stream.write(connection.output()))
+                }
+                (_, None) => {
+                    let parts: SmallVec<[_; 64]> = connection.output_parts().map(IoSlice::new).collect();
+                    uninterrupted(|| stream.write_vectored(&parts))
+                }
+                (0, Some(session)) => {
                     // The poll reports room for the rest, and a read that the client is gone.
                     let _ = session.flush(stream);
                     return sent;
                 }
-                (parts, Some(session)) => session.write(stream, parts),
+                (_, Some(session)) => session.write(stream, connection.output_parts()),
             };
             let bytes = match written {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return sent,
-                Ok(0) | Err(_) => connection.output().len(),
+                Ok(0) | Err(_) => connection.output_bytes(),
                 Ok(bytes) => bytes,
             };
             connection.on_sent(now, bytes);

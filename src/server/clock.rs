@@ -5,45 +5,48 @@
 //! its peers.
 
 use crate::time::Instant;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use rustix::time::{ClockId, clock_gettime};
 
 /// Yields the `now` that is handed to the core.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    started: Duration,
-    wall_at_start_nanos: u64,
+    /// The wall clock minus the time since boot, at the start. It wraps.
+    offset_nanos: u64,
 }
 
 impl Clock {
     /// Reads both clocks once.
     #[must_use]
     pub fn start() -> Self {
-        Self { started: since_boot(), wall_at_start_nanos: wall_nanos() }
+        Self { offset_nanos: wall_nanos().wrapping_sub(nanos_since_boot()) }
     }
 
     /// The present moment.
     #[must_use]
     pub fn now(&self) -> Instant {
-        let elapsed = since_boot().saturating_sub(self.started);
-        let elapsed = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        Instant::from_nanos(self.wall_at_start_nanos.saturating_add(elapsed))
+        Instant::from_nanos(nanos_since_boot().wrapping_add(self.offset_nanos))
     }
 }
 
 /// The time since the machine was started, suspensions included.
 #[cfg(target_os = "linux")]
-fn since_boot() -> Duration {
-    use rustix::time::{ClockId, clock_gettime};
-    let time = clock_gettime(ClockId::Boottime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+fn nanos_since_boot() -> u64 {
+    nanos_of(ClockId::Boottime)
 }
 
 /// Elsewhere the time since the first call, by the standard library's clock.
 #[cfg(not(target_os = "linux"))]
-fn since_boot() -> Duration {
+fn nanos_since_boot() -> u64 {
     use std::sync::LazyLock;
     static FIRST: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
-    FIRST.elapsed()
+    FIRST.elapsed().as_nanos() as u64
+}
+
+/// The standard library's conversions take more code than the call itself, and every wakeup reads the clock several times.
+#[inline(never)]
+fn nanos_of(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
+    u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1_000_000_000 + time.tv_nsec as u64)
 }
 
 /// Tells when a datagram came, by the wall clock's time that the kernel stamped it with.
@@ -85,8 +88,7 @@ impl Stamps {
 
 /// The wall clock, in nanoseconds since the epoch: what the kernel stamps datagrams with.
 pub(super) fn wall_nanos() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)
+    nanos_of(ClockId::Realtime)
 }
 
 #[cfg(test)]

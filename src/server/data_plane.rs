@@ -98,6 +98,7 @@ pub(super) fn start<P: DataPlane>(
             (senders.pop().expect("the plan counts the listener"), &storage),
         ),
         ticked_at: Instant::ZERO,
+        tick_at: Instant::ZERO,
         now: clock.now(),
         load: Load::default(),
     };

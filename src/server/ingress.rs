@@ -45,6 +45,8 @@ struct SharedFloods {
 }
 
 impl SharedFloods {
+    #[cold]
+    #[inline(never)]
     fn update(&self, now: Instant, change: impl FnOnce(&mut Floods)) {
         let detector = &mut *self.detector.lock();
         change(detector);
@@ -166,6 +168,7 @@ impl Ingress {
 
     /// Reports the batch and any sign of overload to [`Floods`], and has the kernel isolate the flooders that it names.
     #[cold]
+    #[inline(never)]
     fn detect_floods(
         &self,
         lane: Intended,

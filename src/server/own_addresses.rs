@@ -22,6 +22,7 @@ impl Default for OwnAddresses {
 
 impl OwnAddresses {
     /// The number of an address; a new one gets the next.
+    #[inline(never)]
     pub(super) fn number_of(&self, address: IpAddr) -> OwnAddress {
         let mut places = (1..).zip(&self.0);
         let found = places.find(|(_, place)| *place.get_or_init(|| address) == address);

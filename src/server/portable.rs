@@ -16,6 +16,7 @@ use std::io;
 ///
 /// # Errors
 /// `WouldBlock` when nothing is waiting, otherwise what reading the first datagram met.
+#[inline(never)]
 pub(super) fn receive(socket: &UdpSocket, clock: &Clock, batch: &mut Batch) -> io::Result<Intake> {
     for slot in 0..batch.slots() {
         let memory = batch.slot_mut(slot);
@@ -38,6 +39,7 @@ pub(super) fn receive(socket: &UdpSocket, clock: &Clock, batch: &mut Batch) -> i
 }
 
 /// Sends all datagrams of these lanes, in their order.
+#[inline(never)]
 pub(super) fn send(socket: &std::net::UdpSocket, lanes: &[Lane], outbox: &Outbox) -> Sent {
     let mut sent = Sent::default();
     for (to, send) in outbox.datagrams(lanes) {

@@ -210,6 +210,8 @@ impl Sender {
 }
 
 /// Sends every datagram of some lanes by a socket that is opened for it and closed behind it.
+#[cold]
+#[inline(never)]
 fn send_each_by_its_own(single_use: SingleUse, lanes: &[Lane], outbox: &Outbox) -> Sent {
     let mut sent = Sent::default();
     for (to, send) in outbox.datagrams(lanes) {

@@ -295,8 +295,19 @@ impl BatchReceiver {
     /// used.
     fn point_at(&mut self, batch: &mut Batch) {
         let memory = Some(batch.place());
-        let is_known = mem::replace(&mut self.memory, memory) == memory;
-        for slot in 0..if is_known { self.used } else { batch.slots() } {
+        if mem::replace(&mut self.memory, memory) != memory {
+            return self.write_headers(batch);
+        }
+        for header in &mut self.headers[..self.used] {
+            header.msg_hdr.msg_namelen = mem::size_of::<libc::sockaddr_storage>() as libc::socklen_t;
+            header.msg_hdr.msg_controllen = CONTROL_BYTES as _;
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn write_headers(&mut self, batch: &mut Batch) {
+        for slot in 0..batch.slots() {
             let memory = batch.slot_mut(slot);
             self.parts[slot] =
                 libc::iovec { iov_base: memory.as_mut_ptr().cast(), iov_len: memory.len() as _ };
@@ -329,15 +340,18 @@ impl BatchReceiver {
                 bytes: header.msg_len as usize,
                 truncated: header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0,
             };
-            push_segments(batch, whole, said.segment_bytes);
+            match said.segment_bytes {
+                Some(bytes @ 1..) => push_segments(batch, whole, bytes),
+                _ => batch.push(whole),
+            }
         }
         dropped
     }
 }
 
 /// Adds a reception to the batch, cut into the datagrams that it consists of.
-fn push_segments(batch: &mut Batch, whole: Received, segment_bytes: Option<usize>) {
-    let segment_bytes = segment_bytes.filter(|&bytes| 0 < bytes).unwrap_or(usize::MAX);
+#[inline(never)]
+fn push_segments(batch: &mut Batch, whole: Received, segment_bytes: usize) {
     let mut offset = 0;
     // An empty datagram is one, too.
     while whole.bytes - offset > segment_bytes {

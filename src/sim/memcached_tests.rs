@@ -142,7 +142,7 @@ fn only_the_commands_that_the_order_allows_overlap() {
 }
 
 #[test]
-fn replies_are_held_for_at_most_a_millisecond_and_only_while_more_are_expected() {
+fn replies_are_held_for_one_nearby_round_and_only_while_more_are_expected() {
     let mut world = cluster("");
     run(&mut world, &text(&format!("set a 0 0 1; x; set long 0 0 50000; {}", "x".repeat(50_000))));
     for lines in
@@ -153,11 +153,23 @@ fn replies_are_held_for_at_most_a_millisecond_and_only_while_more_are_expected()
     }
     let mut connection = unanswered(&world, &text("get a; set b 0 0 1; x")).0;
     let until = connection.hold_output(world.now).unwrap();
-    assert!(until.since(world.now) < Duration::from_millis(1));
+    assert_eq!(until.since(world.now).as_millis(), 4);
     assert_eq!(
         [until - Duration::from_micros(1), until].map(|now| connection.hold_output(now)),
         [Some(until), None]
     );
+}
+
+#[test]
+fn replies_behind_a_write_keep_their_order_beyond_the_limit_of_the_backlog() {
+    let (mut world, value) = (cluster(""), "x".repeat(3_000));
+    run(&mut world, &text(&format!("set a 0 0 3000; {value}")));
+    let input = format!("set b 0 0 1; x; {}", "get a absent; ".repeat(60)).repeat(2) + "version";
+    let held_bytes = unanswered(&world, &text(&input)).0.held_bytes();
+    assert!((48 << 10..200 << 10).contains(&held_bytes), "{held_bytes}");
+    let expected =
+        format!("STORED\r\n{}", format!("VALUE a 0 3000\r\n{value}\r\nEND\r\n").repeat(60)).repeat(2);
+    assert!(run(&mut world, &text(&input)).0.starts_with(&expected));
 }
 
 #[test]
@@ -286,7 +298,7 @@ fn a_large_hit_is_sent_from_its_read_buffer_in_every_protocol() {
                 &mut Outbox::new(process.metrics.sheet()),
                 &mut buffers.value,
             );
-            let parts = connection.output_parts();
+            let parts: Vec<_> = connection.output_parts().collect();
             assert!(parts.concat() == copied && parts[1] == value.as_bytes());
             let attached_end = parts[1].as_ptr_range().end;
             connection.on_sent(world.now, sent);

@@ -1,6 +1,6 @@
 //! The formatted replies that a connection has yet to send.
 //!
-//! The driver may lend a buffer for one turn. Replies then need no allocation, and more of them share a system call. A large
+//! The driver may lend a buffer for one turn. Replies then need no allocation, and more of them share a system call. A long
 //! value is not copied there: the buffer that it was read into is attached.
 //!
 //! Invariant: between turns, a connection without unsent output holds no buffer.
@@ -11,8 +11,8 @@ use std::ops::Range;
 pub(super) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 /// The same in a lent buffer, which the socket usually takes whole.
 const BURST_BYTES_MAX: usize = 256 * 1024;
-/// A shorter value is copied, because that costs less than a system call of its own.
-const ATTACHED_BYTES_MIN: usize = 64 * 1024;
+/// A shorter value is copied, because that costs less than two more parts of a vectored write.
+const ATTACHED_BYTES_MIN: usize = 2 * 1024;
 
 /// The buffers that one thread lends to the connection that it serves.
 #[derive(Debug, Default)]
@@ -20,16 +20,53 @@ pub struct Buffers {
     /// For reading a value from the engine.
     pub value: Vec<u8>,
     /// For replies. It is empty between turns.
-    pub output: Vec<u8>,
+    output: Vec<u8>,
+    /// They replace `value` when that is attached.
+    spares: Spares,
+    pub(super) backlogs: Spares,
+}
+
+impl Buffers {
+    /// Their capacity.
+    #[inline]
+    #[must_use]
+    pub fn kept_bytes(&self) -> usize {
+        self.value.capacity() + self.output.capacity() + self.spares.bytes + self.backlogs.bytes
+    }
+}
+
+/// A stack of empty buffers, and their capacity.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    buffers: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Spares {
+    #[inline]
+    pub(super) fn take(&mut self) -> Vec<u8> {
+        self.buffers.pop().inspect(|buffer| self.bytes -= buffer.capacity()).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn give(&mut self, mut buffer: Vec<u8>) {
+        if 0 < buffer.capacity() {
+            buffer.clear();
+            self.bytes += buffer.capacity();
+            self.buffers.push(buffer);
+        }
+    }
 }
 
 /// The output of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     buffer: Vec<u8>,
-    /// Only a lent buffer has one.
-    attachment: Option<Attachment>,
-    /// Counts the attached value too.
+    /// Only a lent buffer has these.
+    attachments: Vec<Attachment>,
+    spares: Spares,
+    attached_bytes: usize,
+    /// Counts the attached values too.
     sent_bytes: usize,
     is_lent: bool,
 }
@@ -45,49 +82,63 @@ struct Attachment {
 }
 
 impl Output {
-    /// The bytes to send. Any part may be empty.
-    #[inline]
-    pub(super) fn parts(&self) -> [&[u8]; 3] {
-        let Some(Attachment { at, buffer, start }) = &self.attachment else {
-            return [&self.buffer[self.sent_bytes..], &[], &[]];
-        };
-        let mut sent_bytes = self.sent_bytes;
-        [&self.buffer[..*at], &buffer[*start..], &self.buffer[*at..]].map(|part| {
+    /// The bytes to send, in parts that are not empty.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let (mut from, mut sent_bytes) = (0, self.sent_bytes);
+        let pairs = self.attachments.iter().flat_map(move |Attachment { at, buffer, start }| {
+            [&self.buffer[std::mem::replace(&mut from, *at)..*at], &buffer[*start..]]
+        });
+        let rest = &self.buffer[self.attachments.last().map_or(0, |last| last.at)..];
+        pairs.chain([rest]).filter_map(move |part| {
             let (sent, unsent) = part.split_at(sent_bytes.min(part.len()));
             sent_bytes -= sent.len();
-            unsent
+            (!unsent.is_empty()).then_some(unsent)
         })
     }
 
     /// The next bytes to send: all, unless a value is attached.
     #[inline]
     pub(super) fn unsent(&self) -> &[u8] {
-        self.parts().into_iter().find(|part| !part.is_empty()).unwrap_or_default()
+        if self.attachments.is_empty() {
+            &self.buffer[self.sent_bytes..]
+        } else {
+            self.parts().next().unwrap_or_default()
+        }
+    }
+
+    #[inline]
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.buffer.len() + self.attached_bytes - self.sent_bytes
     }
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.unsent().is_empty()
+        self.unsent_bytes() == 0
     }
 
     /// Whether another reply may be appended.
     #[inline]
     pub(super) fn has_room(&self) -> bool {
         let bytes_max = if self.is_lent { BURST_BYTES_MAX } else { OUTPUT_BYTES_MAX };
-        self.attachment.is_none() && self.buffer.len() - self.sent_bytes < bytes_max
+        self.unsent_bytes() < bytes_max
     }
 
     /// Whether a value of this length should be [attached](Self::attach).
     #[inline]
     pub(super) fn prefers_attaching(&self, value_bytes: usize) -> bool {
-        ATTACHED_BYTES_MIN <= value_bytes && self.is_lent && self.attachment.is_none()
+        ATTACHED_BYTES_MIN <= value_bytes && self.is_lent
     }
 
     /// Inserts a value at this offset of the [tail](Self::tail), and takes the buffer that ends with it.
     pub(super) fn attach(&mut self, at: usize, value: Range<*const u8>, buffer: &mut Vec<u8>) {
         assert_eq!(value.end, buffer.as_ptr_range().end, "a read leaves its value at the end of the buffer");
         let start = value.start.addr() - buffer.as_ptr().addr();
-        self.attachment = Some(Attachment { at, buffer: std::mem::take(buffer), start });
+        self.attached_bytes += buffer.len() - start;
+        self.attachments.push(Attachment {
+            at,
+            buffer: std::mem::replace(buffer, self.spares.take()),
+            start,
+        });
     }
 
     /// The buffer to append replies to.
@@ -100,33 +151,36 @@ impl Output {
         self.sent_bytes += bytes;
         // More may be appended now, and the buffer must not grow by what was sent.
         if !self.is_lent && self.has_room() {
-            self.detach();
+            (self.buffer, self.sent_bytes) = (self.unsent().to_vec(), 0);
         }
     }
 
     /// Takes the driver's empty buffer, unless earlier output is still unsent.
     pub(super) fn borrow_buffer(&mut self, buffers: &mut Buffers) {
         if self.is_empty() {
-            *self = Self { buffer: std::mem::take(&mut buffers.output), is_lent: true, ..Self::default() };
+            (self.buffer, self.sent_bytes, self.is_lent) = (std::mem::take(&mut buffers.output), 0, true);
+            std::mem::swap(&mut self.spares, &mut buffers.spares);
         }
     }
 
-    /// Returns that buffer and any attached one, and keeps a copy of what is unsent.
-    pub(super) fn return_buffer(&mut self, buffers: &mut Buffers) {
-        if self.is_lent {
-            let Self { buffer, attachment, .. } = self.detach();
-            buffers.output = buffer;
-            buffers.output.clear();
-            if let Some(attachment) = attachment {
-                buffers.value = attachment.buffer;
-            }
+    /// Returns that buffer and the attached ones. It keeps a copy of what is unsent, with room for `more_bytes`.
+    pub(super) fn return_buffer(&mut self, buffers: &mut Buffers, more_bytes: usize) {
+        if !self.is_lent {
+            return;
         }
-    }
-
-    /// Moves the unsent bytes to a buffer of their own size, and returns the old state.
-    fn detach(&mut self) -> Self {
-        let buffer = if self.is_empty() { Vec::new() } else { self.parts().concat() };
-        std::mem::replace(self, Self { buffer, ..Self::default() })
+        let mut unsent = Vec::new();
+        if !self.is_empty() {
+            unsent.reserve_exact(self.unsent_bytes() + more_bytes);
+            self.parts().for_each(|part| unsent.extend_from_slice(part));
+        }
+        buffers.output = std::mem::replace(&mut self.buffer, unsent);
+        buffers.output.clear();
+        std::mem::swap(&mut self.spares, &mut buffers.spares);
+        // In this order, the next turn reads each value into the same buffer again.
+        for Attachment { buffer, .. } in std::mem::take(&mut self.attachments).into_iter().rev() {
+            buffers.spares.give(std::mem::replace(&mut buffers.value, buffer));
+        }
+        (self.attached_bytes, self.sent_bytes, self.is_lent) = (0, 0, false);
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -154,8 +208,25 @@ mod tests {
         output.borrow_buffer(&mut spare);
         assert_eq!(fill(&mut output), BURST_BYTES_MAX);
         output.on_sent(BURST_BYTES_MAX);
-        output.return_buffer(&mut spare);
+        output.return_buffer(&mut spare, 0);
         assert_eq!((spare.output.as_ptr(), spare.output.len(), output.held_bytes()), (address, 0, 0));
+    }
+
+    #[test]
+    fn attached_values_keep_their_places_wherever_a_write_ends() {
+        let (mut output, mut spare, expected) = (Output::default(), Buffers::default(), b"<one><two><six>");
+        for sent in 0..=expected.len() {
+            output.borrow_buffer(&mut spare);
+            for value in [b"-one", b"-two", b"-six"] {
+                spare.value.splice(.., *value);
+                output.tail().extend(b"<>");
+                output.attach(output.buffer.len() - 1, spare.value[1..].as_ptr_range(), &mut spare.value);
+            }
+            output.on_sent(sent);
+            output.return_buffer(&mut spare, 0);
+            assert_eq!((output.unsent(), spare.spares.buffers.len()), (&expected[sent..], 2));
+            output.on_sent(expected.len() - sent);
+        }
     }
 
     #[test]
@@ -164,7 +235,7 @@ mod tests {
         output.borrow_buffer(&mut spare);
         output.tail().extend(b"sent, unsent");
         output.on_sent(6);
-        output.return_buffer(&mut spare);
+        output.return_buffer(&mut spare, 0);
         assert_eq!((output.unsent(), output.held_bytes()), (&b"unsent"[..], 6));
         output.borrow_buffer(&mut spare);
         assert_eq!(fill(&mut output), 6 + OUTPUT_BYTES_MAX);

@@ -36,6 +36,8 @@ pub(super) struct Waiting {
     /// That of its command before `started`.
     pub(super) budget: Budget,
     pub(super) tries: u32,
+    /// No replica of its key is behind a WAN link.
+    pub(super) is_near: bool,
     /// What the network was expected to take for the last try.
     pub(super) network_time: Duration,
     pub(super) retry_at: Instant,
@@ -52,6 +54,8 @@ pub(super) enum State {
     Waiting(Waiting),
     /// An earlier slot's request includes it.
     Merged,
+    /// It stands for consecutive commands whose replies take so many bytes of the backlog.
+    Formatted(usize),
     /// It has its status and encoded reply, and waits for earlier commands.
     Done {
         status: Status,
@@ -79,20 +83,21 @@ impl Slot {
     pub(super) fn waiting(&self) -> Option<&Waiting> {
         match &self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::Done { .. } => None,
         }
     }
 
     pub(super) fn waiting_mut(&mut self) -> Option<&mut Waiting> {
         match &mut self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::Done { .. } => None,
         }
     }
 
     /// Its memory, including that of an expected large reply.
     pub(super) fn held_bytes(&self) -> usize {
         let state_bytes = match &self.state {
+            State::Formatted(_) => 0,
             State::Merged => size_of::<Merged>(),
             State::Done { reply, .. } => reply.len(),
             State::Waiting(waiting) => {

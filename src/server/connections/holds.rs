@@ -1,4 +1,4 @@
-//! The timer of [held output](Connection::hold_output). All holds are equally long, so a queue orders them.
+//! The timer of [held output](Connection::hold_output). Most holds are equally long, so they join the end of a sorted queue.
 
 use super::{Connections, Entry};
 use crate::client_socket::ClientSocket;
@@ -29,7 +29,8 @@ impl Holds {
 
     fn push(&self, until: u64, entry: &Arc<Entry>) {
         let mut queue = self.queue.lock();
-        queue.push_back((until, Arc::clone(entry)));
+        let place = queue.iter().rposition(|(other, _)| *other <= until).map_or(0, |before| before + 1);
+        queue.insert(place, (until, Arc::clone(entry)));
         self.first.store(queue[0].0, SeqCst);
     }
 
@@ -69,7 +70,7 @@ impl Connections {
         while self.holds.deadline() != Instant::FAR
             && let Some(entry) = self.holds.pop_due(now)
         {
-            self.send(&entry, now);
+            self.settle(&entry, &mut entry.socket.lock(), now);
         }
     }
 }

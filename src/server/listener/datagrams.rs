@@ -103,6 +103,7 @@ impl<P: DataPlane> Listener<P> {
     }
 
     /// Runs the job that has waited longest and queues the batch, so that no client is overtaken. Frames of members run at once.
+    #[inline(never)]
     fn run_oldest(&mut self, lane: Intended) {
         if lane != Intended::Peers
             && let Some((oldest, _open)) = self.jobs.try_take()
@@ -123,6 +124,7 @@ impl<P: DataPlane> Listener<P> {
     }
 
     /// Queues one job, less what must be shed. Half of the job buffers are kept for peers.
+    #[inline(never)]
     fn enqueue_or_shed(&mut self) {
         if self.is_channel_crowded() || self.jobs.pool.is_half_used() {
             channel::shed(&mut self.batch, false, &self.runner.outbox);
@@ -132,6 +134,7 @@ impl<P: DataPlane> Listener<P> {
         }
     }
 
+    #[inline(never)]
     fn enqueue(&mut self) -> bool {
         let is_queued = self.jobs.enqueue(&mut self.batch, 0);
         self.runner.outbox.count_many(Metric::BatchesQueued, is_queued.into());

@@ -5,6 +5,7 @@
 
 use super::Failure;
 use rustls::{ServerConfig, ServerConnection};
+use smallvec::SmallVec;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::sync::Arc;
 use violet_cli_support::signals::uninterrupted;
@@ -120,16 +121,20 @@ impl Session {
 
     /// Sends the start of this plaintext, and returns how much the socket has taken. After `WouldBlock`,
     /// the next call must start with the same plaintext.
-    pub(crate) fn write(&mut self, socket: &mut impl Write, parts: [&[u8]; 3]) -> io::Result<usize> {
+    pub(crate) fn write<'a>(
+        &mut self,
+        socket: &mut impl Write,
+        parts: impl IntoIterator<Item = &'a [u8]>,
+    ) -> io::Result<usize> {
         if self.unsent_bytes == 0 {
             self.flush(socket)?;
             let mut room = WRITE_BYTES_MAX;
-            let parts = parts.map(|part| {
+            let parts = parts.into_iter().map(|part| {
                 let part = &part[..part.len().min(room)];
                 room -= part.len();
                 IoSlice::new(part)
             });
-            self.unsent_bytes = self.tls.writer().write_vectored(&parts)?;
+            self.unsent_bytes = self.tls.writer().write_vectored(&parts.collect::<SmallVec<[_; 8]>>())?;
         }
         match self.flush(socket) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),

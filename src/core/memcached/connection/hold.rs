@@ -8,6 +8,8 @@ use crate::time::{Duration, Instant};
 
 /// With the latency of the timer, a reply waits for at most 1 ms.
 const HELD_FOR_MAX: Duration = Duration::from_micros(900);
+/// The same for at most 5 ms, in which nearby replicas answer even under load.
+const HELD_FOR_NEAR_ROUND: Duration = Duration::from_micros(4_900);
 /// More output is worth a system call of its own.
 const HELD_BYTES_MAX: usize = 48 * 1024;
 
@@ -20,10 +22,10 @@ impl Connection {
         }
         let needs_room = self.has_step() || self.pipeline.is_reading();
         let bytes_max = if needs_room { OUTPUT_BYTES_MAX } else { HELD_BYTES_MAX };
-        let bytes: usize = self.output_parts().iter().map(|part| part.len()).sum();
+        let time = if self.pipeline.is_next_near() { HELD_FOR_NEAR_ROUND } else { HELD_FOR_MAX };
         (1..bytes_max)
-            .contains(&bytes)
-            .then(|| *self.held_until.get_or_insert(now + HELD_FOR_MAX))
+            .contains(&self.output_bytes())
+            .then(|| *self.held_until.get_or_insert(now + time))
             .filter(|until| now < *until)
     }
 }
