@@ -103,7 +103,10 @@ def measure(violet: Path, ports: range, dumps: Path) -> list[Wakeup]:
         for _ in range(REQUESTS):
             ask(draws.choice(ports), draws.choice([PUT, GET]), draws.randrange(KEYS))
             time.sleep(0.02)
-    wakeups = (it for it in map(read_dump, dumps.glob("dump.*")) if not any(map(it.has_run, BACKGROUND)))
+        files = list(dumps.glob("dump.*"))
+        # Callgrind answers between two dumps, so the listed files are complete before the node is killed.
+        subprocess.run(["callgrind_control", "--instr=off", str(pid)], check=True, capture_output=True)
+    wakeups = (it for it in map(read_dump, files) if not any(map(it.has_run, BACKGROUND)))
     return [it for it in wakeups if all(map(it.has_run, ["Listener", "recvmmsg", "sendmmsg", "requests::"]))]
 
 
