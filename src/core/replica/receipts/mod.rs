@@ -30,11 +30,18 @@ use lineage::Lineage;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use stored::Note;
-use table::{Receipt, Table};
+use table::Table;
 
 /// Names a copy among those of its partition: a random number of its process, plus its losses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CopyId(pub u64);
+
+impl CopyId {
+    /// A receipt for a log's length comes with one under this ID, whose checkpoint covers all values in that log.
+    fn log_end(self) -> Self {
+        Self(!self.0)
+    }
+}
 
 /// The receipts of one node. The default, for strict mode, keeps none. Locked after anti-entropy and before the engine.
 #[derive(Debug, Default)]
@@ -154,8 +161,7 @@ impl Replica {
         let mut new = Table::default();
         valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until));
         if let Some(statement) = statement.filter(|_| !inject!(self, receipts_are_not_inherited)) {
-            let inherited = statement.receipts_for(valid.iter().map(|it| it.partition)).0.into_iter();
-            new.0.extend(inherited.map(|row| Receipt { until: row.until.min(until), ..row }));
+            new.0.extend(statement.receipts_for(valid.iter().map(|it| it.partition)).limited_to(until));
             book.untracked_until = book.untracked_until.max(statement.untracked_until());
         }
         new.0.retain(|row| book.table.raise(row.clone()));

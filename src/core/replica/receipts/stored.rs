@@ -112,7 +112,7 @@ impl ReplayedReceipts {
 /// The receipt for what a copy had logged up to a page. It covers the unsealed values in an earlier backup of the directory, for
 /// which a process that ends soon afterwards leaves no other proof.
 ///
-/// The page takes the place of the checkpoint. It stays below all real ones, so inheriting the receipt does not lower it.
+/// The page takes the place of the checkpoint, and stays below all real ones. See also [`CopyId::log_end`].
 fn log_prefix(copy: CopyId, page: u64) -> (CopyId, Checkpoint) {
     const PAGES_PER_ID: u64 = 1 << 30;
     let id = xxh3_64([copy.0, page / PAGES_PER_ID].map(u64::to_le_bytes).as_flattened());
@@ -144,6 +144,7 @@ impl Replica {
             own.insert(partition, stored.copy(), replayed.sealed);
             let (log, length) = log_prefix(stored.copy(), page);
             own.insert(partition, log, length);
+            own.insert(partition, log.log_end(), end);
             book.change(partition, |lineage| {
                 lineage.clone_from(stored);
                 lineage.restart(directory, end);

@@ -61,6 +61,18 @@ impl Table {
         self.0.retain(|row| !row.partitions.is_empty());
     }
 
+    /// What follows for a copy that has the holder's values before a checkpoint. A log's length cannot be lowered to that, so
+    /// it is left out unless the log ends before the checkpoint.
+    pub(super) fn limited_to(&self, until: Checkpoint) -> impl Iterator<Item = Receipt> {
+        self.0.iter().map(move |row| {
+            let mut limited = Receipt { until: row.until.min(until), ..row.clone() };
+            for end in self.0.iter().filter(|it| it.copy == row.copy.log_end() && until < it.until) {
+                limited.partitions.remove_all(&end.partitions);
+            }
+            limited
+        })
+    }
+
     /// The receipts of some partitions under other numbers. Each pair has the old number first.
     pub(super) fn renumbered(&self, pairs: impl Iterator<Item = (u16, u16)> + Clone) -> Self {
         let renumber = |row: &Receipt| {
@@ -102,6 +114,13 @@ mod tests {
         assert!(!table.raise(receipt(1, 6, &[9])));
         assert!(table.raise(receipt(1, 7, &[0])));
         assert_eq!(table.0, [receipt(1, 7, &[0, 9])]);
+    }
+
+    #[test]
+    fn the_length_of_a_log_is_inherited_only_with_all_its_values() {
+        let table = Table(vec![receipt(1, 7, &[0]), receipt(CopyId(1).log_end().0, 100, &[0])]);
+        let inherits = |until| table.limited_to(Checkpoint(until)).any(|row| row == table.0[0]);
+        assert_eq!([99, 100].map(inherits), [false, true]);
     }
 
     #[test]
