@@ -18,7 +18,7 @@ use crate::peer::notice::FlushSchedule;
 use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
-use crate::replica::reconcile::StoredDirectory;
+use crate::replica::reconcile::{DEPARTURE_MARGIN, StoredDirectory};
 use crate::replica::state::Directory;
 use crate::replica::unreplicated::{Period, Unreplicated};
 use crate::sorted::{CompactSort, VecMap};
@@ -297,7 +297,7 @@ impl Node {
         if is_taken || !persisted.layouts().iter().flatten().any(|id| *id == persisted.me) {
             persisted.me = self.me;
         }
-        self.note_departures(&view, &mut persisted);
+        self.note_departures(now, &view, &mut persisted);
         persisted.limit_departed();
         let is_in_sync =
             |partition: &u16| self.states.is_current(*partition) && !self.states.is_orphan(*partition);
@@ -316,7 +316,7 @@ impl Node {
         *stored = persisted;
     }
 
-    fn note_departures(&self, view: &ClusterView, persisted: &mut PersistedState) {
+    fn note_departures(&self, now: Instant, view: &ClusterView, persisted: &mut PersistedState) {
         // Most are not in the view any more.
         for name in persisted.forgotten().collect::<Vec<_>>() {
             if !inject!(self.replica, forgotten_members_hold_gc) {
@@ -324,8 +324,14 @@ impl Node {
             }
         }
         persisted.returned.retain(|id, _| view.index_of(*id).is_some());
-        for member in view.members() {
-            if is_back(member) || member.has_left() {
+        for (index, member) in (0..).zip(view.members()) {
+            // Behind a one-way cut a member stays alive. The next process must know of an outage that the margin does not cover.
+            let long_outage = member.peer.unreachable_since(now).filter(|since| {
+                DEPARTURE_MARGIN <= now.since(*since) && !view.is_usable(index, now, self.suspect_after(now))
+            });
+            if let Some(since) = long_outage.filter(|_| is_back(member) && !member.has_left()) {
+                persisted.departed.entry(member.id).or_insert_with(|| self.last_contact(since));
+            } else if is_back(member) || member.has_left() {
                 persisted.returned.extend(persisted.departed.remove_entry(&member.id));
             } else if member.state != MemberState::Alive {
                 persisted
