@@ -11,7 +11,7 @@ use violet_measure::load::IdKind;
 use violet_measure::load::steady::Entry;
 
 #[cfg(target_os = "linux")]
-use crate::client_loads::ClientLoad;
+use crate::client_loads::{ClientLoad, Interface};
 
 /// Settings of nodes, `(name, value)`.
 pub type Settings = &'static [(&'static str, &'static str)];
@@ -144,6 +144,9 @@ const PLAIN_BATCHES_ONLY: &str = "6b95f683";
 
 /// The last release that assumes that all pairs of members talk often, and has neither bundles nor local misses.
 const RELEASE_0_2: &str = "7f48d710";
+
+/// The last release that has rare branches inside its request path, and allocates each waiting memcached reply.
+const RELEASE_0_3: &str = "f78e63c2";
 
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
@@ -460,6 +463,34 @@ pub const EPISODES: &[Episode] = &[
             recvmmsg moves to the workers, and those requests need no wakeup.",
         original: None,
     },
+    Episode {
+        name: "short-wakeups",
+        title: "A wakeup for one request skips the code for batches and rare cases",
+        before: Side { config: "wakeups-general", settings: &[] },
+        after: Side { config: "wakeups-short", settings: &[] },
+        before_commit: Some(RELEASE_0_3),
+        common: &[],
+        nodes: 15,
+        rate: 10_000,
+        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        look_at: "Look at the part of v-listener outside system calls. Nodes that share a core find their code \
+            evicted from its caches at each wakeup, so the change is spread over many narrow frames.",
+        original: None,
+    },
+    #[cfg(target_os = "linux")]
+    Episode {
+        name: "memcached-output",
+        title: "The replies to a memcached pipeline share reused buffers and one TCP write",
+        before: Side { config: "replies-allocated", settings: &[] },
+        after: Side { config: "replies-reused", settings: &[] },
+        before_commit: Some(RELEASE_0_3),
+        common: &[],
+        nodes: 3,
+        rate: 60_000,
+        load: Load::Pipelines(ClientLoad { interface: Interface::Memcached, ..ClientLoad::APPLICATION }),
+        look_at: "Look at malloc, free and memcpy below the connection, and at its TCP writes and timer calls.",
+        original: None,
+    },
 ];
 
 /// The episode of a number, counted from 1, or of a name.
@@ -506,7 +537,7 @@ mod tests {
         );
         assert_eq!(find("lanes").unwrap().0, 11);
         let error = find("12x").expect_err("there is none").to_string();
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 21 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use 1 to 24 or one of reply-sockets, "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
