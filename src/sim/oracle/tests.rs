@@ -36,9 +36,10 @@ fn claim_of(
         .iter()
         .map(|&(second, verb)| Write { verb, window: window(second), reply: Reply::Done })
         .collect();
-    let read = Read { via: 0, window: window(second), found, is_final: 100 <= second };
-    check("k", &writes, read, &Exceptions { config, faults, nodes: 3, now: at(second) })
-        .map_or("", |it| it.claim)
+    // The read follows the writes of its second.
+    let now = at(second) + Duration::from_nanos(1);
+    let read = Read { via: 0, window: Window { since: now, until: now }, found, is_final: 100 <= second };
+    check("k", &writes, read, &Exceptions { config, faults, nodes: 3, now }).map_or("", |it| it.claim)
 }
 
 #[test]
