@@ -12,6 +12,7 @@
 pub mod access;
 pub mod batch;
 pub mod cipher;
+pub mod cluster;
 pub mod encryption;
 pub mod item;
 pub mod placement;
