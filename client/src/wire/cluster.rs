@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn an_older_node_sees_an_unknown_command() {
         let header = TAG.header();
-        assert_eq!(decode_request(&header, Accept::Both).unwrap().operation, Operation::Unknown(0x2a));
+        assert_eq!(decode_request(&header, Accept::Auto).unwrap().operation, Operation::Unknown(0x2a));
     }
 
     #[test]
