@@ -586,6 +586,12 @@ pub struct Bugs {
     pub repair_after_a_split_is_postponed: bool,
     /// A new member is not told of the members that were absent before it started.
     pub newcomers_ignore_absences: bool,
+    /// Pruning without receipts overlooks a late value that is less than a checkpoint older than its limit.
+    pub late_values_hide_between_checkpoints: bool,
+    /// Any frame ends a member's logged absence, although it may still receive nothing.
+    pub frames_end_absences: bool,
+    /// A node executes requests that are tagged for another cluster.
+    pub cluster_tags_are_ignored: bool,
     /// An old message joins the bundle of a newer one, and takes its time.
     pub bundles_renew_old_messages: bool,
     /// A batch runs before all its pieces have arrived, and its checksum is not verified.

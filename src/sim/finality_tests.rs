@@ -33,6 +33,23 @@ fn each_broken_rule_changes_its_scenario() {
     }
 }
 
+#[test]
+fn each_broken_rule_changes_its_restart() {
+    let none = Bugs::default();
+    for (bugs, scenario) in [
+        (
+            Bugs { frames_end_absences: true, ..none },
+            include_str!("scenarios/restart_hears_deaf_members.txt"),
+        ),
+        (
+            Bugs { late_values_hide_between_checkpoints: true, ..none },
+            include_str!("scenarios/restart_keeps_late_hint.txt"),
+        ),
+    ] {
+        check_changes_beside(none, bugs, scenario);
+    }
+}
+
 /// Of the first 500 seeds, runs only those that draw one of these profiles.
 fn check_is_found_at_random(bugs: Bugs, profiles: &[FaultProfile]) {
     let violations = |seed, bugs| {

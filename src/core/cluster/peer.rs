@@ -350,6 +350,15 @@ impl Peer {
             self.unreachable_since.store(self.heard_at().as_nanos(), Ordering::Relaxed);
         }
         self.unreachable_at.store(now.as_nanos(), Ordering::Relaxed);
+        self.reachability.on_unreachable();
+    }
+
+    /// Whether it receives the frames of this process, which started at `started_at`. Its own frames do not show that. A member that
+    /// is never asked anything counts after [`BACK_AFTER`].
+    #[must_use]
+    pub fn is_known_to_receive(&self, now: Instant, started_at: Instant) -> bool {
+        self.reachability.has_replied()
+            || (BACK_AFTER <= now.since(started_at) && !self.was_unreachable(now, BACK_AFTER))
     }
 
     /// The start of its current or recent outage. It may hold fallback data from before then that others have not seen.

@@ -14,6 +14,7 @@ pub struct Reachability {
     /// The time of the first request since its last reply, in nanoseconds; 0 if there is none.
     unanswered_since: AtomicU64,
     is_deaf: AtomicBool,
+    has_replied: AtomicBool,
 }
 
 impl Reachability {
@@ -23,7 +24,26 @@ impl Reachability {
         }
     }
 
-    /// The peer has replied or restarted, or this node has dropped the frames that it had received.
+    /// The peer has answered a request.
+    #[inline]
+    pub fn on_reply(&self) {
+        if !self.has_replied() {
+            self.has_replied.store(true, Ordering::Relaxed);
+        }
+        self.reset();
+    }
+
+    pub(super) fn on_unreachable(&self) {
+        self.has_replied.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the peer has answered this process since it was last unreachable.
+    #[must_use]
+    pub fn has_replied(&self) -> bool {
+        self.has_replied.load(Ordering::Relaxed)
+    }
+
+    /// The peer has restarted, or this node has dropped the frames that it had received.
     pub fn reset(&self) {
         store_if_changed(&self.unanswered_since, 0, Ordering::Relaxed);
         if self.is_deaf() {

@@ -137,7 +137,7 @@ impl Node {
 
     pub(super) fn on_delivery(&self, turn: &Turn<'_>, from: u16, serial: u64, delivery: &Delivery) {
         let (member, state) = (turn.view.member(from), &mut *self.acknowledgements.lock());
-        member.peer.reachability.reset();
+        member.peer.reachability.on_reply();
         let Some(round) = state.round.as_mut().filter(|round| round.began.as_nanos() == serial) else {
             return;
         };

@@ -326,12 +326,17 @@ impl Node {
         persisted.returned.retain(|id, _| view.index_of(*id).is_some());
         for (index, member) in (0..).zip(view.members()) {
             // Behind a one-way cut a member stays alive. The next process must know of an outage that the margin does not cover.
-            let long_outage = member.peer.unreachable_since(now).filter(|since| {
-                DEPARTURE_MARGIN <= now.since(*since) && !view.is_usable(index, now, self.suspect_after(now))
-            });
+            let receives = view.is_usable(index, now, self.suspect_after(now))
+                && (member.id == self.me
+                    || member.peer.is_known_to_receive(now, self.states.started_at())
+                    || inject!(self.replica, frames_end_absences));
+            let long_outage = member
+                .peer
+                .unreachable_since(now)
+                .filter(|since| DEPARTURE_MARGIN <= now.since(*since) && !receives);
             if let Some(since) = long_outage.filter(|_| is_back(member) && !member.has_left()) {
                 persisted.departed.entry(member.id).or_insert_with(|| self.last_contact(since));
-            } else if is_back(member) || member.has_left() {
+            } else if (is_back(member) && receives) || member.has_left() {
                 persisted.returned.extend(persisted.departed.remove_entry(&member.id));
             } else if member.state != MemberState::Alive {
                 persisted

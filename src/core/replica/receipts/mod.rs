@@ -256,10 +256,12 @@ impl Replica {
 
     /// The version time before which a partition has received no value since this cluster time.
     pub(super) fn unchanged_since(&self, partition: u16, time: u64) -> u64 {
-        let since = Checkpoint::before(time);
-        let unchanged =
-            self.sealed_book(Checkpoint::ZERO).map(|book| book.lineage(partition).unchanged_since(since));
-        unchanged.filter(|it| *it < since).map_or(time, Checkpoint::time)
+        let Some(book) = self.sealed_book(Checkpoint::ZERO) else { return time };
+        let bound = |since| Some(book.lineage(partition).unchanged_since(since)).filter(|it| *it < since);
+        // Only the next checkpoint reveals a late value between the previous one and `time`.
+        let previous = Checkpoint::before(time);
+        let next = Some(previous.plus(1)).filter(|_| !inject!(self, late_values_hide_between_checkpoints));
+        next.into_iter().chain([previous]).filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
     }
 
     /// The partitions for which this node has any receipt, or from which another copy may descend.

@@ -179,7 +179,7 @@ impl Coordinator {
         partitions: &PartitionSet,
     ) {
         let member = turn.view.member(from);
-        member.peer.reachability.reset();
+        member.peer.reachability.on_reply();
         self.change_handovers(turn, |_, state| {
             let answer = |partition: &u16| {
                 state
