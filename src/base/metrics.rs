@@ -98,6 +98,7 @@ metrics! {
         RefusedAdmin "refused_admin" "requests" "WIPEOUT, SHUTDOWN and Leave requests refused by admin-commands. A tool with the cluster key causes one before it authenticates."
         RefusedNotAllowed "refused_not_allowed" "requests" "Requests from outside allow-clients."
         RefusedNoKey "refused_no_key" "requests" "Requests without the MAC that client-key-file requires. A client with the key causes some whenever it needs a cookie."
+        RefusedWrongCluster "refused_wrong_cluster" "requests" "Requests tagged for another cluster, whose client learned this address from a former member."
         RefusedWrongKey "refused_wrong_key" "requests" "Requests with a MAC that matches no key of this node."
         RefusedPlaintext "refused_plaintext" "requests" "Unencrypted requests refused by client-encryption=require."
         RefusedUnverified "refused_unverified" "requests" "Batches and other extension commands that verify-source answered with a cookie."

@@ -20,6 +20,17 @@ pub(crate) const ACCEPTS_A_ROUND_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// What the log says about a connection that has made room.
 pub(crate) const DISPLACED: &str = "a newer connection needed its place";
+/// With IPv6 and TCP headers a segment then has 1,280 bytes, like a datagram. A path that drops larger packets and filters
+/// ICMP would otherwise stall every transfer. The SYN announces the limit, so it holds in both directions.
+const SEGMENT_BYTES_MAX: u32 = 1_220;
+
+/// Limits the MSS of a socket that connects to this address or listens on it, unless that is loopback.
+pub(crate) fn limit_segments(socket: &Socket, address: SocketAddr) {
+    if !address.ip().is_loopback() {
+        // If the system refuses, the connection depends on path MTU discovery.
+        let _ = socket.set_tcp_mss(SEGMENT_BYTES_MAX);
+    }
+}
 
 /// A non-blocking listening socket.
 #[derive(Debug)]
@@ -46,6 +57,7 @@ impl Acceptor {
         // Connections of this node's last start may linger; this option does not share the port with another process.
         #[cfg(unix)]
         socket.set_reuse_address(true)?;
+        limit_segments(&socket, address);
         socket.bind(&address.into())?;
         socket.listen(BACKLOG as i32)?;
         Self::new(socket.into())

@@ -6,6 +6,7 @@ use crate::requests::strict::message::Bundled;
 use smallvec::SmallVec;
 use violet_client::Format;
 use violet_client::wire::access::Sealed;
+use violet_client::wire::cluster::ClusterTag;
 use violet_client::wire::encryption::EncryptedRequest;
 use violet_client::wire::{MESSAGE_ID_BYTES, batch};
 
@@ -78,6 +79,7 @@ fn even_cut(weights: impl Iterator<Item = usize>) -> Option<usize> {
 }
 
 fn weight(datagram: &[u8]) -> usize {
+    let datagram = ClusterTag::split(datagram).map_or(datagram, |(_, rest)| rest);
     if datagram.len() <= OPERATIONS_PER_DATAGRAM * OPERATION_BYTES_MIN {
         return 1;
     }

@@ -117,6 +117,8 @@ pub const RECORD_QUERIES_SINCE: u8 = 9;
 pub const RECEIPTS_SINCE: u8 = 9;
 /// Since this version an entry of a write group may name a [`Fallback`].
 pub const GROUPED_HINTS_SINCE: u8 = 9;
+/// The first version whose nodes accept cluster tags from clients.
+pub const CLUSTER_TAGS_SINCE: u8 = 9;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,6 +24,7 @@ use crate::replica::unreplicated::{Period, Unreplicated};
 use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
+use violet_client::wire::cluster::ClusterTag;
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
@@ -221,6 +222,12 @@ impl Node {
         self.persisted.lock().clone()
     }
 
+    /// What identifies this node's cluster to clients, once it has one.
+    #[must_use]
+    pub fn cluster_tag(&self) -> Option<ClusterTag> {
+        self.requests.shared.cluster_tags.current()
+    }
+
     /// Appends the state to the log, if there is one.
     pub(super) fn persist(&self, persisted: &PersistedState) {
         if inject!(self.replica, floors_are_not_logged) {
@@ -278,6 +285,7 @@ impl Node {
         if persisted.cluster != 0 && persisted.cluster != cluster {
             (extension.former_cluster, extension.merged_at) = (persisted.cluster, time);
         }
+        self.requests.shared.cluster_tags.set(cluster, extension.former_cluster);
         (extension.replicas_change, extension.founding_count) = (self.replicas_change(), founding_count);
         if is_current {
             (extension.synced_until, extension.purged_until) = (None, self.purged_until());
@@ -400,6 +408,7 @@ impl Node {
             extension.synced_until = Some(persisted.until.as_nanos());
             persisted.resumed_at = self.clock().latest(now).as_nanos();
         }
+        self.requests.shared.cluster_tags.set(persisted.cluster, extension.former_cluster);
         self.note_purged_elsewhere(extension.purged_until);
         if extension.partitions == partitions {
             self.replica.completeness.restore(&extension.complete, extension.orphans.clone());

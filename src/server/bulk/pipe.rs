@@ -22,10 +22,6 @@ use std::net::SocketAddr;
 use violet_client::members::tls::{HANDSHAKE_RECORD, Tls};
 use violet_client::wire::stream::MAGIC;
 
-/// With IPv6 and TCP headers a segment then has 1,280 bytes, like a datagram. A path that drops larger packets and filters
-/// ICMP would otherwise stall every transfer. The SYN announces the limit, so it holds in both directions.
-const SEGMENT_BYTES_MAX: u32 = 1_220;
-
 /// How a connection that this node opens is protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protection {
@@ -117,10 +113,7 @@ impl Pipe {
     ) -> Option<(Token, Self)> {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP)).ok()?;
         socket.set_nonblocking(true).ok()?;
-        if !to.ip().is_loopback() {
-            // If the system refuses, the connection depends on path MTU discovery.
-            let _ = socket.set_tcp_mss(SEGMENT_BYTES_MAX);
-        }
+        crate::acceptor::limit_segments(&socket, to);
         let is_in_progress =
             |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error());
         if socket.connect(&to.into()).is_err_and(|error| !is_in_progress(&error)) {

@@ -17,6 +17,7 @@ use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use violet_client::wire::access::Sealed;
+use violet_client::wire::cluster::ClusterTag;
 use violet_client::wire::encryption::{EncryptedRequest, Received};
 use violet_client::wire::{self, Accept, Format, MessageId, Operation, Status};
 
@@ -38,9 +39,10 @@ pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
         return;
     }
     let waited_ms = now.since(datagram.received_at).as_secs_f64() * 1_000.0;
-    let request = Sealed::decode(datagram.bytes).map_or(datagram.bytes, |sealed| sealed.request);
+    let untagged = ClusterTag::split(datagram.bytes).map_or(datagram.bytes, |(_, rest)| rest);
+    let request = Sealed::decode(untagged).map_or(untagged, |sealed| sealed.request);
     let what = match wire::decode_request(request, Accept::Auto) {
-        _ if EncryptedRequest::claims(datagram.bytes) => "encrypted".into(),
+        _ if EncryptedRequest::claims(untagged) => "encrypted".into(),
         Ok(request) => format!("{:?} {}", request.id, name_of(&request.operation)),
         Err(_) => "malformed".into(),
     };

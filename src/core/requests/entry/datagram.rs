@@ -9,6 +9,7 @@ use crate::requests::access::Trust;
 use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
 use violet_client::wire::batch::{pieces, request_pieces};
+use violet_client::wire::cluster::ClusterTag;
 use violet_client::wire::encryption::EncryptedRequest;
 use violet_client::{Operation, Status};
 
@@ -26,6 +27,21 @@ impl Requests {
             turn.outbox.count(Metric::DroppedAddress);
             return None;
         }
+        let untagged;
+        let datagram = match ClusterTag::split(datagram.bytes) {
+            None => datagram,
+            Some((tag, bytes))
+                if self.shared.cluster_tags.accepts(tag)
+                    || inject!(self.shared.replica, cluster_tags_are_ignored) =>
+            {
+                untagged = Datagram { bytes, ..*datagram };
+                &untagged
+            }
+            Some((tag, _)) => {
+                Self::refuse_tag(turn, datagram, tag);
+                return None;
+            }
+        };
         if EncryptedRequest::claims(datagram.bytes) {
             return self.on_encrypted(turn, datagram);
         }
@@ -38,6 +54,13 @@ impl Requests {
             }
         };
         self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from))
+    }
+
+    /// The refusal only echoes the header, so it needs no access check.
+    #[cold]
+    fn refuse_tag(turn: &mut Turn<'_>, datagram: &Datagram<'_>, tag: ClusterTag) {
+        turn.outbox.count(Metric::RefusedWrongCluster);
+        turn.outbox.reply(datagram.to, datagram.from, |out| out.extend(tag.refusal()));
     }
 
     #[inline(never)]

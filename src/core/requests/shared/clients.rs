@@ -9,7 +9,7 @@
 //! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
 use crate::ids::RequestKey;
-use crate::requests::op::ReplyTo;
+use crate::requests::op::{Client, ReplyTo};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
@@ -26,8 +26,11 @@ const REQUESTS: usize = 8_192;
 const COUNTS: usize = 2_048;
 /// The interval at which counts are reset.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
-/// An earlier duplicate is not a retry: the shortest client timeout is 100 ms.
+/// An earlier duplicate is not a retry: the shortest timeout of a course client is 100 ms.
 pub(crate) const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
+/// The same for Violet's libraries, whose timeouts follow the RTT and the deadline. Their request IDs start with these bytes.
+const LIBRARY_REPEAT_AFTER_MIN: Duration = Duration::from_millis(2);
+const LIBRARY_ID_PREFIX: [u8; 2] = [0xf5, 0x56];
 /// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
 const REPEATS_MIN: u32 = 4;
 
@@ -194,7 +197,7 @@ impl Clients {
     /// Whether this is a retry of a read that another member answered. Counts the first one.
     #[must_use]
     pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
-        self.is_repeat(&self.direct_reads, now, request, from)
+        self.is_repeat(&self.direct_reads, now, request, from, REPEAT_AFTER_MIN)
     }
 
     /// Records a forwarded mutation, and counts it unless its reply is proxied.
@@ -217,12 +220,29 @@ impl Clients {
     /// Whether this is a retry of a forwarded mutation. Counts it if the last attempt was not proxied.
     #[must_use]
     pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
-        self.is_repeat(&self.forwarded, now, request, from)
+        self.is_repeat(&self.forwarded, now, request, from, REPEAT_AFTER_MIN)
     }
 
-    fn is_repeat(&self, recent: &Recent, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
+    /// Whether a library retries a request that another member was to answer, possibly too early for the checks above. Such a retry
+    /// counts like any other, but is no reason to suspect that member.
+    #[inline]
+    pub fn is_retry_by_library(&self, now: Instant, request: RequestKey, client: &Client) -> bool {
+        let is_in = |recent| self.is_repeat(recent, now, request, &client.reply_to, LIBRARY_REPEAT_AFTER_MIN);
+        client.id.0.starts_with(&LIBRARY_ID_PREFIX)
+            && !client.needs_proxy
+            && (is_in(&self.forwarded) || (!client.mutates && is_in(&self.direct_reads)))
+    }
+
+    fn is_repeat(
+        &self,
+        recent: &Recent,
+        now: Instant,
+        request: RequestKey,
+        from: &ReplyTo,
+        after: Duration,
+    ) -> bool {
         let digest = digest_of(request, from);
-        let is_repeat = recent.age(now, digest).is_some_and(|age| REPEAT_AFTER_MIN <= age);
+        let is_repeat = recent.age(now, digest).is_some_and(|age| after <= age);
         if is_repeat
             && recent.take_direct(digest)
             && self.excused_until.load(Ordering::Relaxed) <= now.as_nanos()
@@ -347,6 +367,28 @@ mod tests {
         assert!(!clients.is_repeated_read(later, request, &ReplyTo::Datagram(client(2))));
         assert!(!clients.is_repeated_read(later, RequestKey(6), from));
         assert!(clients.is_forwarded(later, RequestKey(6), from));
+    }
+
+    #[test]
+    fn early_retries_count_only_for_libraries() {
+        use crate::requests::op::ReplyRoute;
+        use violet_client::wire::{Format, MessageId, session::SessionId};
+        let session = SessionId { session: 1, sequence: 1, lag: 0 }.encode();
+        for (id, is_library) in [(session, true), (MessageId([1; 16]), false)] {
+            let (clients, now, from) =
+                (Clients::new(1), Instant::from_nanos(1 << 60), ReplyTo::Datagram(client(1)));
+            let sender =
+                Client::new(ReplyRoute { needs_proxy: false, ..ReplyRoute::proxied(from) }, Format::Raw, id);
+            for request in (1..=REPEATS_MIN).map(|number| RequestKey(number.into())) {
+                clients.note_forwarded(now, request, &from, false);
+                assert!(!clients.is_retry_by_library(now, request, &sender), "a duplicate of the network");
+                assert_eq!(
+                    clients.is_retry_by_library(now + REPEAT_AFTER_MIN / 8, request, &sender),
+                    is_library
+                );
+            }
+            assert_eq!(clients.needs_proxy(now, client(1)), is_library);
+        }
     }
 
     #[test]

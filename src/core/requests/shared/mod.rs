@@ -12,6 +12,7 @@
 pub mod answer;
 pub mod batch;
 pub mod clients;
+mod cluster_tags;
 pub mod cold;
 pub mod commit;
 pub(crate) mod deadline;
@@ -47,6 +48,7 @@ use crate::requests::op::{Op, ReplyTo};
 use crate::time::{Duration, Instant};
 use batch::{BATCHES_MAX, Batch};
 use clients::Clients;
+use cluster_tags::ClusterTags;
 use founding::Founding;
 use pending::Pending;
 use queue_delay::QueueDelay;
@@ -83,6 +85,7 @@ pub struct Shared {
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
     pub(crate) founding: Founding,
+    pub(crate) cluster_tags: ClusterTags,
     /// Live request tracing.
     pub watch: Watch,
 }
@@ -126,6 +129,7 @@ impl Shared {
             client_queues: Default::default(),
             peer_queue: QueueDelay::default(),
             founding: Founding::default(),
+            cluster_tags: ClusterTags::default(),
             watch: Watch::default(),
         }
     }

@@ -9,21 +9,23 @@ use crate::cluster::{ClusterView, Member, MemberState, Turn};
 use crate::metrics::Metric;
 use crate::requests::op::Client;
 use crate::sorted::CompactSort;
+use violet_client::wire::cluster::TAG_OFFSET;
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Key, Response, Status, Value};
 
 impl Shared {
-    /// Answers with the page that begins at `offset`. A node that has not joined knows no table.
+    /// Answers with the page that begins at `offset`, or with the cluster tag. A node that has not joined knows no table.
     pub(crate) fn answer_placement(&self, turn: &mut Turn<'_>, client: &Client, offset: u32) {
         if !self.states.condition().has_joined() {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         let mut page = Vec::new();
         let is_there = |member| turn.view.is_there(member, turn.now, turn.suspect_after);
-        let status = match push_page(turn.view, is_there, offset, &mut page) {
-            Ok(()) => Status::Success,
-            Err(status) => status,
+        let result = match offset {
+            TAG_OFFSET => self.offered_tag(turn.view).map(|tag| page.extend(tag.0)).ok_or(Status::Malformed),
+            _ => push_page(turn.view, is_there, offset, &mut page),
         };
+        let status = result.err().unwrap_or(Status::Success);
         page.truncate(client.value_bytes_max().unwrap_or(usize::MAX));
         let value = (status == Status::Success).then_some(Value { bytes: &page, version: 0 });
         self.answer(turn, client, &Response { value, ..Response::of_status(client.id, status) });

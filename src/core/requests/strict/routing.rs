@@ -98,7 +98,8 @@ impl Strict {
         let (mut client, from) = (op.client, &op.client.reply_to);
         client.front_end = Some(MemberId(self.me));
         if !is_internal {
-            if shared.clients.is_forwarded(turn.now, request_key, from)
+            if (shared.clients.is_forwarded(turn.now, request_key, from)
+                || shared.clients.is_retry_by_library(turn.now, request_key, &client))
                 && shared.settings.reply_mode == ReplyMode::Auto
             {
                 // The client may be unable to receive direct replies from other members.
