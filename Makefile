@@ -25,6 +25,7 @@ STRICT_SEEDS ?= 1000
 BACKUP_SEEDS ?= 125
 ITEM_SEEDS ?= 20
 DIST_PORT ?= 28410
+PGO_PORT ?= 14800
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
 
 CARGO  ?= cargo
@@ -48,6 +49,9 @@ BUILD_JOBS ?= $(or $(CARGO_BUILD_JOBS),default)
 # The compiler's allocator, jemalloc, then takes fewer page faults and TLB misses.
 HUGE_PAGES = MALLOC_CONF=thp:always,metadata_thp:always
 RELEASE_BUILD = $(HUGE_PAGES) $(CARGO) build --release --locked
+STATIC_BIN = $(TARGET)/$(STATIC_TRIPLE)/release
+# Builds TARGET/pgo/violet, and trains it with the test client in a directory: $(call pgo_build,DIRECTORY).
+pgo_build = $(HUGE_PAGES) CARGO='$(CARGO)' RUSTFLAGS='$(STATIC_FLAGS)' sh src/packaging/pgo.sh $(TARGET)/pgo $(STATIC_TRIPLE) $(1)/violet-testclient $(PGO_PORT)
 # `dev` is the incremental build that `cargo test` uses too. CI selects `ci`, which adds the instruction counts.
 TEST_PROFILE ?= dev
 TEST_ENV = CARGO_BUILD_JOBS=$(BUILD_JOBS) $(HUGE_PAGES)
@@ -210,13 +214,20 @@ sim: build ## Simulate SEEDS seeds
 	$(VIOLET) sim --seeds $(SEEDS)
 
 ##@ Packages for operators and application developers
-.PHONY: dist dist-build jar
+.PHONY: dist dist-build pgo jar
 
-dist: dist-build ## Package static binaries in DIR/dist: archive, Debian package, container image
-	sh src/packaging/dist.sh $(TARGET)/$(STATIC_TRIPLE)/release $(DIR)/dist
+dist: dist-build ## Package static binaries in DIR/dist: archive, Debian package, container image; PGO=0 skips the profile-guided build
+	sh src/packaging/dist.sh $(STATIC_BIN) $(DIR)/dist
 
 dist-build:
 	RUSTFLAGS='$(STATIC_FLAGS)' $(RELEASE_BUILD) --bins --target $(STATIC_TRIPLE)
+ifneq ($(PGO),0)
+	if $(call pgo_build,$(STATIC_BIN)); then install $(TARGET)/pgo/violet $(STATIC_BIN)/violet; \
+	else [ $$? = 3 ] && echo 'dist: packaging the plain build, as with PGO=0' >&2; fi
+endif
+
+pgo: build ## Build a faster, static node as target/pgo/violet, with profile-guided optimisation (two more builds)
+	$(call pgo_build,$(BIN))
 
 jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
 	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java
@@ -366,7 +377,7 @@ sim-long: build ## Run the swarm, then MOOD_SEEDS seeds per fault profile, STRIC
 	    $(SIM_LONG) --seeds $(ITEM_SEEDS) --each-profile --items $$mode || exit; done
 
 profile-check: $(if $(BINARY),,dist-build) ## Profile a full, loaded node 100 times, and fail on a hang or above 512 MiB; builds the static binary unless BINARY=path names one; PROFILE_OPTIONS=--help lists the options
-	PYTHONPATH=testclient:client/python exec python3 -B -m profile_check --violet $(or $(BINARY),$(TARGET)/$(STATIC_TRIPLE)/release/violet) \
+	PYTHONPATH=testclient:client/python exec python3 -B -m profile_check --violet $(or $(BINARY),$(STATIC_BIN)/violet) \
 	  --dir $(DIR)/profile-check $(PROFILE_OPTIONS)
 
 dist-check: dist ## Install each package in its own directory and run it on DIST_PORT; needs root and debootstrap; OLD_DEB=file also tests an upgrade
