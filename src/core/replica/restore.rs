@@ -4,7 +4,7 @@
 //! visited once per window. Each thread applies the buckets of its own shards.
 //!
 //! Invariant: each partition replays its entries in log order, so after each window the engine holds what sequential
-//! replay would. See "Replay" in docs/internals/log.md.
+//! replay would. See "Replay" in docs/internals/storage.md.
 //!
 //! Within a window, a write may precede the delete that made room for it, so a window takes at most half of the free
 //! record memory. After each one, replay checks only the total cost of the records, which never exceeds what the node

@@ -1,5 +1,6 @@
 //! A log that its master scatters over the disks of other members, and its recovery (RAMCloud, Ongaro et al. 2011). These
-//! are pure state machines, which [`crate::requests::strict`] drives. See docs/internals/ramcloud.md.
+//! are pure state machines, which [`crate::requests::strict`] drives. See "RAMCloud mode" in
+//! docs/internals/strict.md.
 //!
 //! | Role | Parts |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The fuzz targets, shared by the libFuzzer driver and the seeded property tests. See docs/internals/fuzzing.md.
+//! The fuzz targets, shared by the libFuzzer driver and the seeded property tests. See "Fuzzing" in docs/internals/testing.md.
 //!
 //! No input may cause a panic, run for 10 seconds, or hold more heap than 1 MiB plus 160 bytes per input byte (`log`
 //! may also hold two segments). Targets compute valid MACs and checksums for mutated data, so that inputs reach the

@@ -1,4 +1,4 @@
-//! The links to the other members, through which every mechanism sends. See docs/internals/flow-control.md.
+//! The links to the other members, which carry all frames except gossip. See "Flow control" in docs/internals/networking.md.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Scans: the names of all keys with a prefix, a page at a time. See docs/internals/scan.md.
+//! Scans: the names of all keys with a prefix, a page at a time. See "Scans" in docs/internals/items.md.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! `backups`: every chain has one member, which replicates its log to the disks of others. This drives [`crate::backup`] with
-//! the layout register as its coordinator. See docs/internals/ramcloud.md.
+//! the layout register as its coordinator. See "RAMCloud mode" in docs/internals/strict.md.
 //!
 //! | Driver | Thread | Job |
 //! |---|---|---|
