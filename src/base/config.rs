@@ -71,7 +71,7 @@ macro_rules! settings {
 
 settings! {
     listen "listen": SocketAddr, "address", "127.0.0.1:4410", ANY,
-        "UDP address of this node; clients, members and gossip share the port.";
+        "UDP and TCP address of this node; clients, members and gossip share the port.";
     advertise "advertise": Option<SocketAddr>, "address", "", ANY,
         "Address that members and clients use to reach this node, if it differs from listen. A host name \
          is resolved at startup.";
@@ -153,7 +153,7 @@ settings! {
     format "format": RecordFormat, "format", "auto", ANY,
         "Record format; items (long keys, expiry, conditions, counters) need 2. With auto, a new cluster has items and an \
          upgraded one keeps its record format. 1 founds a cluster without items. 2 activates them in any cluster once all members \
-         support them, which ends rollback to release 5895255. Strict mode always has format 2.";
+         support them, which ends rollback to early 0.1.0. Strict mode always has format 2.";
     replicas "replicas": usize, "members", "3", range(1, 7),
         "Replication factor. Must match either the cluster's initial or its current replica count.";
     partitions_log2 "partitions-log2": u8, "log2", "11", range(6, 14),
