@@ -1,24 +1,24 @@
 //! The cases that need a fault or a look at the nodes. Each gets a new client, which knows only the first node, and that
-//! node is `alone`, alone `behind a relay`, or `one of four listed`.
+//! node is `alone`, alone `behind a relay`, `one of two listed` or `one of four listed`. After a comma, the place may
+//! give the client a `deadline MILLISECONDS`, or the `default datagrams` of loopback.
 //!
 //! ```text
 //! !signal NAME                    sends it to the first node
 //! !new COUNTER                    that node's increase since the last such request
 //! !sockets                        those of the client's process; for a client in this process, all streams that the node has accepted
 //! !use N                          sets so many keys, over two seconds
-//! !relay pass|duplicate|refuse    what the relay does from now on. `refuse` replaces the next result by a plaintext refusal
+//! !relay FAULT                    what the relay does from now on; see relay.rs
+//! !replace                        the second node stops, and another cluster with the same client key takes its address
+//! !strays                         the number of keys in that cluster
 //! ```
 
+use super::relay::Relay;
 use super::table::{self, Variant};
-use super::{Adapter, Cluster, Setup, hex};
+use super::{Adapter, Cluster, Setup, hex, start, start_at};
 use serde_json::Value;
-use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use violet_client::wire::access::{RefusalReply, Sealed};
-use violet_client::wire::{self, Accept};
-use violet_client::{AccessKey, Client, Format, Refusal};
+use violet_client::{AccessKey, Client};
 
 /// A starved client retries or reconnects, which changes the counts. A wrong one fails every time.
 const RUNS_MAX: usize = 4;
@@ -27,23 +27,32 @@ struct Faults<'a, A> {
     client: A,
     cluster: &'a Cluster,
     counted: u64,
-    relay: Arc<Mutex<String>>,
+    relay: Option<Relay>,
+    stranger: Option<Cluster>,
 }
 
 /// Returns the lines that failed. It kills a node of `four`.
-pub fn run<A: Adapter>(alone: &Cluster, four: &Cluster, open: impl Fn(&Setup) -> A) -> Vec<String> {
-    let mut failures = Vec::new();
+pub fn run<A: Adapter>(four: &Cluster, open: impl Fn(&Setup) -> A) -> Vec<String> {
+    let (alone, mut failures) = (start(&four.name, 1, four.flags), Vec::new());
     for (number, (name, lines)) in table::cases().enumerate() {
-        let relay = Arc::default();
-        let (cluster, server, deadline_ms, runs) = match name.split_once(": ") {
-            None => continue,
-            Some(("alone", _)) => (alone, alone.first, lines.contains("STOP").then_some(500), RUNS_MAX),
-            Some(("behind a relay", _)) => (alone, start_relay(alone.first, &relay), None, 1),
-            Some(_) => (four, four.first, Some(2_000), 1),
+        let Some((place, _)) = name.split_once(": ") else { continue };
+        let (place, option) = place.split_once(", ").unwrap_or((place, ""));
+        let (cluster, runs) = match place {
+            "alone" => (&alone, RUNS_MAX),
+            "behind a relay" => (&alone, 1),
+            "one of two listed" => (&start(&four.name, 2, four.flags), 1),
+            "one of four listed" => (four, 1),
+            _ => panic!("unknown place: {place}"),
         };
-        let setup = Setup { servers: server.to_string(), deadline_ms, ..cluster.setup.clone() };
         let run = |run| {
-            let mut faults = Faults { client: open(&setup), cluster, counted: 0, relay: Arc::clone(&relay) };
+            let relay = (place == "behind a relay").then(|| Relay::start(cluster.first));
+            let setup = Setup {
+                servers: relay.as_ref().map_or(cluster.first, |relay| relay.address).to_string(),
+                deadline_ms: option.strip_prefix("deadline ").map(|millis| millis.parse().unwrap()),
+                datagram_bytes: cluster.setup.datagram_bytes.filter(|_| option != "default datagrams"),
+                ..cluster.setup.clone()
+            };
+            let mut faults = Faults { client: open(&setup), cluster, counted: 0, relay, stranger: None };
             let outcome = table::run_case(
                 &mut faults,
                 format!("f{run}:{number}:"),
@@ -61,32 +70,49 @@ pub fn run<A: Adapter>(alone: &Cluster, four: &Cluster, open: impl Fn(&Setup) ->
     failures
 }
 
-impl<A> Faults<'_, A> {
+impl Cluster {
+    fn observer(&self) -> Client {
+        let key = AccessKey::read_client(&self.setup.key_file).unwrap();
+        Client::new(vec![self.first]).unwrap().with_client_key(key).with_encryption()
+    }
+
     fn count(&self, counter: &str) -> u64 {
-        let Cluster { first, setup, .. } = self.cluster;
-        let key = AccessKey::read_client(&setup.key_file).unwrap();
-        let stats = Client::new(vec![*first]).unwrap().with_client_key(key).with_encryption().stats(*first);
-        stats.unwrap().parse::<Value>().unwrap()["counters"][counter].as_u64().unwrap()
+        let stats = self.observer().stats(self.first).unwrap();
+        stats.parse::<Value>().unwrap()["counters"][counter].as_u64().unwrap()
+    }
+
+    fn signal(&self, node: usize, name: &str) {
+        let pids = std::fs::read_to_string(self.setup.key_file.with_file_name("pids.txt")).unwrap();
+        let kill = format!("kill -{name} {}", pids.lines().nth(node).unwrap());
+        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    }
+
+    fn replace_second_node(&self) -> Self {
+        let port = self.first.port() + 1;
+        self.signal(1, "KILL");
+        while std::fs::read_to_string("/proc/net/udp").unwrap().contains(&format!(": 0100007F:{port:04X} ")) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        start_at(port, &format!("{}-stranger", self.name), 1, self.flags)
     }
 }
 
 impl<A: Adapter> Adapter for Faults<'_, A> {
     fn call(&mut self, request: &str) -> String {
         match request.split_once(' ').unwrap_or((request, "")) {
-            ("!signal", name) => {
-                let pids =
-                    std::fs::read_to_string(self.cluster.setup.key_file.with_file_name("pids.txt")).unwrap();
-                let kill = format!("kill -{name} {}", pids.lines().next().unwrap());
-                assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+            ("!signal", name) => self.cluster.signal(0, name),
+            ("!replace", _) => self.stranger = Some(self.cluster.replace_second_node()),
+            ("!strays", _) => {
+                return format!("number {}", self.stranger.as_ref().unwrap().observer().scan(b"").count());
             }
             ("!new", counter) => {
-                let count = self.count(counter);
+                let count = self.cluster.count(counter);
                 return format!("number {}", count - std::mem::replace(&mut self.counted, count));
             }
             ("!sockets", _) => {
                 return format!(
                     "number {}",
-                    self.client.sockets().unwrap_or_else(|| self.count("streams_accepted"))
+                    self.client.sockets().unwrap_or_else(|| self.cluster.count("streams_accepted"))
                 );
             }
             ("!use", keys) => {
@@ -96,39 +122,12 @@ impl<A: Adapter> Adapter for Faults<'_, A> {
                     std::thread::sleep(Duration::from_secs(2) / keys);
                 }
             }
-            ("!relay", action) => *self.relay.lock().unwrap() = action.to_owned(),
-            _ => return self.client.call(request),
+            ("!relay", fault) => self.relay.as_ref().unwrap().inject(fault),
+            _ => {
+                self.relay.iter().for_each(Relay::on_call);
+                return self.client.call(request);
+            }
         }
         "done".to_owned()
     }
-}
-
-/// Relays one client's datagrams until `action` is dropped.
-fn start_relay(node: SocketAddr, action: &Arc<Mutex<String>>) -> SocketAddr {
-    let (socket, action) = (UdpSocket::bind("127.0.0.1:0").unwrap(), Arc::downgrade(action));
-    let address = socket.local_addr().unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    std::thread::spawn(move || {
-        let (mut buffer, mut client, mut id) = (vec![0; 1 << 16], node, None);
-        while let Some(action) = action.upgrade() {
-            let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
-            let (mut datagram, mut action) = (buffer[..length].to_vec(), action.lock().unwrap());
-            if from != node {
-                // The hello of an encrypting client shows the ID of its request.
-                let plain = Sealed::decode(&datagram).map_or(&datagram[..], |sealed| sealed.request);
-                let request =
-                    wire::decode_request(plain, Accept::Auto).ok().filter(|it| it.format == Format::Protobuf);
-                (client, id) = (from, request.map(|it| it.id).or(id));
-            } else if *action == "refuse" && RefusalReply::decode(Format::Protobuf, &datagram).is_none() {
-                action.clear();
-                datagram.clear();
-                RefusalReply { id: id.unwrap(), refusal: Refusal::ReadOnly, cookie: None }
-                    .encode(Format::Protobuf, &mut datagram);
-            }
-            for _ in 0..if *action == "duplicate" { 3 } else { 1 } {
-                let _ = socket.send_to(&datagram, if from == node { client } else { node });
-            }
-        }
-    });
-    address
 }

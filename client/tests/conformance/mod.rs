@@ -21,6 +21,7 @@
 
 mod command_line;
 mod faults;
+mod relay;
 mod rust;
 mod table;
 
@@ -39,6 +40,9 @@ const LANGUAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/languages");
 const SMALL_DATAGRAM_BYTES: usize = 1_232;
 /// The clients of a cluster with this flag encrypt.
 const ENCRYPTED: &str = "--set=client-encryption=require";
+
+/// Arguments of `violet cluster`.
+type Flags = &'static [&'static str];
 
 trait Adapter {
     fn call(&mut self, request: &str) -> String;
@@ -66,6 +70,8 @@ struct Setup {
 
 struct Cluster {
     _process: Program,
+    name: String,
+    flags: Flags,
     first: SocketAddr,
     setup: Setup,
 }
@@ -125,10 +131,13 @@ fn folder(name: &str) -> PathBuf {
     folder
 }
 
-fn start(name: &str, nodes: u16, flags: &[&str]) -> Cluster {
+fn start(name: &str, nodes: u16, flags: Flags) -> Cluster {
+    start_at(ports::free(nodes), name, nodes, flags)
+}
+
+fn start_at(port: u16, name: &str, nodes: u16, flags: Flags) -> Cluster {
     let encrypts = flags.contains(&ENCRYPTED);
     let folder = folder(&format!("{name}-{nodes}{}", if encrypts { "-encrypted" } else { "" }));
-    let port = ports::free(nodes);
     let key_file = folder.join("client.key");
     fs::write(&key_file, "a key for the conformance cases").unwrap();
     let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_violet-client")).with_file_name("violet"));
@@ -141,11 +150,11 @@ fn start(name: &str, nodes: u16, flags: &[&str]) -> Cluster {
     let servers = folder.join("servers.txt").display().to_string();
     let setup =
         Setup { servers, key_file, datagram_bytes: Some(SMALL_DATAGRAM_BYTES), encrypts, deadline_ms: None };
-    Cluster { _process: cluster, first: ([127, 0, 0, 1], port).into(), setup }
+    Cluster { _process: cluster, name: name.to_owned(), flags, first: ([127, 0, 0, 1], port).into(), setup }
 }
 
 /// Runs the table on new nodes with these flags.
-fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
+fn check<A: Adapter>(name: &str, flags: Flags, open: impl Fn(&Setup) -> A) {
     let (cluster, mut failures) = (start(name, NODES, flags), Vec::new());
     for (datagram_bytes, first_run) in [(None, 0), (Some(SMALL_DATAGRAM_BYTES), 10)] {
         let mut adapter = open(&Setup { datagram_bytes, ..cluster.setup.clone() });
@@ -160,7 +169,7 @@ fn check<A: Adapter>(name: &str, flags: &[&str], open: impl Fn(&Setup) -> A) {
     }
     // The command line keeps nothing between its requests, and the mode makes no difference to a connection.
     if !["command-line", "strict"].contains(&name) {
-        failures.extend(faults::run(&start(name, 1, flags), &cluster, open));
+        failures.extend(faults::run(&cluster, open));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -229,7 +238,7 @@ fn command_line_encrypted() {
     check("command-line", &[ENCRYPTED], |setup| command_line::CommandLine(setup.clone()));
 }
 
-fn check_python(flags: &[&str]) {
+fn check_python(flags: Flags) {
     for flavour in ["blocking", "async"] {
         check(&format!("python-{flavour}"), flags, |setup| {
             Program::adapter(
