@@ -129,7 +129,7 @@ plan: build ## Run a test plan (PLAN=name or file) on its own nodes; results in 
 
 ##@ Profiling and benchmarks
 .PHONY: flamegraph flamegraph-all flamegraph-diff flamegraph-index flamegraph-list bench bench-quick bench-goals bench-cluster \
-  bench-cores footprint bench-memcached bench-python generator lookups
+  bench-cores footprint bench-memcached bench-python bench-libraries generator lookups
 
 flamegraph: build ## Profile an episode before and after its change (EPISODE=n), or one configuration (CONFIG=name [NAME=x])
 	$(TEST) flame take $(if $(EPISODE),--episode $(EPISODE)) $(if $(CONFIG),--config $(CONFIG)) $(if $(NAME),--name $(NAME)) $(FLAME_HOW)
@@ -178,6 +178,9 @@ $(DIR)/redis-py/installed:
 	python3 -m venv $(@D)
 	$(@D)/bin/pip install --quiet --disable-pip-version-check redis==8.2.1
 	@touch $@
+
+bench-libraries: $(if $(BINARY),,build) ## Compare the libraries with those of Redis and memcached, which it installs in DIR (3 minutes; ROWS=a,b selects rows, BINARY=path a built node); needs root, redis-server, memcached and a JDK
+	exec python3 -B tests/libraries/bench.py --violet $(or $(BINARY),$(VIOLET)) --dir $(DIR)/bench-libraries --rows '$(ROWS)' $(BENCH_OPTIONS)
 
 generator: build ## Compare the load engine's single-core rate with the benchmark's minimal generator; needs an idle machine
 	$(TEST) generator
