@@ -8,6 +8,7 @@
 mod operations;
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -15,12 +16,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use crate::ids::scramble;
 use crate::pipeline::{Command, Options, OptionsError, Output, Pipeline, Ticket};
 use crate::prepared::{Owned, Prepared};
 use crate::results::{Error, ItemError};
 use crate::servers::ServerList;
 use crate::wire::Format;
 pub use operations::Pages;
+
+/// The bytes of large or waiting values that the pipeline takes. Beyond that, later calls queue behind them.
+const BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// The calls that leave the queue together. Their values may exceed that limit.
+const TAKEN_MAX: usize = 64;
 
 /// An async client. Clones share one pipeline, whose thread exits when the last clone and future are dropped.
 /// The thread does not survive a `fork`.
@@ -50,7 +57,7 @@ struct Handle {
 struct State {
     next_number: u64,
     queue: BTreeMap<u64, Queued>,
-    calls: HashMap<u64, Progress>,
+    calls: NumberMap<u64, Progress>,
     /// The thread has room for more operations and may be asleep.
     needs_interrupt: bool,
     is_closed: bool,
@@ -67,6 +74,26 @@ struct Queued {
 struct Progress {
     waker: Option<Waker>,
     result: Option<Result<Output, Error>>,
+}
+
+/// A map whose keys this client counts up, so that they need no keyed hash.
+type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
+
+#[derive(Default)]
+struct NumberHasher(u64);
+
+impl Hasher for NumberHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|&byte| self.write_u64(byte.into()));
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = scramble(self.0 ^ number);
+    }
 }
 
 impl AsyncClient {
@@ -89,13 +116,15 @@ impl AsyncClient {
 
     fn start(pipeline: Result<Pipeline, OptionsError>, options: &Options) -> io::Result<Self> {
         let mut pipeline = pipeline.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        pipeline.engine.extend_backlog(BACKLOG_BYTES_MAX);
         let interrupt = Arc::new(pipeline.waker()?);
         let (state, started) = (Arc::default(), options.deadline.map(|_| pipeline.started));
         let driver = Driver {
             pipeline,
             state: Arc::clone(&state),
             _interrupt: Arc::clone(&interrupt),
-            numbers: HashMap::new(),
+            numbers: NumberMap::default(),
+            taken: Vec::new(),
         };
         std::thread::Builder::new().name("violet-client".into()).spawn(|| driver.run())?;
         Ok(Self(Arc::new(Handle { state, interrupt, format: options.format, started })))
@@ -181,36 +210,44 @@ struct Driver {
     /// Closing the waker would discard the last wakeup, which tells this thread to exit.
     _interrupt: Arc<mio::Waker>,
     /// The call number of each submitted operation.
-    numbers: HashMap<Ticket, u64>,
+    numbers: NumberMap<Ticket, u64>,
+    /// The calls that have left the queue, and are submitted once the lock is released.
+    taken: Vec<(u64, Queued)>,
 }
 
 impl Driver {
     fn run(mut self) {
-        while let Some(wakers) = self.synchronize() {
-            wakers.into_iter().for_each(Waker::wake);
-            self.pipeline.run_once(Duration::MAX);
+        let mut wakers = Vec::new();
+        while let Some(is_interruptible) = self.synchronize(&mut wakers) {
+            wakers.drain(..).for_each(Waker::wake);
+            let engine = &mut self.pipeline.engine;
+            for (number, queued) in self.taken.drain(..) {
+                self.numbers.insert(engine.submit_prepared(queued.command.prepared()), number);
+                engine.start_deadlines(|| queued.called_at);
+            }
+            // Otherwise more calls may be queued, and there is room for them.
+            if is_interruptible || engine.is_full() {
+                self.pipeline.run_once(Duration::MAX);
+            }
         }
     }
 
-    /// Publishes results and refills the window. Returns the tasks to wake, or `None` once the client is gone.
-    fn synchronize(&mut self) -> Option<Vec<Waker>> {
-        let (mut wakers, engine) = (Vec::new(), &mut self.pipeline.engine);
+    /// Publishes results, collects the tasks to wake, and takes calls for the window. Returns whether the next call interrupts
+    /// this thread, or `None` once the client is gone.
+    fn synchronize(&mut self, wakers: &mut Vec<Waker>) -> Option<bool> {
+        let engine = &mut self.pipeline.engine;
         let mut state = lock(&self.state);
         if state.is_closed {
             return None;
         }
         while let Some(completion) = engine.next_completion() {
-            let number = self.numbers.remove(&completion.ticket).expect("it was submitted below");
+            let number = self.numbers.remove(&completion.ticket).expect("it was submitted here");
             wakers.extend(state.finish(number, completion.result));
         }
-        while !engine.is_full()
-            && let Some((number, queued)) = state.queue.pop_first()
-        {
-            self.numbers.insert(engine.submit_prepared(queued.command.prepared()), number);
-            engine.start_deadlines(|| queued.called_at);
-        }
-        state.needs_interrupt = !engine.is_full();
-        Some(wakers)
+        let room = engine.room().min(TAKEN_MAX);
+        self.taken.extend(std::iter::from_fn(|| state.queue.pop_first()).take(room));
+        state.needs_interrupt = self.taken.len() < room;
+        Some(state.needs_interrupt)
     }
 }
 

@@ -5,12 +5,13 @@
 //! message ID. Administrative requests name their server; [`Client::ask_each`] sends to several concurrently.
 //!
 //! Unless a policy is set, timeouts follow the measured RTT and the deadline, and a silent server is asked last until it answers
-//! a probe. Values that do not fit a datagram go through the client's [`Pipeline`].
+//! a probe. Commands run on the client's [`Pipeline`]. Administration, siblings, [`Client::ask_any`] and the course's three
+//! commands under a [fixed policy](Client::with_policy) use one [`Exchange`] each.
 //!
 //! # At-most-once execution
 //!
 //! Every retry has the same ID and bytes, so a server's reply cache can deduplicate it. When the retry
-//! schedule is exhausted, it runs once more without the first server. Violet deduplicates at the key's
+//! schedule is exhausted, it runs once more if there are other servers. Violet deduplicates at the key's
 //! replicas, so this also covers failover; `docs/guarantees.md` in the repository lists the exceptions. On
 //! servers that deduplicate only locally, failover can execute a request twice: a REMOVE may report "no such
 //! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
@@ -27,6 +28,7 @@ mod calls;
 mod execute;
 mod names;
 mod nearest;
+mod pipelined;
 mod suspects;
 
 use std::net::SocketAddr;
@@ -38,12 +40,12 @@ use crate::cookies::{Cookies, Keys, Refusals};
 use crate::exchange::{Exchange, Reply, RetryPolicy};
 use crate::ids::{MessageIds, Session, random_number, scramble};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
-use crate::prepared::Prepared;
 pub(crate) use crate::results::parse_key;
 pub use crate::results::{Error, Stored};
 use crate::timing::{Pace, Rtt};
 use crate::wire::access::AccessKey;
 use crate::wire::batch::{pieces, split_reply_id};
+use crate::wire::cluster::ClusterTag;
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
@@ -62,6 +64,10 @@ pub struct Client {
     servers: Vec<SocketAddr>,
     /// Other members that routing has found. They are asked after the listed servers.
     pub(crate) learned: Vec<SocketAddr>,
+    /// What requests to unlisted members carry.
+    tag: Option<ClusterTag>,
+    /// The version of the pipeline's routes that `learned`, `tag` and `zero_hop` were copied from.
+    routes_version: u64,
     /// A value was too long for a plain GET, so reads start with the item command.
     has_long_values: bool,
     /// How often `servers` has changed.
@@ -81,23 +87,8 @@ pub struct Client {
     pub(crate) asked: Vec<SocketAddr>,
     /// Which members hold which key, for a client that wants to know.
     pub(crate) zero_hop: Option<ZeroHop>,
-    /// Runs the multi-key calls. Each takes it out and returns it idle, so a panic leaves nothing half done.
+    /// Runs the commands and fetches the placement. Each call takes it out and returns it idle, so a panic leaves nothing half done.
     pub(crate) pipeline: Option<AssertUnwindSafe<Box<Pipeline>>>,
-}
-
-/// A request to route and send.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Query<'a> {
-    /// Decides the route and the kind of ID.
-    pub(crate) operation: Operation<'a>,
-    /// The command that `operation` stands for.
-    prepared: Option<Prepared<'a>>,
-}
-
-impl<'a> From<Operation<'a>> for Query<'a> {
-    fn from(operation: Operation<'a>) -> Self {
-        Self { operation, prepared: None }
-    }
 }
 
 /// What came of asking several servers, one after the other.
@@ -133,6 +124,8 @@ impl Client {
         Self {
             servers,
             learned: Vec::new(),
+            tag: None,
+            routes_version: 0,
             has_long_values: false,
             list_changes: 0,
             options: Options::default(),
@@ -254,7 +247,7 @@ impl Client {
         self.update_servers();
     }
 
-    /// The options, for a change that also applies to later multi-key calls.
+    /// The options, for a change that also applies to the pipeline.
     pub(crate) fn reconfigure(&mut self) -> &mut Options {
         self.pipeline = None;
         &mut self.options
@@ -365,24 +358,19 @@ impl Client {
     /// # Errors
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask_any(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
-        self.route(operation.into())
-    }
-
-    /// [`Self::ask_any`] for any query.
-    pub(crate) fn route(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
-        self.within_deadline(|client| match client.zero_hop.is_some() && query.operation.key().is_some() {
-            true => client.ask_holders(query),
-            false => client.ask_listed(query),
+        self.within_deadline(|client| match client.zero_hop.is_some() && operation.key().is_some() {
+            true => client.ask_holders(operation),
+            false => client.ask_listed(operation),
         })
     }
 
-    fn ask_listed(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
+    fn ask_listed(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
         let (mut others, list_changes) = (self.turns(), self.list_changes);
         let first = others.remove(0);
         // One lost datagram is no reason to trouble another.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
-        let mut told = self.ask_in_turn(turns, None, query);
+        let mut told = self.ask_in_turn(turns, None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
         if self.options.failover && self.list_changes != list_changes {
@@ -395,7 +383,7 @@ impl Client {
             _ => others.clear(),
         }
         if !others.is_empty() {
-            told = self.ask_in_turn(others, Some(told), query);
+            told = self.ask_in_turn(others, Some(told), operation);
             self.note_asked(&told.asked);
         }
         let server = told.asked.last().copied().unwrap_or(first);
@@ -417,7 +405,7 @@ impl Client {
     /// Any [`Error`] except [`Error::Refused`] and [`Error::Incomplete`].
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let id = self.draw_id(&operation);
-        let mut call = Call::of(vec![server], self.exchange(id, operation.into(), &self.options.policy));
+        let mut call = Call::of(vec![server], self.exchange(id, operation, &self.options.policy));
         self.run(std::slice::from_mut(&mut call));
         call.into_result()
     }
@@ -461,21 +449,22 @@ impl Client {
         &mut self,
         mut servers: Vec<SocketAddr>,
         earlier: Option<Told>,
-        query: Query<'_>,
+        operation: Operation<'_>,
     ) -> Told {
         let is_ipv4 = servers[0].is_ipv4();
         servers.retain(|server| server.is_ipv4() == is_ipv4);
-        let id = earlier.as_ref().map_or_else(|| self.draw_query_id(&query), |earlier| earlier.id);
+        let id = earlier.as_ref().map_or_else(|| self.draw_routed_id(&operation), |earlier| earlier.id);
         let first_sent_at = earlier.as_ref().and_then(|earlier| earlier.first_sent_at);
-        let adapted = self.adapted_policy(&query.operation);
-        let exchange = self.exchange(id, query, adapted.as_ref().unwrap_or(&self.options.policy));
+        let adapted = self.adapted_policy(&operation);
+        let exchange = self.exchange(id, operation, adapted.as_ref().unwrap_or(&self.options.policy));
         let mut call = Call::of(servers, exchange.continuing(first_sent_at));
         call.follows_list = self.options.failover;
+        call.guard_unlisted(&self.servers, self.tag);
         call.refusals = earlier.as_ref().map(|earlier| earlier.refusals.continued()).unwrap_or_default();
         self.sockets.probe(self.options.format, &mut self.ids);
         self.probe_distances();
         self.run(std::slice::from_mut(&mut call));
-        self.learn_from(&call, &query.operation);
+        self.learn_from(&call, &operation);
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }
@@ -490,10 +479,13 @@ impl Client {
     }
 
     /// The ID for a routed request. That of a read asks for a reply without IP fragments.
-    fn draw_query_id(&mut self, query: &Query<'_>) -> MessageId {
-        let id = self.draw_id(&query.operation);
-        let read = query.prepared.filter(|prepared| prepared.kind.is_read());
-        match read.and_then(|_| self.options.single_bytes_max(&self.servers)) {
+    fn draw_routed_id(&mut self, operation: &Operation<'_>) -> MessageId {
+        let id = self.draw_id(operation);
+        match self
+            .options
+            .single_bytes_max(&self.servers)
+            .filter(|_| matches!(operation, Operation::Get { .. }))
+        {
             Some(bytes) => pieces::limited_read_id(bytes as u16, u128::from_be_bytes(id.0) as u64),
             None => id,
         }
@@ -549,7 +541,7 @@ impl Client {
     ) -> Vec<Result<Reply, Error>> {
         let call = |&server| {
             let id = self.draw_plain_id(&operation);
-            Call::of(vec![server], self.exchange(id, operation.into(), &self.options.policy))
+            Call::of(vec![server], self.exchange(id, operation, &self.options.policy))
         };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.run(&mut calls);
@@ -562,21 +554,9 @@ impl Client {
         Ok(reply)
     }
 
-    fn exchange(&self, id: MessageId, query: Query<'_>, policy: &RetryPolicy) -> Exchange {
-        let format = self.options.format;
-        let request = Request { format, id, operation: query.operation };
-        let exchange = match query.prepared {
-            Some(item) if item.kind.is_item() => {
-                item.with_item(format, |command| Exchange::of_item(command, format, id, policy))
-            }
-            Some(scan) if scan.kind.is_scan() => {
-                let mut datagram = Vec::new();
-                scan.encode(&request, &mut datagram);
-                Exchange::of_datagram(format, scan.kind.number(), id, datagram, policy)
-            }
-            _ => Exchange::new(&request, policy),
-        };
-        let exchange = exchange.joining_pieces();
+    fn exchange(&self, id: MessageId, operation: Operation<'_>, policy: &RetryPolicy) -> Exchange {
+        let request = Request { format: self.options.format, id, operation };
+        let exchange = Exchange::new(&request, policy).joining_pieces();
         let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
         if self.options.patient { exchange.patient() } else { exchange }
     }
@@ -649,11 +629,11 @@ mod tests {
         for (operation, rounds) in [(Operation::Remove { key }, 1), (Operation::Get { key }, 2)] {
             let policy = RetryPolicy::once(Duration::from_millis(1));
             let mut client = Client::new(servers.clone()).unwrap().with_policy(policy);
-            let mut first = client.ask_in_turn(servers.clone(), None, operation.into());
+            let mut first = client.ask_in_turn(servers.clone(), None, operation);
             // Marks the result of the first round, and moves the client's clock forward.
             first.asked.clear();
             client.sockets.started -= crate::exchange::RESEND_AGE_MAX;
-            let second = client.ask_in_turn(servers.clone(), Some(first), operation.into());
+            let second = client.ask_in_turn(servers.clone(), Some(first), operation);
             assert_eq!(1 + second.asked.len(), rounds);
             assert!(matches!(second.result, Err(Error::TimedOut { attempts: 1, .. })));
         }

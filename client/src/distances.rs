@@ -50,6 +50,15 @@ pub(crate) struct Distances {
     round_at: Option<Duration>,
     paused_at: Duration,
     resumed_at: Duration,
+    reader: Reader,
+}
+
+/// Which of a blocking client's sockets is in use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reader {
+    #[default]
+    Exchanges,
+    Pipeline,
 }
 
 impl Distances {
@@ -176,9 +185,11 @@ impl Distances {
         self.paused_at = now;
     }
 
-    /// Moves this state to the owner of another socket, which has not been read meanwhile.
-    pub(crate) fn hand_over(&mut self, to: &mut Self) {
-        *to = Self { paused_at: Duration::ZERO, ..std::mem::take(self) };
+    /// A change of socket counts as a pause, because the other one has not been read meanwhile.
+    pub(crate) fn set_reader(&mut self, reader: Reader) {
+        if std::mem::replace(&mut self.reader, reader) != reader {
+            self.paused_at = Duration::ZERO;
+        }
     }
 }
 

@@ -318,11 +318,11 @@ impl Exchange {
 
     /// Joins the pieces of the reply, if the ID is that of a limited read.
     pub(crate) fn joining_pieces(self) -> Self {
-        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::of_one_read()), ..self }
+        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
     }
 
     /// Prepares an encoded request that changes nothing.
-    pub(crate) fn of_datagram(
+    fn of_datagram(
         format: Format,
         command: u32,
         id: MessageId,
@@ -442,7 +442,10 @@ impl Exchange {
     /// Takes a piece of the reply, and returns the whole after the last one.
     fn join(&mut self, response: &Response<'_>) -> Option<Vec<u8>> {
         let pieces = self.pieces.as_mut().filter(|_| pieces::batch_id_of(self.id) == Some(response.id))?;
-        pieces.replies(response.value?.bytes).find_map(|(_, reply)| reply).map(Vec::from)
+        pieces
+            .replies_by_request(response.value?.bytes, |_| Some(0))
+            .find_map(|(_, reply)| reply)
+            .map(Vec::from)
     }
 
     /// The time to wait of a reply that says "overloaded, come back": only the envelope can say it.

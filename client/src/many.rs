@@ -1,18 +1,17 @@
-//! Multi-key operations and streams, which run on a [`Pipeline`].
+//! Multi-key operations, which run on a [`crate::Pipeline`].
 //!
 //! These operations are not atomic: some requests may succeed while others fail.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use crate::blocking::{Client, Error, Stored};
 use crate::command::Entry;
-use crate::pipeline::{Command, Completion, Engine, Options, OptionsError, Output, Pipeline, Ticket};
+use crate::pipeline::{Command, Completion, OptionsError, Output};
 use crate::prepared::Prepared;
 use crate::results::ItemError;
 
 impl Client {
-    /// Sets [`Options::datagram_bytes`].
+    /// Sets [`Options::datagram_bytes`](crate::pipeline::Options::datagram_bytes).
     ///
     /// # Errors
     /// [`OptionsError`] if the size is out of range.
@@ -21,7 +20,7 @@ impl Client {
         self.options.check().map(|()| self)
     }
 
-    /// Makes the multi-key calls contact only the listed servers, unless [`Self::with_zero_hop`] is set.
+    /// Makes all calls contact only the listed servers, unless [`Self::with_zero_hop`] is set.
     #[must_use]
     pub fn without_routing(mut self) -> Self {
         self.reconfigure().routing = false;
@@ -76,19 +75,6 @@ impl Client {
         Ok(results.into_iter().map(|result| Ok(result?)).collect())
     }
 
-    /// Runs the command that `submit` queues, within the deadline of the current call.
-    pub(crate) fn run_on_pipeline(
-        &mut self,
-        submit: impl FnOnce(&mut Engine) -> Ticket,
-    ) -> Result<Output, Error> {
-        let mut pipeline = self.take_pipeline();
-        submit(&mut pipeline.engine);
-        let result = pipeline.wait().expect("one operation is pending").result;
-        self.asked.clear();
-        self.keep_pipeline(pipeline);
-        result
-    }
-
     fn run_many<'a, T>(
         &mut self,
         commands: impl ExactSizeIterator<Item = Command<'a>>,
@@ -102,8 +88,11 @@ impl Client {
         commands: impl ExactSizeIterator<Item = Command<'a>>,
         convert: impl Fn(Output) -> T,
     ) -> Vec<Result<T, Error>> {
-        let mut pipeline = self.take_pipeline();
-        let (started, first) = (pipeline.now(), pipeline.engine.next_ticket());
+        let mut pipeline = match self.take_pipeline(None) {
+            Ok(pipeline) => pipeline,
+            Err(error) => return commands.map(|_| Err(error.duplicate())).collect(),
+        };
+        let (started, first) = (self.called_at(), pipeline.engine.next_ticket());
         let mut results = Vec::with_capacity(commands.len());
         // The position in `results` of each ticket from `first` on.
         let mut positions = Vec::with_capacity(commands.len());
@@ -138,37 +127,5 @@ impl Client {
         }
         self.keep_pipeline(pipeline);
         results.into_iter().map(|result| result.expect("nothing is pending")).collect()
-    }
-
-    fn keep_pipeline(&mut self, mut pipeline: Box<Pipeline>) {
-        pipeline.engine.outage = None;
-        pipeline.engine.distances().hand_over(self.distances());
-        if self.zero_hop.is_none() {
-            self.learned = pipeline.engine.learned_members().collect();
-        }
-        self.adopt_list(pipeline.list.as_ref());
-        self.pipeline = Some(AssertUnwindSafe(pipeline));
-    }
-
-    fn take_pipeline(&mut self) -> Box<Pipeline> {
-        self.detect_fork();
-        self.refresh_placement();
-        let mut pipeline = self.pipeline.take().map(|kept| kept.0).unwrap_or_else(|| {
-            // Without failover, an unreachable coordinator would fail keys that a listed server can serve.
-            let routing = self.zero_hop.is_some() || (self.options.routing && self.options.failover);
-            let pipeline = Pipeline::new(self.servers(), Options { routing, ..self.options.clone() });
-            let mut pipeline = pipeline.expect("the client has checked its servers and options");
-            pipeline.list = self.list().cloned();
-            Box::new(pipeline)
-        });
-        self.lend_distances(&mut pipeline);
-        if let Some(placement) = self.placement() {
-            pipeline.engine.seed_placement(pipeline.now(), placement);
-        }
-        for server in self.suspects() {
-            pipeline.engine.seed_suspect(pipeline.now(), server);
-        }
-        pipeline.engine.set_deadline(self.call_limit.map(|_| self.time_left()));
-        pipeline
     }
 }

@@ -24,11 +24,15 @@
 //! A write starts after all earlier operations on its key have completed, and a read after all earlier
 //! writes to its key. Everything else runs concurrently and completes in any order. A write that failed with
 //! [`Error::TimedOut`] or [`Error::Overloaded`] may still take effect.
+//!
+//! Operations that wait for one key share a request where that gives the same results: reads, increments, or sets with the
+//! reads among them. An overwritten set returns a token that matches no item.
 
 mod engine;
 mod key_order;
 mod receive_buffer;
 mod router;
+mod run;
 mod sockets;
 mod streams;
 #[cfg(test)]
@@ -44,13 +48,16 @@ use crate::ids::random_number;
 use crate::results::Error;
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
+pub(crate) use engine::SingleCall;
 pub use engine::{Engine, Flush};
 use sockets::Sockets;
-use streams::Streams;
+use streams::{Notice, Streams};
 pub use types::*;
 
 /// Receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
 const RECEIVES_MAX: usize = WINDOW_MAX;
+/// The servers that [`Pipeline::fetch_placement`] asks.
+const FETCHES_MAX: usize = 3;
 
 /// A pipelined client for one thread. Do not use it in both processes after a `fork`: each would take the other's replies.
 ///
@@ -61,7 +68,10 @@ pub struct Pipeline {
     /// The server list, if it has host names.
     pub(crate) list: Option<ServerList>,
     sockets: Sockets,
-    streams: Streams<mio::net::TcpStream>,
+    /// By lane.
+    streams: [Streams<mio::net::TcpStream>; 2],
+    /// The version of the routes that the streams know.
+    routes_version: u64,
     datagrams: Datagrams,
     /// The origin of [`Self::now`].
     pub(crate) started: Instant,
@@ -73,7 +83,7 @@ impl Pipeline {
     /// # Errors
     /// [`OptionsError`] if the list is empty or an option is out of range.
     pub fn new(servers: &[SocketAddr], options: Options) -> Result<Self, OptionsError> {
-        let streams = Streams::new(&options);
+        let streams = Lane::ALL.map(|_| Streams::new(&options));
         let (mut engine, mut sockets) = (Engine::new(servers, options, random_number())?, Sockets::new());
         engine.enable_streams();
         engine.adapt_timeouts();
@@ -86,12 +96,14 @@ impl Pipeline {
             list: None,
             sockets,
             streams,
+            routes_version: 0,
             datagrams: Datagrams::default(),
             started: Instant::now(),
         })
     }
 
-    /// Creates a pipeline that follows the list's host names. After a timeout it resolves them again on another thread.
+    /// Creates a pipeline that follows the list's host names. After a timeout, and every 30 s, it resolves them again
+    /// on another thread.
     ///
     /// # Errors
     /// [`OptionsError`] if an option is out of range.
@@ -175,17 +187,35 @@ impl Pipeline {
         }
         if !self.engine.has_completion() {
             let until = self.engine.deadline().map_or(until, |deadline| deadline.min(until));
-            self.sockets.wait(until.min(self.streams.wake_at()).saturating_sub(self.now()));
+            let until = self.streams.iter().map(Streams::wake_at).fold(until, Duration::min);
+            self.sockets.wait(until.saturating_sub(self.now()));
         }
         self.receive();
         // Replies come first: after a long gap between polls they are in the socket, not lost.
         let now = self.now();
         self.engine.on_timeout(now);
+        self.sockets.close_retired(if self.engine.is_idle() { Duration::MAX } else { now });
         self.engine.distances().pause(now);
         self.follow_list();
     }
 
-    /// Applies the result of a finished lookup, and starts one if a server is silent.
+    /// Blocks until a server has sent the placement, a few have not, or the time is `until`. `wait_max` limits each request.
+    pub(crate) fn fetch_placement(&mut self, wait_max: Duration, until: Duration) {
+        let version = self.engine.router.version();
+        for _ in 0..FETCHES_MAX {
+            self.engine.router.start_fetch(self.started.elapsed(), wait_max);
+            while self.now() < until {
+                self.send(Flush::All);
+                let Some(retry_at) = self.engine.router.fetch_retry_at() else { break };
+                self.run_once(retry_at.min(until));
+            }
+            if self.engine.router.version() != version || !self.engine.router.has_several() {
+                return;
+            }
+        }
+    }
+
+    /// Applies the result of a finished lookup, and starts one if a server is silent or the last is old.
     fn follow_list(&mut self) {
         let Some(list) = &mut self.list else { return };
         if list.poll().is_some() {
@@ -193,47 +223,99 @@ impl Pipeline {
         }
         if self.engine.take_silence() || self.engine.is_stalled() {
             list.refresh(Instant::now());
+        } else {
+            list.refresh_if_old(Instant::now());
         }
     }
 
     fn receive(&mut self) {
         let now = self.now();
-        let mut handle = |from, bytes: &[u8]| self.engine.on_datagram(now, from, bytes);
+        let was_idle = self.engine.is_idle();
         for _ in 0..RECEIVES_MAX {
-            if !self.sockets.receive(&mut handle) {
+            let has_more = self.sockets.receive(&mut |from, bytes| self.engine.on_datagram(now, from, bytes));
+            // After the last reply, the call that finds the socket empty can wait until the next request is on its way.
+            if !has_more || (!was_idle && self.engine.is_idle()) {
                 break;
             }
         }
     }
 
     fn send(&mut self, flush: Flush) {
-        if self.engine.has_overdue(self.now()) {
+        let mut now = self.now();
+        if self.engine.has_overdue(now) {
             // Its reply may have arrived while the caller was not polling.
-            self.engine.distances().resume(self.started.elapsed());
+            self.engine.distances().resume(now);
             self.receive();
+            now = self.now();
         }
-        let now = self.now();
-        self.run_streams(now);
-        while let Some(to) = self.engine.transmit(now, flush, &mut self.datagrams) {
-            match self.sockets.send(to, &self.datagrams) {
+        self.engine.start_deadlines(|| now);
+        self.engine.advance(now);
+        loop {
+            if self.engine.has_stream_work() || self.streams.iter().any(|streams| streams.is_due(now)) {
+                self.feed_streams(now);
+                self.run_streams(now);
+            }
+            self.send_datagrams(now, flush);
+            if !self.engine.has_stream_work() {
+                return;
+            }
+        }
+    }
+
+    fn send_datagrams(&mut self, now: Duration, flush: Flush) {
+        loop {
+            if self.engine.take_socket_change(now) {
+                self.sockets.replace(now);
+            }
+            let Some(to) = self.engine.transmit(now, flush, &mut self.datagrams) else { return };
+            match self.sockets.send(to, &self.datagrams, !self.engine.router.is_narrow) {
                 Ok(too_large) => (0..too_large).for_each(|_| self.engine.on_too_large(to)),
                 Err(error) => self.engine.on_send_error(now, to, &error),
             }
         }
     }
 
-    fn run_streams(&mut self, now: Duration) {
-        self.engine.start_deadlines(|| now);
+    fn feed_streams(&mut self, now: Duration) {
+        let router = &self.engine.router;
+        if std::mem::replace(&mut self.routes_version, router.version()) != router.version() {
+            self.streams
+                .iter_mut()
+                .for_each(|streams| streams.set_cluster(router.tag(), router.listed_addresses()));
+        }
+        while let Some((lane, server)) = self.engine.next_wanted_stream() {
+            self.streams[lane as usize].prepare(now, server, &mut |server| self.sockets.connect(server));
+        }
+        let [reads, writes] = &mut self.streams;
+        while let Some(ticket) = self.engine.next_withdrawn_read() {
+            reads.withdraw(ticket);
+        }
         while let Some(job) = self.engine.next_stream_job() {
-            self.streams.submit(now, job);
+            let (own, other) = if job.command.kind().is_read() {
+                (&mut *reads, &mut *writes)
+            } else {
+                (&mut *writes, &mut *reads)
+            };
+            own.borrow_from(other, job.servers[0]);
+            own.submit(now, job);
         }
-        if self.streams.is_empty() {
-            return;
-        }
+    }
+
+    fn run_streams(&mut self, now: Duration) {
         let timeouts = self.engine.stream_timeouts();
-        for (job, end) in self.streams.run(now, timeouts, &mut |server| self.sockets.connect(server)) {
-            self.engine.on_stream_end(&job, end);
+        for streams in self.streams.iter_mut().filter(|streams| streams.is_due(now)) {
+            for (job, end) in streams.run(now, timeouts, &mut |server| self.sockets.connect(server)) {
+                self.engine.on_stream_end(&job, end);
+            }
+            for notice in streams.notices.drain(..) {
+                match notice {
+                    Notice::Silent(sequence) => self.engine.on_stream_silent(sequence),
+                    Notice::Foreign(server) => _ = self.engine.on_foreign(now, server),
+                }
+            }
         }
+        let [reads, writes] = &self.streams;
+        self.engine.set_open_streams(Lane::Reads, reads.working(writes, now, timeouts));
+        self.engine.set_open_streams(Lane::Writes, writes.working(reads, now, timeouts));
     }
 
     pub(crate) fn now(&self) -> Duration {

@@ -310,8 +310,9 @@ impl Shape {
 pub(crate) struct Owned {
     /// Everything but the bytes.
     rest: Prepared<'static>,
-    name: Vec<u8>,
-    value: Vec<u8>,
+    /// The name, and then the value.
+    bytes: Vec<u8>,
+    name_bytes: usize,
 }
 
 impl Owned {
@@ -322,14 +323,23 @@ impl Owned {
         let arguments = item::Command { expiry, token, delta, initial, ..arguments };
         Self {
             rest: Prepared { kind: prepared.kind, arguments },
-            name: name.into(),
-            value: value.bytes.into(),
+            bytes: [name, value.bytes].concat(),
+            name_bytes: name.len(),
         }
     }
 
+    pub(crate) fn kind(&self) -> Kind {
+        self.rest.kind
+    }
+
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.bytes.len() - self.name_bytes
+    }
+
+    #[inline]
     pub(crate) fn prepared(&self) -> Prepared<'_> {
         let mut prepared: Prepared<'_> = self.rest;
-        (prepared.arguments.name, prepared.arguments.value.bytes) = (&self.name, &self.value);
+        (prepared.arguments.name, prepared.arguments.value.bytes) = self.bytes.split_at(self.name_bytes);
         prepared
     }
 }

@@ -53,6 +53,40 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// A copy, for operations that shared a request.
+    pub(crate) fn duplicate(&self) -> Self {
+        match *self {
+            Self::NoServers => Self::NoServers,
+            Self::KeyLength(bytes) => Self::KeyLength(bytes),
+            Self::ValueLength(bytes) => Self::ValueLength(bytes),
+            Self::ContextLength(bytes) => Self::ContextLength(bytes),
+            Self::ValueWithContextLength(bytes) => Self::ValueWithContextLength(bytes),
+            Self::TimedOut { server, attempts } => Self::TimedOut { server, attempts },
+            Self::Overloaded(server) => Self::Overloaded(server),
+            Self::Refused { server, status } => Self::Refused { server, status },
+            Self::Incomplete(server) => Self::Incomplete(server),
+            Self::Io { server, ref source } => match self.item_error() {
+                Some(cause) => cause.duplicate().at(server),
+                None => Self::Io { server, source: duplicate_io(source) },
+            },
+        }
+    }
+
+    /// Whether the attempt that got this error changed nothing.
+    pub(crate) fn is_rejection(&self) -> bool {
+        if let Self::Refused { status, .. } = self {
+            return !matches!(status, Status::InternalFailure | Status::Overload);
+        }
+        self.item_error().is_some_and(|cause| !matches!(cause, ItemError::NumberLost | ItemError::Closed))
+    }
+
+    fn item_error(&self) -> Option<&ItemError> {
+        let Self::Io { source, .. } = self else { return None };
+        source.get_ref()?.downcast_ref()
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -79,9 +113,7 @@ impl fmt::Display for Error {
             Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
             Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
             Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
-            Self::Io { source, .. } if source.get_ref().is_some_and(|cause| cause.is::<ItemError>()) => {
-                source.fmt(f)
-            }
+            Self::Io { source, .. } if self.item_error().is_some() => source.fmt(f),
             Self::Io { server, source } => write!(f, "cannot reach {server}: {source}"),
         }
     }
@@ -154,4 +186,9 @@ pub struct ScanPage {
 #[inline]
 pub(crate) fn parse_key(key: &[u8]) -> Result<Key, Error> {
     Key::parse(key).map_err(|_| Error::KeyLength(key.len()))
+}
+
+pub(crate) fn duplicate_io(error: &io::Error) -> io::Error {
+    let from_text = || io::Error::new(error.kind(), error.to_string());
+    error.raw_os_error().map_or_else(from_text, io::Error::from_raw_os_error)
 }

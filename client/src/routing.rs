@@ -59,7 +59,7 @@ impl ZeroHop {
     #[must_use]
     pub fn is_due(&self, now: Duration) -> bool {
         let wait = if self.is_doubted || self.placement.is_none() { self.pause } else { AGE_MAX };
-        self.asked_at.is_none_or(|asked_at| asked_at + wait <= now)
+        self.is_older(now, wait)
     }
 
     /// Records a successful fetch.
@@ -78,6 +78,16 @@ impl ZeroHop {
     /// Schedules an early refresh.
     pub(crate) fn mark_stale(&mut self) {
         self.is_doubted = true;
+    }
+
+    /// Whether a request has cast doubt on the placement since the last call.
+    pub(crate) fn take_doubt(&mut self) -> bool {
+        std::mem::take(&mut self.is_doubted)
+    }
+
+    /// Whether the last fetch ended at least this long ago.
+    pub(crate) fn is_older(&self, now: Duration, age: Duration) -> bool {
+        self.asked_at.is_none_or(|asked_at| asked_at + age <= now)
     }
 
     fn note_asked(&mut self, now: Duration, is_news: bool) {

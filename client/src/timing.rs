@@ -17,6 +17,29 @@ const ATTEMPTS_PER_DEADLINE: u32 = 8;
 /// On a slow path fewer fit, but still enough to reach the third node.
 const ATTEMPTS_PER_DEADLINE_MIN: u32 = 5;
 
+/// A reply that follows a retry within this part of the whole wait answers the retry.
+const PROMPT_DIVISOR: u32 = 8;
+/// The samples in an [`RttFloor`].
+const FLOOR_SAMPLES: usize = 4;
+/// The limit of an [`RttFloor`].
+const FLOOR_MAX: Duration = Duration::from_millis(1_200);
+
+/// The least of the recent RTTs that are certain. A retry before that time cannot know of a loss.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RttFloor(Option<[Duration; FLOOR_SAMPLES]>);
+
+impl RttFloor {
+    pub(crate) fn record(&mut self, sample: Duration) {
+        let samples = self.0.get_or_insert([FLOOR_MAX; FLOOR_SAMPLES]);
+        samples.copy_within(..FLOOR_SAMPLES - 1, 1);
+        samples[0] = sample.min(FLOOR_MAX);
+    }
+
+    pub(crate) fn get(&self) -> Option<Duration> {
+        self.0.as_ref()?.iter().copied().min()
+    }
+}
+
 /// An estimate of the round-trip time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rtt {
@@ -73,6 +96,12 @@ impl Pace {
         }
         policy.lasting(total)
     }
+}
+
+/// Whether a reply came so soon after the last retry that the time since the first attempt is no RTT. Behind a firewall every
+/// forwarded request is like that.
+pub(crate) fn answers_retry(since_first: Duration, since_last: Duration) -> bool {
+    since_last < since_first / PROMPT_DIVISOR
 }
 
 /// Raises the timeout of an attempt to `wait_min`. A deadline must leave time for failover, so it allows that only once.

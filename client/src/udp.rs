@@ -5,13 +5,21 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use socket2::SockRef;
 
+use crate::results::duplicate_io;
+
 /// The size requested for each socket buffer. The system uses the memory only while datagrams are queued.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 /// The smallest request. It holds any datagram, which the 9,216-byte default send buffer of macOS does not.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
+/// A socket is replaced after this many attempts in a row without any reply. A NAT or load balancer may have tied it to a dead node.
+pub(crate) const SILENT_ATTEMPTS_MAX: u32 = 3;
+
 #[cfg(unix)]
-pub(crate) use libc::{EMSGSIZE, ENOBUFS};
+pub(crate) use libc::{EMSGSIZE, ENOBUFS, EPERM};
+/// No socket call returns this on Windows.
+#[cfg(windows)]
+pub(crate) const EPERM: i32 = 1;
 /// `WSAEMSGSIZE`.
 #[cfg(windows)]
 pub(crate) const EMSGSIZE: i32 = 10_040;
@@ -50,6 +58,21 @@ pub(crate) fn is_passing(error: &io::Error) -> bool {
                 | ErrorKind::ConnectionRefused
                 | ErrorKind::ConnectionReset
         )
+}
+
+/// Whether a local firewall dropped the datagram. It may pass the next one.
+pub(crate) fn is_filtered(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(EPERM)
+}
+
+/// The error to report for a request that ran out of time after its last attempt could not be sent.
+pub(crate) fn unsent(error: &io::Error) -> io::Error {
+    match is_filtered(error) {
+        true => {
+            io::Error::new(error.kind(), "timed out, and a local firewall dropped the last attempt (EPERM)")
+        }
+        false => duplicate_io(error),
+    }
 }
 
 /// Whether the system rejected a datagram for its size. Neither a retry nor another server can help.

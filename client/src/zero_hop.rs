@@ -8,12 +8,12 @@
 //! replicas deduplicate retries, so correctness does not depend on a current [`Placement`].
 //!
 //! A timeout, or a reply from a member that was not contacted, marks the table as stale. It is then
-//! refetched, with exponential backoff while it stays unchanged. There is no background thread: a refresh
-//! adds a few round trips to the request that triggers it.
+//! refetched, with exponential backoff while it stays unchanged. There is no background thread: the first
+//! call waits for the table, and later ones carry its refresh along.
 
 use std::net::SocketAddr;
 
-use crate::blocking::{Client, Error, Query, Told, succeed};
+use crate::blocking::{Client, Error, Told, succeed};
 use crate::exchange::{Reply, RetryPolicy};
 use crate::placement::{Pages, Placement, stored_key};
 pub use crate::routing::ZeroHop;
@@ -21,8 +21,6 @@ use crate::routing::page_policy;
 use crate::wire::Operation;
 use crate::wire::placement::Page;
 
-/// Servers that are asked for the table, one after the other, before it is given up for now.
-const TELLERS_MAX: usize = 3;
 /// Pages that are asked of one server: more than twice those of the largest table.
 const PAGES_MAX: usize = 768;
 
@@ -68,15 +66,14 @@ impl Client {
     }
 
     /// Asks the members that hold a key, the best one first, and other servers when all of them are silent.
-    pub(crate) fn ask_holders(&mut self, query: Query<'_>) -> Result<(SocketAddr, Reply), Error> {
-        self.refresh_placement();
-        let mut targets = self.targets(&query.operation);
+    pub(crate) fn ask_holders(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
+        let mut targets = if self.refresh_placement()? { self.targets(&operation) } else { self.turns() };
         let first = targets[0];
         if !self.options.failover {
             targets.truncate(1);
         }
         let list_changes = self.list_changes;
-        let mut told = self.ask_in_turn(targets.clone(), None, query);
+        let mut told = self.ask_in_turn(targets.clone(), None, operation);
         self.asked.clear();
         self.note_asked(&told.asked);
         if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
@@ -86,7 +83,7 @@ impl Client {
                 targets = self.turns();
             }
             targets.sort_by_key(|server| self.asked.contains(server));
-            told = self.ask_in_turn(targets, Some(told), query);
+            told = self.ask_in_turn(targets, Some(told), operation);
             self.note_asked(&told.asked);
         }
         self.note_told(&told);
@@ -122,65 +119,5 @@ impl Client {
         if let Some(known) = &mut self.zero_hop {
             known.on_end(now, &told.asked, told.answered_by);
         }
-    }
-
-    /// Asks for the table if that is due.
-    pub(crate) fn refresh_placement(&mut self) {
-        let now = self.now();
-        if !self.zero_hop.as_ref().is_some_and(|known| known.is_due(now)) {
-            return;
-        }
-        let (mut tellers, list_changes) = (self.tellers(), self.list_changes);
-        let (mut told, mut policy) = (None, page_policy());
-        // A dead server must leave time for the request itself.
-        if let Some(wait) = self.pace().and_then(|pace| pace.wait_max).filter(|&wait| wait < policy.total()) {
-            policy = policy.lasting(wait);
-        }
-        for turn in 0..TELLERS_MAX {
-            let Some(&server) = tellers.get(turn) else { break };
-            let result = self.fetch_pages(server, &policy);
-            if matches!(result, Err(Error::TimedOut { .. })) {
-                self.suspect(server);
-            }
-            told = result.ok();
-            if told.is_some() {
-                break;
-            }
-            if self.list_changes != list_changes {
-                tellers.splice(turn + 1.., self.turns());
-            }
-        }
-        let (now, listed) = (self.now(), self.servers().to_vec());
-        match (&mut self.zero_hop, told) {
-            (Some(known), Some(placement)) => {
-                let live =
-                    placement.members().iter().filter(|member| member.is_alive).map(|member| member.address);
-                self.learned = live.filter(|member| !listed.contains(member)).collect();
-                known.on_learned(now, placement);
-            }
-            (Some(known), None) => known.on_untold(now),
-            (None, _) => {}
-        }
-    }
-
-    /// The servers to ask for the table: some of the list, and a member of the old table in case that the list is out
-    /// of date.
-    fn tellers(&mut self) -> Vec<SocketAddr> {
-        let mut tellers = self.turns();
-        tellers.truncate(TELLERS_MAX - 1);
-        let (now, draw) = (self.now(), self.random_below(usize::MAX));
-        if let Some(known) = &self.zero_hop {
-            let members = known.placement().map_or(&[][..], Placement::members);
-            let in_reach: Vec<SocketAddr> = members
-                .iter()
-                .filter(|member| member.is_alive && !known.is_silent(now, member.address))
-                .map(|member| member.address)
-                .collect();
-            tellers.extend(in_reach.get(draw % in_reach.len().max(1)));
-            tellers.sort_by_key(|server| known.is_silent(now, *server) || self.is_suspect(*server));
-        }
-        tellers.dedup();
-        tellers.truncate(TELLERS_MAX);
-        tellers
     }
 }

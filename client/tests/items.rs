@@ -30,7 +30,7 @@ fn check<T: Debug>(
         let request = server.receive();
         server.answer_item(&request, b"42");
         assert_eq!(request.item(), sent);
-        assert_eq!(SessionId::of(request.id()).is_some(), sent.verb != Verb::Get);
+        assert!(SessionId::of(request.id()).is_some());
     });
     assert_eq!(format!("{:?}", call(&mut client).unwrap()), expected);
     script.end();

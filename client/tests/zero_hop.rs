@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::scripted::{Received, Script, Server};
 use violet_client::wire;
+use violet_client::wire::cluster::{ClusterTag, TAG_OFFSET};
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Client, Format, Operation, RetryPolicy, Status, Value};
 
@@ -18,11 +19,14 @@ fn client(servers: &[SocketAddr]) -> Client {
     Client::new(servers.to_vec()).unwrap().with_policy(policy()).with_zero_hop()
 }
 
-/// Answers with the table of these members, which hold everything, the first of them first.
+/// Answers with the table of these members, which hold everything, the first of them first. They have no tag.
 fn tell(server: &Server, request: &Received, members: &[SocketAddr]) {
     let Operation::GetPlacement { offset } = request.operation() else {
         panic!("asked for {:?}", request.operation())
     };
+    if offset == TAG_OFFSET {
+        return server.answer(request, Status::Malformed);
+    }
     let count = members.len();
     let shape = TableShape { members: count as u16, replicas: count as u8, partitions_log2: 0 };
     let member = |number: u16| TableMember { address: members[usize::from(number)], is_alive: true };
@@ -30,6 +34,20 @@ fn tell(server: &Server, request: &Received, members: &[SocketAddr]) {
     encode_page(5, shape, offset, member, |_, place| place as u16, &mut page).unwrap();
     let page: &'static [u8] = page.leak();
     server.send(request, &request.reply(|response| response.value = Some(Value { bytes: page, version: 0 })));
+}
+
+/// Answers the requests for the table, and then that for the tag.
+fn introduce(server: &Server, members: &[SocketAddr], tag: Option<&'static ClusterTag>) {
+    loop {
+        let request = server.receive();
+        match (request.operation(), tag) {
+            (Operation::GetPlacement { offset: TAG_OFFSET }, Some(tag)) => {
+                return server.answer_value(&request, &tag.0, 0);
+            }
+            (Operation::GetPlacement { offset: TAG_OFFSET }, None) => return tell(server, &request, members),
+            _ => tell(server, &request, members),
+        }
+    }
 }
 
 /// The next request that is not for the table; those are answered, as often as they come.
@@ -50,7 +68,7 @@ fn item_commands_go_to_the_coordinator() {
     let policy = RetryPolicy::once(Duration::from_secs(30));
     let mut client = client(&[listed.address()]).with_policy(policy).without_second_server();
     let script = Script::play(move || {
-        tell(&listed, &listed.receive(), &members);
+        introduce(&listed, &members, None);
         (0..8).for_each(|_| coordinator.answer_item(&coordinator.receive(), b"1"));
     });
     (0..8).for_each(|_| assert_eq!(client.increment(&[1; 250], 1, None, None).unwrap(), 1));
@@ -64,8 +82,7 @@ fn writes_go_where_the_table_says() {
         let members = [holder.address()];
         let mut client = client(&[listed.address()]).with_format(format);
         let script = Script::play(move || {
-            let request = listed.receive();
-            tell(&listed, &request, &members);
+            introduce(&listed, &members, None);
             for _ in 0..3 {
                 let request = holder.receive();
                 assert!(matches!(request.operation(), Operation::Put { .. }));
@@ -141,8 +158,7 @@ fn without_a_second_server_only_the_first_replica_is_asked() {
     let policy = RetryPolicy { waits: waits.to_vec(), ..RetryPolicy::default() };
     let mut client = client(&[members[1]]).with_policy(policy).without_second_server();
     let script = Script::play(move || {
-        let request = second.receive();
-        tell(&second, &request, &members);
+        introduce(&second, &members, None);
         assert_eq!(silent.receive().bytes, silent.receive().bytes);
     });
     client.put(b"key", b"value", 0).unwrap_err();
@@ -155,8 +171,7 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
     let members = [holder.address()];
     let mut client = client(&[listed.address()]);
     let script = Script::play(move || {
-        let request = listed.receive();
-        tell(&listed, &request, &members);
+        introduce(&listed, &members, None);
         let batch = holder.receive();
         assert_eq!(batch.operation(), Operation::Unknown(wire::batch::COMMAND));
         // From then on each comes alone, to the same member.
@@ -167,4 +182,31 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
     });
     assert!(client.get_many(&[b"a", b"b"]).into_iter().all(|found| found.unwrap().is_none()));
     script.end();
+}
+
+#[test]
+fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
+    const TAG: ClusterTag = ClusterTag([7; 8]);
+    // The long key makes an item command, which runs on the pipeline.
+    for (key_bytes, refuses_tag) in [(1, true), (1, false), (33, true), (33, false)] {
+        let (foreign, listed) = (Server::open(), Server::open());
+        let members = [foreign.address(), listed.address()];
+        let mut client = client(&members[1..]).with_policy(RetryPolicy::once(Duration::from_secs(60)));
+        let script = Script::play(move || {
+            introduce(&listed, &members, Some(&TAG));
+            let tagged = foreign.receive();
+            let first =
+                Received { bytes: tagged.bytes.strip_prefix(&TAG.header()).unwrap().into(), ..tagged };
+            match refuses_tag {
+                true => foreign.send(&first, &TAG.refusal()),
+                false => foreign.answer(&first, violet_client::Refusal::WrongClientKey.status()),
+            }
+            let second = next(&listed, |_, _| {});
+            assert_eq!(first.bytes, second.bytes);
+            listed.answer(&second, Status::Success);
+        });
+        assert!(client.remove(&vec![1; key_bytes]).unwrap());
+        assert_eq!(client.asked(), members);
+        script.end();
+    }
 }

@@ -11,13 +11,15 @@ use std::time::{Duration, Instant};
 use super::Error;
 use super::suspects::Suspects;
 use crate::cookies::{Cookies, Evidence, Reaction, Refusals};
-use crate::distances::Distances;
+use crate::distances::{Distances, Reader};
 use crate::exchange::{Exchange, Outcome, Reply, RetryPolicy, Step, Verdict};
 use crate::ids::{MessageIds, random_number};
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
-use crate::udp::{is_passing, is_too_large, open, too_large};
+use crate::timing::answers_retry;
+use crate::udp::{SILENT_ATTEMPTS_MAX, is_filtered, is_passing, is_too_large, open, too_large, unsent};
 use crate::wire::access::RefusalReply;
+use crate::wire::cluster::ClusterTag;
 use crate::wire::{self, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
 
 /// The shortest socket timeout; zero would disable it.
@@ -33,6 +35,9 @@ pub(super) struct Call {
     asked_earlier: Vec<SocketAddr>,
     /// Any server may answer, so it moves to new addresses of the list.
     pub(super) follows_list: bool,
+    /// Those of `servers` that the user has not listed, and what requests to them carry.
+    unlisted: Vec<SocketAddr>,
+    tag: Option<ClusterTag>,
     pub(super) exchange: Exchange,
     pub(super) refusals: Refusals,
     pub(super) answered_by: Option<SocketAddr>,
@@ -40,9 +45,12 @@ pub(super) struct Call {
     begun: Option<Instant>,
     /// How long the answer took from then on.
     pub(super) took: Option<Duration>,
+    last_sent_at: Duration,
+    /// See [`answers_retry`].
+    pub(super) is_retry_answered: bool,
     /// Why nothing more can be sent.
     failure: Option<io::Error>,
-    /// Why the last attempt reached none of several servers. The next one may, so this ends nothing.
+    /// Why the last attempt reached no server. The next one may, so this ends nothing.
     unsent: Option<io::Error>,
 }
 
@@ -63,14 +71,38 @@ impl Call {
             sent: 0,
             asked_earlier: Vec::new(),
             follows_list: false,
+            unlisted: Vec::new(),
+            tag: None,
             exchange,
             refusals: Refusals::default(),
             answered_by: None,
             begun: None,
             took: None,
+            last_sent_at: Duration::ZERO,
+            is_retry_answered: false,
             failure: None,
             unsent: None,
         }
+    }
+
+    pub(super) fn guard_unlisted(&mut self, listed: &[SocketAddr], tag: Option<ClusterTag>) {
+        self.unlisted = self.servers.iter().copied().filter(|server| !listed.contains(server)).collect();
+        self.tag = tag;
+    }
+
+    /// Moves on from an unlisted address that refuses this client or its cluster tag. Returns whether there is another server.
+    fn on_foreign(&mut self, now: Duration, server: SocketAddr, sender: &mut Sender<'_>) -> bool {
+        if !self.unlisted.contains(&server) || self.servers.iter().all(|&other| other == server) {
+            return false;
+        }
+        if self.server() == server && self.exchange.may_send(now) {
+            self.asked_earlier = self.asked();
+            let next = std::mem::take(&mut self.sent) % self.servers.len();
+            self.servers.rotate_left(next);
+            self.servers.retain(|&other| other != server);
+            self.send(now, sender);
+        }
+        true
     }
 
     /// The server that was asked last; before that, the one that is asked first.
@@ -131,6 +163,7 @@ impl Call {
     /// Sends to the server whose turn it is. Those that the system cannot reach lose theirs.
     fn send(&mut self, now: Duration, sender: &mut Sender<'_>) {
         self.begun.get_or_insert_with(Instant::now);
+        self.last_sent_at = now;
         for _ in 0..self.servers.len() {
             self.sent += 1;
             match self.send_to(now, self.server(), sender) {
@@ -140,7 +173,7 @@ impl Call {
                 Err(error) if is_too_large(&error) => {
                     return self.failure = Some(too_large(self.exchange.datagram().len()));
                 }
-                Err(error) if self.servers.len() == 1 => self.failure = Some(error),
+                Err(error) if self.servers.len() == 1 && !is_filtered(&error) => self.failure = Some(error),
                 Err(error) => self.unsent = Some(error),
             }
         }
@@ -148,7 +181,12 @@ impl Call {
 
     fn send_to(&mut self, now: Duration, server: SocketAddr, sender: &mut Sender<'_>) -> io::Result<usize> {
         self.refusals.on_sent(sender.cookies.needs_hello(now, server));
-        sender.send(now, server, self.exchange.datagram())
+        sender.send(
+            now,
+            server,
+            self.tag.filter(|_| self.unlisted.contains(&server)),
+            self.exchange.datagram(),
+        )
     }
 
     /// Handles a refusal of this call that is not its result. Returns whether the datagram is one.
@@ -169,6 +207,9 @@ impl Call {
         let was_asked = self.servers.contains(&from) || self.asked_earlier.contains(&from);
         let server = if was_asked { from } else { self.server() };
         let refused = sender.cookies.on_refusal(now, server, &reply, evidence);
+        if refused.rejects_client() && self.on_foreign(now, server, sender) {
+            return true;
+        }
         let reaction = self.refusals.react(refused, self.exchange.is_write(), self.exchange.attempts());
         if reaction == Reaction::Resend && self.exchange.may_send(now) {
             // The next attempt reports a lasting error.
@@ -183,6 +224,8 @@ impl Call {
         if is_answer {
             self.answered_by = Some(from);
             self.took = self.begun.map(|begun| begun.elapsed());
+            self.is_retry_answered =
+                self.took.is_some_and(|took| answers_retry(took, now - self.last_sent_at));
         }
         is_answer
     }
@@ -203,7 +246,7 @@ impl Call {
             Some(Outcome::Answered(reply)) => Ok(reply),
             Some(Outcome::Overloaded) => Err(Error::Overloaded(server)),
             Some(Outcome::TimedOut) | None => match self.unsent {
-                Some(source) => Err(Error::Io { server, source }),
+                Some(error) => Err(Error::Io { server, source: unsent(&error) }),
                 None => Err(Error::TimedOut { server, attempts: self.exchange.attempts() }),
             },
         }
@@ -217,13 +260,20 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    fn send(&mut self, now: Duration, to: SocketAddr, request: &[u8]) -> io::Result<usize> {
-        if !self.cookies.seals(now, to) {
+    fn send(
+        &mut self,
+        now: Duration,
+        to: SocketAddr,
+        tag: Option<ClusterTag>,
+        request: &[u8],
+    ) -> io::Result<usize> {
+        if tag.is_none() && !self.cookies.seals(now, to) {
             return self.socket.send_to(request, to);
         }
         let keys = self.cookies.keys();
         keys.check().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
         let mut sealed = Vec::with_capacity(keys.overhead_bytes() + request.len());
+        sealed.extend(tag.into_iter().flat_map(ClusterTag::header));
         self.cookies.seal(now, to, request, &mut sealed);
         self.socket.send_to(&sealed, to)
     }
@@ -242,6 +292,8 @@ pub(super) struct Sockets {
     pub(super) deadline: Option<Duration>,
     /// The client's list, if it has host names.
     pub(super) list: Option<ServerList>,
+    /// The attempts, one after the other, since a call was answered.
+    silent_attempts: u32,
     ipv4: Option<UdpSocket>,
     ipv6: Option<UdpSocket>,
     buffer: Vec<u8>,
@@ -259,6 +311,7 @@ impl Sockets {
             grace: None,
             deadline: None,
             list: None,
+            silent_attempts: 0,
             ipv4: None,
             ipv6: None,
             buffer: vec![0; DATAGRAM_BYTES_MAX],
@@ -268,7 +321,7 @@ impl Sockets {
 
     /// Closes the sockets; the next call opens new ones.
     pub(super) fn close(&mut self) {
-        (self.ipv4, self.ipv6) = (None, None);
+        (self.ipv4, self.ipv6, self.silent_attempts) = (None, None, 0);
     }
 
     /// Sends the probes that are due. Even a refusal shows that a server is alive.
@@ -281,13 +334,24 @@ impl Sockets {
     /// An error has the same effect as no reply.
     pub(super) fn send_probe(&mut self, server: SocketAddr, datagram: &[u8]) {
         if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
-            let _ =
-                Sender { socket, cookies: &mut self.cookies }.send(self.started.elapsed(), server, datagram);
+            let _ = Sender { socket, cookies: &mut self.cookies }.send(
+                self.started.elapsed(),
+                server,
+                None,
+                datagram,
+            );
         }
     }
 
     /// Runs calls to their ends: those to IPv4 servers all at once, then those to IPv6 servers.
     pub(super) fn run(&mut self, calls: &mut [Call]) {
+        // An exchange keeps its port, by which a course server may recognize its retries.
+        if SILENT_ATTEMPTS_MAX <= self.silent_attempts
+            && calls.iter().all(|call| call.exchange.first_sent_at().is_none())
+        {
+            self.close();
+        }
+        self.distances.set_reader(Reader::Exchanges);
         let (mut ipv4, mut ipv6): (Vec<&mut Call>, Vec<&mut Call>) =
             calls.iter_mut().partition(|call| call.server().is_ipv4());
         self.distances.resume(self.started.elapsed());
@@ -297,10 +361,16 @@ impl Sockets {
             }
         }
         self.distances.pause(self.started.elapsed());
-        if let Some(list) = &mut self.list
-            && calls.iter().any(|call| call.answered_by.is_none())
-        {
-            list.refresh(Instant::now());
+        self.silent_attempts = match calls.iter().any(|call| call.answered_by.is_some()) {
+            true => 0,
+            false => {
+                self.silent_attempts + calls.iter().map(|call| call.exchange.attempts()).max().unwrap_or(0)
+            }
+        };
+        match &mut self.list {
+            Some(list) if calls.iter().any(|call| call.answered_by.is_none()) => list.refresh(Instant::now()),
+            Some(list) => list.refresh_if_old(Instant::now()),
+            None => {}
         }
     }
 
@@ -340,6 +410,12 @@ impl Sockets {
                 Err(error) => return Err(error),
             };
             let now = self.started.elapsed();
+            if let Some(tag) = ClusterTag::refused_by(bytes) {
+                for call in calls.iter_mut().filter(|call| call.tag == Some(tag)) {
+                    call.on_foreign(now, from, &mut sender);
+                }
+                continue;
+            }
             let reply = sender.cookies.open((now, from), format, bytes, &mut self.plaintext);
             self.suspects.on_datagram(from, reply.map_or(&[], |(bytes, _)| bytes));
             let Some(reply @ (bytes, _)) = reply else { continue };

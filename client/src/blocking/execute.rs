@@ -1,8 +1,9 @@
-//! Runs one [`Command`] by the cheapest means that can carry its value: a plain request, an item command, pieces or a stream.
+//! Runs one [`Command`]: on the pipeline, or exactly as a course client would if it is plain and the policy is fixed.
 
-use super::{Client, Error, Query};
+use super::{Client, Error};
 use crate::command::{Command, Output};
-use crate::prepared::{Kind, Prepared};
+use crate::pipeline::SingleCall;
+use crate::prepared::Prepared;
 use crate::results::ItemError;
 use crate::wire::Value;
 
@@ -21,20 +22,27 @@ impl Client {
     }
 
     fn run_prepared(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
-        if prepared.exceeds_datagram(self.options.single_bytes_max(&self.servers), &self.options.keys) {
-            return self.run_on_pipeline(|engine| engine.submit_prepared(prepared));
+        if self.options.adaptive || prepared.kind.is_item() || prepared.kind.is_scan() {
+            return self.run_on_pipeline(prepared);
         }
-        let operation = prepared.operation(self.options.format);
-        let (server, reply) = self.route(Query { operation, prepared: Some(prepared) })?;
+        let (server, reply) = self.ask_any(prepared.operation(self.options.format))?;
         if !prepared.kind.is_outgrown(reply.status) {
             // Some servers omit an empty value.
             let value = Value { bytes: reply.value.as_deref().unwrap_or_default(), version: reply.version };
             prepared.kind.output(server, reply.status, value)
-        } else if prepared.kind == Kind::Get {
-            self.has_long_values = true;
-            self.run_prepared(Prepared::long_get(prepared.arguments.name))
         } else {
-            self.run_on_pipeline(|engine| engine.submit_to_stream(prepared))
+            self.has_long_values = true;
+            self.run_on_pipeline(Prepared::long_get(prepared.arguments.name))
         }
+    }
+
+    fn run_on_pipeline(&mut self, prepared: Prepared<'_>) -> Result<Output, Error> {
+        let mut pipeline = self.take_pipeline(Some(SingleCall { keeps_id: self.keeps_id }))?;
+        pipeline.engine.submit_prepared(prepared);
+        pipeline.engine.start_deadlines(|| self.called_at());
+        let result = pipeline.wait().expect("one operation is pending").result;
+        std::mem::swap(&mut self.asked, &mut pipeline.engine.asked);
+        self.keep_pipeline(pipeline);
+        result
     }
 }

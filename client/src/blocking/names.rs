@@ -5,8 +5,8 @@ use crate::servers::ServerList;
 use crate::zero_hop::ZeroHop;
 
 impl Client {
-    /// Creates a client like [`Self::new`] that follows the list's host names. After a timeout it resolves them again
-    /// on another thread. With failover, the waiting request then moves to the new addresses.
+    /// Creates a client like [`Self::new`] that follows the list's host names. After a timeout, and every 30 s, it resolves them
+    /// again on another thread. With failover, the waiting request then moves to the new addresses.
     #[must_use]
     pub fn from_list(list: ServerList) -> Self {
         let mut client = Self::of_addresses(list.addresses().to_vec());

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Client;
-use crate::distances::Distances;
+use crate::distances::{Distances, Reader};
 use crate::exchange::RetryPolicy;
-use crate::pipeline::Pipeline;
 use crate::timing::stretch;
 use crate::wire::{self, Operation, Request};
 
@@ -37,12 +36,6 @@ impl Client {
         &mut self.sockets.distances
     }
 
-    /// Gives the pipeline the distances and their clock for one call.
-    pub(crate) fn lend_distances(&mut self, pipeline: &mut Pipeline) {
-        pipeline.started = self.sockets.started;
-        self.sockets.distances.hand_over(pipeline.engine.distances());
-    }
-
     /// Puts the nearest servers first, and suspects and those in `down` last.
     pub(crate) fn sort_by_distance(&self, servers: &mut [SocketAddr], down: &[SocketAddr]) {
         self.sockets.distances.sort(servers, |server| self.is_suspect(server) || down.contains(&server));
@@ -50,6 +43,7 @@ impl Client {
 
     pub(super) fn probe_distances(&mut self) {
         let now = self.now();
+        self.sockets.distances.set_reader(Reader::Exchanges);
         self.sockets.distances.resume(now);
         if !self.sockets.distances.is_round_due(now) {
             return;

@@ -1,4 +1,4 @@
-//! Remembers silent servers, so that calls ask them last.
+//! Remembers silent servers, so that exchanges ask them last.
 //!
 //! Calls send probes along with their own requests and never wait for them. Any datagram from a suspect clears it.
 
@@ -73,11 +73,19 @@ impl Client {
         let asked = call.asked();
         let is_from_first = asked.len() == 1 || asked.first() == call.answered_by.as_ref();
         // Requests without a key, such as scans, take longer.
-        if let Some(took) = call.took.filter(|_| is_from_first && operation.key().is_some()) {
+        if let Some(took) =
+            call.took.filter(|_| is_from_first && !call.is_retry_answered && operation.key().is_some())
+        {
             self.rtt.record(took);
         }
         if let (Some(took), Some(&first)) = (call.took, asked.first()) {
-            self.sockets.distances.on_answer(self.now(), first, took, operation.is_write(), asked.len() == 1);
+            self.sockets.distances.on_answer(
+                self.now(),
+                first,
+                took,
+                operation.is_write() && !call.is_retry_answered,
+                asked.len() == 1,
+            );
         }
         // The last one may have forwarded the request to the node that replied.
         let silent = asked

@@ -15,6 +15,13 @@ pub(crate) struct Refused {
     pub(super) evidence: Evidence,
 }
 
+impl Refused {
+    /// Whether the node would refuse any request of this client, as one of another cluster does.
+    pub(crate) fn rejects_client(self) -> bool {
+        !self.is_challenge && self.refusal != Refusal::ReadOnly
+    }
+}
+
 /// How far a reply can be believed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {

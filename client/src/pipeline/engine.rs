@@ -1,14 +1,18 @@
 //! The sans-I/O core of the pipeline.
 //!
-//! An operation is encoded once, so every retry has the same bytes. It waits for its key, joins a server's
+//! An operation waits for its key and is then encoded once, so every retry has the same bytes. It joins a server's
 //! queue and leaves in a *flight*: one request or batch with one timer. A timeout dissolves the flight and routes its
 //! operations again. Replies are matched by the operation's own ID, so a late one still counts. Queues and
 //! flights hold sequence numbers, which stop resolving once the operation is complete.
 
 mod access;
+mod backlog;
 mod cutting;
 mod deadlines;
 mod large;
+mod latency;
+mod offers;
+mod path;
 mod receive;
 mod relist;
 mod retry;
@@ -24,19 +28,23 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::key_order::KeyOrder;
 use super::receive_buffer::ReceiveBuffer;
 use super::router::Router;
+use super::run::Run;
+use super::types::{DEFAULT_WINDOW, Lane, WINDOW_MAX};
 use super::window::Window;
 use super::{Command, Completion, Datagrams, Error, Options, OptionsError, Output, SubmitError, Ticket};
 use crate::cookies::{Cookies, Refusals};
 use crate::distances::Distances;
 use crate::exchange::Backoff;
 use crate::ids::{Session, scramble};
-use crate::placement::Placement;
 use crate::prepared::{Kind, Owned, Prepared};
-use crate::timing::{Pace, Rtt};
+use crate::timing::{Pace, RttFloor};
 use crate::wire::batch::pieces::Reassembly;
 use crate::wire::batch::{Batch, REQUESTS_MAX, request_pieces};
 use crate::wire::{MessageId, Operation, Request};
 use deadlines::Expiry;
+use latency::Latency;
+use offers::{Offer, Offers};
+use path::Path;
 pub(crate) use retry::Outage;
 pub use transmit::Flush;
 
@@ -48,8 +56,10 @@ const BURST_OPERATIONS: usize = 3 * REQUESTS_MAX;
 const REPLY_OVERHEAD_BYTES: usize = 46;
 /// The assumed size of a GET reply until one arrives.
 const FIRST_REPLY_BYTES: usize = 512;
-/// The window is full while it holds this many bytes of values for streams.
-const STREAM_BYTES_MAX: usize = 32 << 20;
+/// The window is full while it holds this many bytes of values that are on streams or wait for their keys.
+const HELD_BYTES_MAX: usize = 32 << 20;
+/// The operations beyond the window that may wait for their keys.
+const WAITERS_MAX: usize = WINDOW_MAX;
 
 /// The state machine behind [`super::Pipeline`], for use in your own event loop.
 ///
@@ -62,7 +72,7 @@ const STREAM_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug)]
 pub struct Engine {
     options: Options,
-    router: Router,
+    pub(crate) router: Router,
     cookies: Cookies,
     /// Swapped with the caller's buffer when datagrams are sealed.
     sealed: Datagrams,
@@ -83,6 +93,8 @@ pub struct Engine {
     backoffs: BTreeSet<(Duration, u32)>,
     completions: VecDeque<Completion>,
     submitted: u64,
+    /// Submitted operations whose completions have not been taken.
+    pending: usize,
     answered: u64,
     /// The value of `answered` at the last timeout or send error.
     answered_at_silence: Option<u64>,
@@ -97,7 +109,8 @@ pub struct Engine {
     timeout_at: Duration,
     /// When a partial batch that was held back is due.
     linger_until: Duration,
-    in_flight_bytes: usize,
+    /// By lane.
+    in_flight_bytes: [usize; 2],
     /// The congestion window: halved on timeouts, regrown by replies.
     in_flight_bytes_max: usize,
     /// A decaying maximum of the size of GET replies.
@@ -105,7 +118,13 @@ pub struct Engine {
     /// A GET has been answered, so `reply_bytes` is more than a guess.
     has_read: bool,
     receive_buffer: ReceiveBuffer,
-    rtt: Rtt,
+    latency: Latency,
+    path: Path,
+    offers: Offers,
+    /// Set during a single call of the blocking client.
+    single_call: Option<SingleCall>,
+    /// The distinct servers that this call has contacted.
+    pub(crate) asked: Vec<SocketAddr>,
     /// What `options.policy` was derived from; `None` if it is fixed.
     pace: Option<Pace>,
     /// In ticket order, which is also the order of their times.
@@ -125,9 +144,22 @@ pub struct Engine {
     has_streams: bool,
     /// By sequence number, the commands that the streams have yet to take.
     stream_commands: BTreeMap<u32, Owned>,
-    /// Those of them that no longer wait for their key.
+    /// Their order.
     stream_queue: VecDeque<u32>,
-    stream_bytes: usize,
+    held_bytes: usize,
+    held_bytes_max: usize,
+    /// The limit on `pending`, including the operations that wait for their keys.
+    pending_max: usize,
+    /// The writes that completed without a request of their own.
+    #[cfg(test)]
+    pub(super) merged_writes: usize,
+}
+
+/// A single call of the blocking client. It runs its retry schedule twice if there are several servers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SingleCall {
+    /// See [`crate::Client::with_same_id_after_overload`].
+    pub(crate) keeps_id: bool,
 }
 
 /// What is known about the servers' support for batches.
@@ -163,6 +195,9 @@ struct Slot {
     server: usize,
     flight: Option<usize>,
     attempts: Attempts,
+    offer: Offer,
+    /// The operations that share this request, if there are several.
+    run: Option<Box<Run>>,
 }
 
 #[derive(Debug, Default)]
@@ -182,6 +217,13 @@ struct Attempts {
     /// [`Engine::answered`] at the first attempt.
     answered_before: u64,
     first_server: usize,
+    last_sent_at: Duration,
+    /// The server and the socket number of the last attempt.
+    last_path: Option<(usize, u32)>,
+    /// The attempt before it had the same.
+    is_repeated: bool,
+    /// The value is known to exceed a datagram.
+    is_long: bool,
     backoff: Backoff,
 }
 
@@ -193,6 +235,7 @@ struct Flight {
     /// It went in pieces, which a single request does as a batch of one.
     is_cut: bool,
     has_write: bool,
+    lane: Lane,
     server: usize,
     sequences: Vec<u32>,
     /// Operations still in this flight; 0 if the entry is free.
@@ -218,15 +261,24 @@ impl Flight {
 /// The sending state for one server.
 #[derive(Debug, Default)]
 struct Link {
-    queue: VecDeque<u32>,
-    flights: usize,
-    sent_at: Duration,
+    /// By lane. While writes are fast, they share that of the reads.
+    queues: [Queue; 2],
+    rtt: RttFloor,
+    /// The least RTT on this socket, which excludes queueing.
+    distance: Option<Duration>,
     /// It does not split replies, so GET batches must be small enough for one reply datagram.
     ignores_reply_limit: bool,
-    /// A batch in pieces has timed out, so batches fill only one datagram until this time.
-    lossy_until: Duration,
     /// Why the last datagram could not be sent.
     send_error: Option<io::Error>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    sequences: VecDeque<u32>,
+    flights: usize,
+    sent_at: Duration,
+    /// No stream is opened ahead of need before this time.
+    opens_at: Duration,
 }
 
 impl Engine {
@@ -256,6 +308,7 @@ impl Engine {
             backoffs: BTreeSet::new(),
             completions: VecDeque::new(),
             submitted: 0,
+            pending: 0,
             answered: 0,
             answered_at_silence: None,
             has_new_silence: false,
@@ -266,12 +319,16 @@ impl Engine {
             has_burst: false,
             timeout_at: Duration::MAX,
             linger_until: Duration::MAX,
-            in_flight_bytes: 0,
+            in_flight_bytes: [0; 2],
             in_flight_bytes_max: options.in_flight_bytes,
             reply_bytes: FIRST_REPLY_BYTES,
             has_read: false,
             receive_buffer: ReceiveBuffer::new(),
-            rtt: Rtt::default(),
+            latency: Latency::new(servers),
+            path: Path::default(),
+            offers: Offers::new(&options),
+            single_call: None,
+            asked: Vec::new(),
             pace: None,
             expiries: VecDeque::new(),
             single_bytes_max: options.single_bytes_max(servers),
@@ -283,7 +340,11 @@ impl Engine {
             has_streams: false,
             stream_commands: BTreeMap::new(),
             stream_queue: VecDeque::new(),
-            stream_bytes: 0,
+            held_bytes: 0,
+            held_bytes_max: HELD_BYTES_MAX,
+            pending_max: options.window + if options.window < DEFAULT_WINDOW { 0 } else { WAITERS_MAX },
+            #[cfg(test)]
+            merged_writes: 0,
             options,
         };
         if engine.options.deadline.is_some() {
@@ -318,29 +379,53 @@ impl Engine {
     /// Queues an operation. The window must have room.
     #[inline(always)]
     pub(crate) fn submit_prepared(&mut self, prepared: Prepared<'_>) -> Ticket {
+        let (ticket, operation) = (self.next_ticket(), prepared.operation(self.options.format));
+        // Any node serves a scan.
+        let hash = operation.key().map_or(self.read_salt, |key| xxh3_64(key.as_bytes()));
+        (self.submitted, self.pending) = (self.submitted + 1, self.pending + 1);
+        let index = if self.order.acquire(hash, !prepared.kind.is_read()) {
+            Some(self.start(ticket, hash, prepared, operation))
+        } else {
+            self.wait_for_key(ticket, hash, prepared);
+            None
+        };
+        if self.options.deadline.is_some() {
+            self.expiries.push_back(Expiry { ticket, hash, index, at: None });
+        }
+        ticket
+    }
+
+    /// Encodes and queues an operation that has its key. Returns its slot.
+    #[inline(always)]
+    fn start(
+        &mut self,
+        ticket: Ticket,
+        hash: u64,
+        prepared: Prepared<'_>,
+        operation: Operation<'_>,
+    ) -> usize {
+        let (prepared, format) = (prepared.for_long_values(self.has_long_values), self.options.format);
+        let index = self.open_slot(ticket, hash, prepared.kind);
         if request_pieces::ITEM_BYTES_MAX < prepared.arguments.value.bytes.len()
-            && prepared.exceeds_datagram(self.single_bytes_max, &self.options.keys)
+            && prepared.exceeds_datagram(self.single_limit(), &self.options.keys)
             && self.has_streams
         {
-            return self.submit_to_stream(prepared);
+            self.enter_stream(index, prepared);
+        } else {
+            let slot = &mut self.slots[index];
+            prepared.encode(&Request { format, id: slot.id, operation }, &mut slot.datagram);
         }
-        let (prepared, format) = (prepared.for_long_values(self.has_long_values), self.options.format);
-        let operation = prepared.operation(format);
-        let index = self.open_slot(prepared.kind, &operation);
-        let slot = &mut self.slots[index];
-        prepared.encode(&Request { format, id: slot.id, operation }, &mut slot.datagram);
-        self.start(index)
+        if !self.starts_on_stream(index) {
+            self.enqueue(index);
+        }
+        index
     }
 
     /// Fills a slot, except for its datagram.
     #[inline(always)]
-    fn open_slot(&mut self, kind: Kind, operation: &Operation<'_>) -> usize {
-        // Any node serves a scan.
-        let hash = operation.key().map_or(self.read_salt, |key| xxh3_64(key.as_bytes()));
+    fn open_slot(&mut self, ticket: Ticket, hash: u64, kind: Kind) -> usize {
         let index = self.free_slots.pop().unwrap_or(self.slots.len());
         let (sequence, id) = self.window.open(index);
-        let ticket = self.next_ticket();
-        self.submitted += 1;
         let slot = |datagram| {
             let attempts = Attempts::default();
             Slot {
@@ -354,6 +439,8 @@ impl Engine {
                 server: 0,
                 flight: None,
                 attempts,
+                offer: Offer::None,
+                run: None,
             }
         };
         match self.slots.get_mut(index) {
@@ -361,39 +448,52 @@ impl Engine {
             None => self.slots.push(slot(Vec::new())),
         }
         self.slots[index].datagram.clear();
-        if self.options.deadline.is_some() {
-            self.expiries.push_back(Expiry { ticket, index, at: None });
-        }
         index
     }
 
-    /// Queues a new operation, or lets it wait for its key.
-    #[inline(always)]
-    fn start(&mut self, index: usize) -> Ticket {
-        let Slot { ticket, kind, hash, .. } = self.slots[index];
-        if self.order.acquire(hash, index, !kind.is_read()) {
-            self.enqueue(index);
-        }
-        ticket
+    /// Whether [`Options::window`] operations or 32 MiB of large or waiting values are pending, or the oldest request is 65,536
+    /// requests behind.
+    #[must_use]
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.room() == 0
     }
 
-    /// Whether [`Options::window`] operations or 32 MiB for streams are pending, or the oldest is 65,536 submissions behind.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.options.window <= self.pending()
-            || self.window.is_full()
-            || STREAM_BYTES_MAX <= self.stream_bytes
+    /// How many operations may be submitted, unless their values are large.
+    #[inline]
+    pub(crate) fn room(&self) -> usize {
+        if self.held_bytes_max <= self.held_bytes {
+            return 0;
+        }
+        let active = self.slots.len() - self.free_slots.len() + self.order.ready() + self.completions.len();
+        self.options
+            .window
+            .saturating_sub(active)
+            .min(self.pending_max - self.pending)
+            .min(self.window.room())
+    }
+
+    /// Admits waiters beyond any window, and this many bytes of values, for a caller that would otherwise queue them itself.
+    #[cfg(any(feature = "async", test))]
+    pub(crate) fn extend_backlog(&mut self, bytes: usize) {
+        (self.pending_max, self.held_bytes_max) = (self.options.window + WAITERS_MAX, bytes);
+    }
+
+    /// Whether every operation has its result.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending == self.completions.len()
     }
 
     /// The number of submitted operations whose completions have not been taken.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.slots.len() - self.free_slots.len() + self.completions.len()
+        self.pending
     }
 
     /// Takes a finished operation, which frees its place in the window.
     #[inline]
     pub fn next_completion(&mut self) -> Option<Completion> {
+        self.pending -= usize::from(self.has_completion());
         self.completions.pop_front()
     }
 
@@ -422,17 +522,35 @@ impl Engine {
         &mut self.router.distances
     }
 
-    /// The unlisted members that have answered.
-    pub(crate) fn learned_members(&self) -> impl Iterator<Item = SocketAddr> {
-        self.router.learned().map(|server| self.router.address(server))
+    /// Says what kind of call the blocking client starts. No operation may be pending.
+    pub(crate) fn start_call(&mut self, single_call: Option<SingleCall>) {
+        (self.single_call, self.router.is_single, self.outage) = (single_call, single_call.is_some(), None);
+        self.asked.clear();
     }
 
-    pub(crate) fn seed_placement(&mut self, now: Duration, placement: &Placement) {
-        self.router.seed_placement(now, placement);
+    #[inline]
+    fn note_asked(&mut self, server: usize) {
+        if self.single_call.is_some() && !self.asked.contains(&self.router.address(server)) {
+            self.asked.push(self.router.address(server));
+        }
     }
 
-    pub(crate) fn seed_suspect(&mut self, now: Duration, server: SocketAddr) {
-        self.router.seed_suspect(now, server);
+    #[inline]
+    fn link(&mut self, server: usize) -> &mut Link {
+        if self.links.len() <= server {
+            self.links.resize_with(server + 1, Link::default);
+        }
+        &mut self.links[server]
+    }
+
+    /// Routes the operations that are queued for a server again.
+    fn reroute(&mut self, server: usize) {
+        let queued = self.link(server).queues.each_mut().map(|queue| std::mem::take(&mut queue.sequences));
+        for sequence in queued.into_iter().flatten() {
+            if let Some(index) = self.window.slot(sequence) {
+                self.enqueue(index);
+            }
+        }
     }
 
     /// Routes an operation and queues it. Retries go first.
@@ -451,19 +569,19 @@ impl Engine {
             && self.router.is_listed(slot.server)
             && self.links[slot.server].send_error.is_none();
         if is_new || (self.options.failover && !stays) {
-            let spread = slot.sequence as usize / REQUESTS_MAX;
+            let spread = slot.sequence as usize / if self.single_call.is_some() { 1 } else { REQUESTS_MAX };
             slot.server = self.router.route(slot.hash, slot.kind, spread, slot.attempts.retries as usize);
         }
-        if self.links.len() <= slot.server {
-            self.links.resize_with(slot.server + 1, Link::default);
-        }
-        let link = &mut self.links[slot.server];
+        let Slot { kind, server, sequence, .. } = *slot;
+        let lane = if !kind.is_read() && self.are_writes_slow() { Lane::Writes } else { Lane::Reads };
+        let queue = &mut self.link(server).queues[lane as usize];
         if is_new {
-            link.queue.push_back(slot.sequence);
+            queue.sequences.push_back(sequence);
         } else {
-            link.queue.push_front(slot.sequence);
+            queue.sequences.push_front(sequence);
         }
-        self.has_burst |= link.queue.len() == if link.flights == 0 { REQUESTS_MAX } else { BURST_OPERATIONS };
+        self.has_burst |=
+            queue.sequences.len() == if queue.flights == 0 { REQUESTS_MAX } else { BURST_OPERATIONS };
     }
 
     /// Takes an operation out of its flight, if it is in one. The last one frees the flight.
@@ -473,9 +591,9 @@ impl Engine {
         let flight = &mut self.flights[number];
         flight.open -= 1;
         if flight.open == 0 {
-            self.in_flight_bytes -= flight.bytes;
+            self.in_flight_bytes[flight.lane as usize] -= flight.bytes;
             self.receive_buffer.release(flight.charge);
-            self.links[flight.server].flights -= 1;
+            self.links[flight.server].queues[flight.lane as usize].flights -= 1;
             self.free_flights.push(number);
         }
     }
@@ -493,22 +611,22 @@ impl Engine {
 
     #[inline(always)]
     fn complete(&mut self, index: usize, result: Result<Output, Error>) {
-        self.completions.push_back(Completion { ticket: self.slots[index].ticket, result });
+        match self.slots[index].run.take() {
+            None => self.completions.push_back(Completion { ticket: self.slots[index].ticket, result }),
+            Some(run) => self.complete_run(index, *run, result),
+        }
         self.release(index);
     }
 
-    /// Frees a slot and starts the operations that waited for its key.
+    /// Frees a slot and its key.
     fn release(&mut self, index: usize) {
         let Slot { hash, sequence, .. } = self.slots[index];
         self.detach(index);
         self.leave_stream(index);
+        self.withdraw_offer(index);
         self.window.close(sequence);
         self.free_slots.push(index);
-        let mut unblocked = Vec::new();
-        self.order.release(hash, |next| unblocked.push(next));
-        for next in unblocked {
-            self.enqueue(next);
-        }
+        self.order.release(hash);
     }
 
     fn batch_attempts(&self) -> u32 {

@@ -3,6 +3,11 @@
 //! Keys are identified by their 64-bit hash; a collision only serializes two unrelated keys. The table is
 //! chained through 16-bit indices so that it stays in the CPU cache: a `HashMap` took a fifth of the client's time.
 
+use std::collections::VecDeque;
+
+use super::Ticket;
+use crate::prepared::Owned;
+
 /// The end of a list.
 const NONE: u16 = u16::MAX;
 /// Nearly all buckets are empty, which keeps the branches predictable.
@@ -14,76 +19,97 @@ pub(super) struct KeyOrder {
     buckets: Vec<u16>,
     locks: Vec<Lock>,
     free_locks: Vec<u16>,
-    /// Indexed by slot.
-    waiters: Vec<Waiter>,
+    /// The keys that have a backlog and no holder.
+    ready: VecDeque<u64>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct Lock {
     hash: u64,
     next: u16,
     holders: u16,
     is_write: bool,
-    /// The waiting slots, in submission order.
-    first_waiter: u16,
-    last_waiter: u16,
+    /// In submission order.
+    backlog: VecDeque<Waiter>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Waiter {
-    next: u16,
-    is_write: bool,
+/// An operation that waits for its key. It has no slot or sequence number, so it holds up no other key.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) ticket: Ticket,
+    pub(super) command: Owned,
 }
 
 impl KeyOrder {
     pub(super) fn new(slots: usize) -> Self {
         Self {
             buckets: vec![NONE; (slots * BUCKETS_PER_SLOT).next_power_of_two()],
-            locks: vec![Lock::default(); slots],
-            free_locks: (0..slots as u16).collect(),
-            waiters: vec![Waiter::default(); slots],
+            locks: Vec::new(),
+            free_locks: Vec::new(),
+            ready: VecDeque::new(),
         }
     }
 
-    /// Returns whether the operation may start now. If not, [`Self::release`] yields it later.
+    /// Returns whether the operation may start now. If not, add it to the [backlog](Self::backlog).
     #[inline]
-    pub(super) fn acquire(&mut self, hash: u64, slot: usize, is_write: bool) -> bool {
+    pub(super) fn acquire(&mut self, hash: u64, is_write: bool) -> bool {
         let (previous, found) = self.find(hash);
-        if found == NONE {
-            let new = self.free_locks.pop().expect("there is a lock per slot");
-            self.locks[usize::from(new)] =
-                Lock { hash, next: NONE, holders: 1, is_write, first_waiter: NONE, last_waiter: NONE };
-            self.link(hash, previous, new);
-            return true;
+        if let Some(lock) = self.locks.get_mut(usize::from(found)) {
+            let is_shared = !is_write && !lock.is_write && 0 < lock.holders && lock.backlog.is_empty();
+            lock.holders += u16::from(is_shared);
+            return is_shared;
         }
-        let lock = &mut self.locks[usize::from(found)];
-        if lock.first_waiter != NONE {
-            self.waiters[usize::from(lock.last_waiter)].next = slot as u16;
-        } else if lock.try_acquire(is_write) {
-            return true;
-        } else {
-            lock.first_waiter = slot as u16;
-        }
-        lock.last_waiter = slot as u16;
-        self.waiters[slot] = Waiter { next: NONE, is_write };
-        false
+        let new = self.free_locks.pop().unwrap_or_else(|| {
+            self.locks.push(Lock::default());
+            (self.locks.len() - 1) as u16
+        });
+        let lock = &mut self.locks[usize::from(new)];
+        (lock.hash, lock.next, lock.holders, lock.is_write) = (hash, NONE, 1, is_write);
+        self.link(hash, previous, new);
+        true
     }
 
-    /// Ends a started operation and yields the slots that may start now.
+    /// The waiters of a key; `None` if it is free.
+    pub(super) fn backlog(&mut self, hash: u64) -> Option<&mut VecDeque<Waiter>> {
+        let (_, found) = self.find(hash);
+        self.locks.get_mut(usize::from(found)).map(|lock| &mut lock.backlog)
+    }
+
+    /// Ends a started operation.
     #[inline]
-    pub(super) fn release(&mut self, hash: u64, mut start: impl FnMut(usize)) {
+    pub(super) fn release(&mut self, hash: u64) {
         let (previous, found) = self.find(hash);
         let lock = &mut self.locks[usize::from(found)];
         lock.holders -= 1;
-        while let Some(waiter) = self.waiters.get(usize::from(lock.first_waiter))
-            && lock.try_acquire(waiter.is_write)
-        {
-            start(std::mem::replace(&mut lock.first_waiter, waiter.next).into());
-        }
-        if lock.holders == 0 {
+        if lock.holders == 0 && lock.backlog.is_empty() {
             let next = lock.next;
+            lock.backlog = VecDeque::new();
             self.link(hash, previous, next);
             self.free_locks.push(found);
+        } else if lock.holders == 0 {
+            self.ready.push_back(hash);
+        }
+    }
+
+    /// The number of keys whose backlog can start.
+    pub(super) fn ready(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Acquires such a key for the first operation of its backlog, which the caller must take.
+    #[inline]
+    pub(super) fn next_ready(&mut self) -> Option<(u64, &mut VecDeque<Waiter>)> {
+        loop {
+            let hash = self.ready.pop_front()?;
+            let found = usize::from(self.find(hash).1);
+            let lock = &mut self.locks[found];
+            lock.holders = 1;
+            if let Some(first) = lock.backlog.front() {
+                lock.is_write = !first.command.kind().is_read();
+                return Some((hash, &mut self.locks[found].backlog));
+            }
+            // All of its waiters have expired.
+            self.release(hash);
         }
     }
 
@@ -108,15 +134,5 @@ impl KeyOrder {
 
     fn bucket(&self, hash: u64) -> usize {
         hash as usize & (self.buckets.len() - 1)
-    }
-}
-
-impl Lock {
-    fn try_acquire(&mut self, is_write: bool) -> bool {
-        let is_free = self.holders == 0 || !(self.is_write || is_write);
-        if is_free {
-            (self.holders, self.is_write) = (self.holders + 1, is_write);
-        }
-        is_free
     }
 }

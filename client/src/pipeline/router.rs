@@ -3,20 +3,18 @@
 //! A server that stays silent for a whole timeout becomes a suspect. It gets health probes instead of
 //! operations until it replies, so a dead or firewalled node costs one timeout.
 
+mod discovery;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::types::default_datagram_bytes;
-use crate::cookies::{CHALLENGES_MAX, Cookies};
+use super::types::{NETWORK_DATAGRAM_BYTES, default_datagram_bytes};
 use crate::distances::{Distances, about};
-use crate::exchange::{Exchange, Outcome, Step, Verdict};
-use crate::placement::{Pages, Placement};
 use crate::prepared::Kind;
-use crate::routing::{ZeroHop, page_policy};
-use crate::wire::access::RefusalReply;
-use crate::wire::placement::Page;
+use crate::routing::ZeroHop;
 use crate::wire::{self, Format, MessageId, Operation, Request, batch};
+use discovery::Discovery;
 
 /// The interval between health probes to a suspect.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,25 +23,16 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 struct Server {
     address: SocketAddr,
+    is_listed: bool,
     heard_at: Option<Duration>,
     /// When to send the next probe; set while it is a suspect.
     probe_at: Option<Duration>,
     probe_id: Option<MessageId>,
 }
 
-/// A placement download.
-#[derive(Debug)]
-struct Fetch {
-    server: usize,
-    pages: Pages,
-    exchange: Exchange,
-    /// Refusals of this page that were answered by asking again with a cookie.
-    challenges: u32,
-}
-
 /// Servers are identified by indices, which never change.
 #[derive(Debug)]
-pub(super) struct Router {
+pub(crate) struct Router {
     format: Format,
     datagram_bytes: Option<usize>,
     servers: Vec<Server>,
@@ -53,10 +42,13 @@ pub(super) struct Router {
     table: ZeroHop,
     /// The server of each member in the placement, or `None` if it is down. Empty without routing.
     members: Vec<Option<usize>>,
-    /// The caller supplied a placement, which vouches for the members' addresses.
-    trusts_addresses: bool,
-    fetch: Option<Fetch>,
-    fetches: usize,
+    discovery: Discovery,
+    /// Datagrams must fit any path, whatever the address or the options say.
+    pub(super) is_narrow: bool,
+    /// Operations come one at a time, so reads can rotate through the replicas without splitting a batch.
+    pub(super) is_single: bool,
+    /// Fetch the placement from the start, trust its addresses, and use them for single calls too.
+    pub(crate) is_zero_hop: bool,
     next_id: u64,
     pub(super) distances: Distances,
     /// The servers whose distance probes are due.
@@ -73,9 +65,10 @@ impl Router {
             listed: Vec::new(),
             table: ZeroHop::default(),
             members: Vec::new(),
-            trusts_addresses: false,
-            fetch: None,
-            fetches: 0,
+            discovery: Discovery::default(),
+            is_narrow: false,
+            is_single: false,
+            is_zero_hop: false,
             next_id: seed,
             distances: Distances::default(),
             to_measure: Vec::new(),
@@ -87,11 +80,13 @@ impl Router {
     /// Replaces the list, which must not be empty. Servers that it loses become suspects.
     pub(super) fn set_listed(&mut self, now: Duration, list: &[SocketAddr]) {
         let old = std::mem::take(&mut self.listed);
+        old.iter().for_each(|&server| self.servers[server].is_listed = false);
+        self.discovery.version += 1;
         // Each client starts at another place in the list.
         let (tail, head) = list.split_at(self.next_id as usize % list.len());
         for &address in head.iter().chain(tail) {
             let server = self.add(address);
-            if !self.is_listed(server) {
+            if !std::mem::replace(&mut self.servers[server].is_listed, true) {
                 self.listed.push(server);
             }
             if !old.contains(&server) {
@@ -102,14 +97,20 @@ impl Router {
             if !self.is_listed(server) {
                 self.suspect(now, server);
                 // If a listed address is gone, those in the placement may be too.
-                (self.table, self.members, self.fetch) = (ZeroHop::default(), Vec::new(), None);
+                (self.table, self.members, self.discovery.fetch) = (ZeroHop::default(), Vec::new(), None);
             }
         }
     }
 
     fn add(&mut self, address: SocketAddr) -> usize {
         *self.indices.entry(address).or_insert_with(|| {
-            self.servers.push(Server { address, heard_at: None, probe_at: None, probe_id: None });
+            self.servers.push(Server {
+                address,
+                is_listed: false,
+                heard_at: None,
+                probe_at: None,
+                probe_id: None,
+            });
             self.servers.len() - 1
         })
     }
@@ -123,12 +124,37 @@ impl Router {
     }
 
     pub(super) fn datagram_bytes(&self, server: usize) -> usize {
-        self.datagram_bytes.unwrap_or_else(|| default_datagram_bytes(self.address(server)))
+        let bytes = self.datagram_bytes.unwrap_or_else(|| default_datagram_bytes(self.address(server)));
+        if self.is_narrow { bytes.min(NETWORK_DATAGRAM_BYTES) } else { bytes }
     }
 
     /// Whether operations go to their replicas rather than to any listed server.
     pub(super) fn is_routing(&self) -> bool {
-        !self.members.is_empty()
+        !self.members.is_empty() && !self.prefers_listed() && !self.discovery.has_expired
+    }
+
+    /// Whether unlisted members serve only for failover.
+    pub(super) fn prefers_listed(&self) -> bool {
+        self.is_single && !self.is_zero_hop
+    }
+
+    /// The server of a member, if it may get operations.
+    #[inline]
+    fn member(&self, member: u16) -> Option<usize> {
+        self.members[usize::from(member)].filter(|&server| self.is_usable(server))
+    }
+
+    fn is_preferred(&self, server: usize) -> bool {
+        !self.prefers_listed() || self.is_listed(server)
+    }
+
+    /// The live members outside the list that may get operations.
+    fn unlisted(&self) -> impl Iterator<Item = usize> + Clone {
+        self.members
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|&server| !self.is_listed(server) && self.is_usable(server))
     }
 
     pub(super) fn has_several(&self) -> bool {
@@ -141,13 +167,12 @@ impl Router {
     }
 
     /// The live members outside the list that have answered. They serve any key after the listed servers.
-    pub(super) fn learned(&self) -> impl Iterator<Item = usize> + Clone {
-        let members = self.members.iter().flatten().copied();
-        members.filter(|&server| self.servers[server].heard_at.is_some() && !self.is_listed(server))
+    fn learned(&self) -> impl Iterator<Item = usize> + Clone {
+        self.unlisted().filter(|&server| self.servers[server].heard_at.is_some())
     }
 
     pub(super) fn is_listed(&self, server: usize) -> bool {
-        self.listed.contains(&server)
+        self.servers[server].is_listed
     }
 
     pub(super) fn is_healthy(&self, server: usize) -> bool {
@@ -159,13 +184,13 @@ impl Router {
     #[inline]
     pub(super) fn route(&self, hash: u64, kind: Kind, spread: usize, retries: usize) -> usize {
         let replicas = self.replicas(hash);
-        if self.distances.differ()
+        if (self.is_single || self.distances.differ())
             && retries < 2
             && let Some(server) = self.route_near(replicas, kind, spread)
         {
             return server;
         }
-        let coordinator = replicas.first().and_then(|&member| self.members[usize::from(member)]);
+        let coordinator = replicas.first().and_then(|&member| self.member(member));
         match coordinator {
             Some(server) if retries == 0 && self.is_healthy(server) => server,
             _ => self.route_among(replicas, spread, retries),
@@ -175,8 +200,8 @@ impl Router {
     /// For a read, one of the nearest replicas. Otherwise a nearest node: the coordinator, another replica, or a listed server.
     fn route_near(&self, replicas: &[u16], kind: Kind, spread: usize) -> Option<usize> {
         let distance = |server: usize| self.distances.of(self.address(server));
-        let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
-        let mut replicas = replicas.filter(|&server| self.is_healthy(server));
+        let replicas = replicas.iter().filter_map(|&member| self.member(member));
+        let mut replicas = replicas.filter(|&server| self.is_healthy(server) && self.is_preferred(server));
         let listed = self.listed.iter().copied().filter(|&server| self.is_healthy(server));
         let nearest = match replicas.clone().map(distance).min() {
             Some(nearest) if nearest.is_zero() || (kind.is_read() && !kind.is_scan()) => nearest,
@@ -198,17 +223,17 @@ impl Router {
 
     /// Up to `count` distinct servers for a key: its first choice, the list and the learned members by distance, the members that
     /// have not been contacted, and suspects last.
-    pub(super) fn candidates(&self, hash: u64, kind: Kind, count: usize) -> Vec<SocketAddr> {
-        let first = self.address(self.route(hash, kind, 0, 0));
+    pub(super) fn candidates(&self, first: usize, count: usize) -> Vec<SocketAddr> {
+        let first = self.address(first);
         let is_suspect = |address| !self.is_healthy(self.indices[&address]);
         let others = self.listed.iter().copied().chain(self.learned());
         let mut others = Vec::from_iter(others.map(|server| self.address(server)));
         self.distances.sort(&mut others, is_suspect);
         // A pipeline that only runs streams never receives a datagram from a member, and never suspects its first choice.
-        let uncontacted = self.members.iter().flatten().filter(|&&server| {
-            self.servers[server].heard_at.is_none() && self.is_healthy(server) && !self.is_listed(server)
-        });
-        others.extend(uncontacted.take(count).map(|&server| self.address(server)));
+        let uncontacted = self
+            .unlisted()
+            .filter(|&server| self.servers[server].heard_at.is_none() && self.is_healthy(server));
+        others.extend(uncontacted.take(count).map(|server| self.address(server)));
         others.sort_by_key(|&address| is_suspect(address));
         std::iter::once(first)
             .chain(others.into_iter().filter(|&address| address != first))
@@ -217,16 +242,18 @@ impl Router {
     }
 
     /// Adopts the caller's suspicion of a server that has never replied here.
-    pub(super) fn seed_suspect(&mut self, now: Duration, address: SocketAddr) {
+    pub(crate) fn seed_suspect(&mut self, now: Duration, address: SocketAddr) {
         if let Some(server) = self.index(address).filter(|&server| self.servers[server].heard_at.is_none()) {
             self.suspect(now, server);
         }
     }
 
     fn route_among(&self, replicas: &[u16], spread: usize, retries: usize) -> usize {
-        let replicas = replicas.iter().filter_map(|&member| self.members[usize::from(member)]);
+        let replicas = replicas.iter().filter_map(|&member| self.member(member));
         let (tail, head) = self.listed.split_at(spread % self.listed.len());
-        let all = replicas.chain(head.iter().chain(tail).copied()).chain(self.learned());
+        let preferred = replicas.clone().filter(|&server| self.is_preferred(server));
+        let others = replicas.filter(|&server| !self.is_preferred(server)).chain(self.learned());
+        let all = preferred.chain(head.iter().chain(tail).copied()).chain(others);
         let mut healthy = all.clone().filter(|&server| self.is_healthy(server));
         let choice = if retries < 2 { healthy.next() } else { healthy.cycle().nth(retries - 1) };
         choice.or_else(|| all.cycle().nth(retries)).expect("the list is not empty")
@@ -252,38 +279,8 @@ impl Router {
         is_new
     }
 
-    pub(super) fn mark_stale(&mut self) {
+    pub(crate) fn mark_stale(&mut self) {
         self.table.mark_stale();
-    }
-
-    /// Routes by a placement that the caller fetched, unless it already has one.
-    pub(super) fn seed_placement(&mut self, now: Duration, placement: &Placement) {
-        if !std::mem::replace(&mut self.trusts_addresses, true) {
-            self.install(now, placement.clone());
-        }
-    }
-
-    fn install(&mut self, now: Duration, placement: Placement) {
-        // Behind a proxy or NAT no member has a known address, and theirs could belong to another cluster.
-        let members = placement.members();
-        let is_direct = members.iter().any(|member| self.indices.contains_key(&member.address));
-        let members = if is_direct || self.trusts_addresses { members } else { &[] };
-        self.members =
-            members.iter().map(|member| member.is_alive.then(|| self.add(member.address))).collect();
-        self.table.on_learned(now, placement);
-    }
-
-    /// Starts a placement download if one is due.
-    pub(super) fn refresh(&mut self, now: Duration) {
-        if self.fetch.is_some() || !self.table.is_due(now) {
-            return;
-        }
-        let all = self.listed.iter().chain(self.members.iter().flatten()).copied();
-        let healthy: Vec<usize> = all.filter(|&server| self.is_healthy(server)).collect();
-        if let Some(&server) = healthy.get(self.fetches % healthy.len().max(1)) {
-            self.fetches += 1;
-            self.request_page(server, Pages::default(), 0);
-        }
     }
 
     /// Starts a round of distance probes if one is due.
@@ -291,15 +288,12 @@ impl Router {
     pub(super) fn plan_probes(&mut self, now: Duration) {
         if self.distances.is_round_due(now) {
             let all = self.listed.iter().chain(self.members.iter().flatten());
-            let addresses = all.map(|&server| self.address(server)).collect();
+            let addresses = all
+                .filter(|&&server| self.is_preferred(server) || !self.has_healthy_listed())
+                .map(|&server| self.address(server))
+                .collect();
             self.to_measure = self.distances.start_round(now, addresses);
         }
-    }
-
-    fn request_page(&mut self, server: usize, pages: Pages, challenges: u32) {
-        let request = self.request(server, Operation::GetPlacement { offset: pages.wanted() });
-        self.fetch =
-            Some(Fetch { server, pages, exchange: Exchange::new(&request, &page_policy()), challenges });
     }
 
     fn request(&mut self, server: usize, operation: Operation<'static>) -> Request<'static> {
@@ -310,15 +304,8 @@ impl Router {
 
     /// Writes a page request or probe that is due. These have no timer: they only matter while there is traffic.
     pub(super) fn transmit(&mut self, now: Duration, out: &mut super::Datagrams) -> Option<usize> {
-        if let Some(fetch) = &mut self.fetch {
-            match fetch.exchange.poll(now) {
-                Step::Send => {
-                    out.push(|out| out.extend_from_slice(fetch.exchange.datagram()));
-                    return Some(fetch.server);
-                }
-                Step::WaitUntil(_) => {}
-                Step::Done => self.end_page(now),
-            }
+        if let Some(server) = self.transmit_fetch(now, out) {
+            return Some(server);
         }
         if let Some(address) = self.to_measure.pop() {
             let server = self.indices[&address];
@@ -338,43 +325,14 @@ impl Router {
         Some(server)
     }
 
-    /// Asks for a refused page again if the cookie can help. Returns whether it did.
-    pub(super) fn on_challenge(
-        &mut self,
-        now: Duration,
-        reply: &RefusalReply,
-        cookies: &mut Cookies,
-    ) -> bool {
-        let fetch = self.fetch.take_if(|fetch| {
-            fetch.exchange.id() == reply.id
-                && fetch.challenges < CHALLENGES_MAX
-                && cookies.accept(now, self.servers[fetch.server].address, reply)
-        });
-        fetch.map(|fetch| self.request_page(fetch.server, fetch.pages, fetch.challenges + 1)).is_some()
-    }
-
     /// Handles a reply to a page request or probe. Returns whether it was a page or a health probe.
     pub(super) fn on_reply(&mut self, now: Duration, id: MessageId, datagram: &[u8]) -> bool {
-        if let Some(fetch) = &mut self.fetch
-            && fetch.exchange.on_datagram(now, datagram) == Verdict::Accepted
-        {
-            self.end_page(now);
+        if self.on_fetch_reply(now, datagram) {
             return true;
         }
         self.distances.on_reply(now, id);
         let probed = self.servers.iter().position(|server| server.probe_id == Some(id));
         probed.inspect(|&server| self.on_heard(now, server)).is_some()
-    }
-
-    fn end_page(&mut self, now: Duration) {
-        let Some(Fetch { server, mut pages, exchange, .. }) = self.fetch.take() else { return };
-        let Some(Outcome::Answered(reply)) = exchange.outcome() else { return self.table.on_untold(now) };
-        let offset = pages.wanted();
-        match Page::decode(&reply.value.unwrap_or_default()).and_then(|page| pages.take(&page)) {
-            Ok(Some(placement)) => self.install(now, placement),
-            Ok(None) if offset < pages.wanted() => self.request_page(server, pages, 0),
-            Ok(None) | Err(_) => self.table.on_untold(now),
-        }
     }
 }
 

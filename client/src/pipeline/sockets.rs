@@ -2,6 +2,7 @@
 //!
 //! GSO takes a run of datagrams through the network stack once. `sendmmsg` would save only the system call.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,13 +12,25 @@ use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
 use super::Datagrams;
-use crate::udp::{self, is_passing, is_too_large};
+use crate::udp::{self, is_filtered, is_passing, is_too_large};
 use crate::wire::DATAGRAM_BYTES_MAX;
 
 /// The limit of older kernels on the segments in one send.
 const SEGMENTS_MAX: usize = 64;
 /// Room for any datagram or GRO train.
 const RECEIVE_BYTES: usize = 1 << 16;
+
+/// The MSS of a stream, in both directions. Its packets then pass any path that datagrams do, even without ICMP.
+#[cfg(unix)]
+const SEGMENT_BYTES_MAX: u32 = 1_220;
+/// What the kernel may hold back of an upload. A slow one then shows its progress, and is not taken for a stall.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
+/// The replaced sockets that are still read.
+const RETIRED_MAX: usize = 4;
+/// How long they are, unless all operations end sooner. No attempt waits longer by default.
+const RETIRED_FOR: Duration = Duration::from_secs(10);
 
 /// Readiness events per wait. They only end the wait, and further ones end the next.
 const EVENTS_MAX: usize = 16;
@@ -31,6 +44,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3_600);
 pub(super) struct Sockets {
     /// IPv4 and IPv6.
     sockets: [Option<UdpSocket>; 2],
+    /// Replaced sockets, oldest first, and when to close them.
+    retired: VecDeque<(UdpSocket, Duration)>,
     poll: Option<Poll>,
     events: Events,
     /// The last receive emptied the sockets. Readiness is edge-triggered, so only then may `wait` block.
@@ -44,6 +59,7 @@ impl Sockets {
     pub(super) fn new() -> Self {
         Self {
             sockets: [None, None],
+            retired: VecDeque::new(),
             poll: None,
             events: Events::with_capacity(EVENTS_MAX),
             is_drained: true,
@@ -80,9 +96,28 @@ impl Sockets {
         Ok(self.sockets[family].as_ref().expect("it was just opened"))
     }
 
+    /// Makes later datagrams leave from new ports. The old sockets still receive.
+    #[cold]
+    pub(super) fn replace(&mut self, now: Duration) {
+        for family in 0..self.sockets.len() {
+            let Some(old) = self.sockets[family].take() else { continue };
+            match old.local_addr().and_then(|address| self.socket(address)) {
+                Ok(_) => self.retired.push_back((old, now + RETIRED_FOR)),
+                // The process may be out of descriptors.
+                Err(_) => self.sockets[family] = Some(old),
+            }
+        }
+        self.retired.drain(..self.retired.len().saturating_sub(RETIRED_MAX));
+    }
+
+    /// Closes the replaced sockets that are due by this time.
+    pub(super) fn close_retired(&mut self, time: Duration) {
+        while self.retired.pop_front_if(|(_, until)| *until <= time).is_some() {}
+    }
+
     /// Starts to open a stream, whose readiness ends [`Self::wait`].
     pub(super) fn connect(&mut self, to: SocketAddr) -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(to)?;
+        let mut stream = connect(to)?;
         // It only affects speed, and some systems refuse it while connecting.
         let _ = stream.set_nodelay(true);
         self.poll()?.registry().register(&mut stream, STREAMS, Interest::READABLE | Interest::WRITABLE)?;
@@ -95,20 +130,34 @@ impl Sockets {
         Ok((socket.recv_buffer_size()?, socket.send_buffer_size()?))
     }
 
-    /// Sends datagrams and returns how many of them were too large. Any other lasting error ends the call.
-    pub(super) fn send(&mut self, to: SocketAddr, datagrams: &Datagrams) -> io::Result<usize> {
+    /// Sends datagrams and returns how many of them were too large. Any other lasting error ends the call, but
+    /// that of a firewall only after the last datagram.
+    pub(super) fn send(
+        &mut self,
+        to: SocketAddr,
+        datagrams: &Datagrams,
+        may_segment: bool,
+    ) -> io::Result<usize> {
+        let mut filtered = None;
         let (mut bytes, mut lengths, mut too_large) = (&datagrams.bytes[..], &datagrams.lengths[..], 0);
         while let Some(&segment) = lengths.first() {
-            let count = if segment < self.refused_segment_bytes { run_length(lengths) } else { 1 };
+            let count =
+                if may_segment && segment < self.refused_segment_bytes { run_length(lengths) } else { 1 };
             let run = &bytes[..lengths[..count].iter().sum()];
             (bytes, lengths) = (&bytes[run.len()..], &lengths[count..]);
             let socket = self.socket(to)?;
-            if 1 < count && ignore_loss(offload::send(socket, to, run, segment as u16)).is_ok() {
-                continue;
+            match (1 < count).then(|| ignore_loss(offload::send(socket, to, run, segment as u16))) {
+                Some(Ok(())) => continue,
+                Some(Err(error)) if is_filtered(&error) => {
+                    filtered = Some(error);
+                    continue;
+                }
+                Some(Err(_)) | None => {}
             }
             for datagram in run.chunks(segment) {
                 match ignore_loss(socket.send_to(datagram, to)) {
                     Err(error) if is_too_large(&error) => too_large += 1,
+                    Err(error) if is_filtered(&error) => filtered = Some(error),
                     result => result?,
                 }
             }
@@ -116,13 +165,13 @@ impl Sockets {
                 self.refused_segment_bytes = segment;
             }
         }
-        Ok(too_large)
+        filtered.map_or(Ok(too_large), Err)
     }
 
     /// Reads each socket once. Returns whether more may be queued. Errors count as packet loss.
     pub(super) fn receive(&mut self, handle: &mut impl FnMut(SocketAddr, &[u8])) -> bool {
         self.is_drained = true;
-        for socket in self.sockets.iter().flatten() {
+        for socket in self.sockets.iter().flatten().chain(self.retired.iter().map(|(socket, _)| socket)) {
             match offload::receive(socket, &mut self.buffer) {
                 Ok((from, length, segment)) => {
                     self.buffer[..length].chunks(segment.max(1)).for_each(|datagram| handle(from, datagram));
@@ -144,6 +193,29 @@ impl Sockets {
             None => std::thread::sleep(timeout.min(WAIT_MAX)),
         }
     }
+}
+
+#[cfg(unix)]
+fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    use socket2::{Domain, Socket, Type};
+
+    let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    // If the system refuses an option, the stream still works on most paths.
+    if !to.ip().to_canonical().is_loopback() {
+        let _ = socket.set_tcp_mss(SEGMENT_BYTES_MAX);
+        #[cfg(target_os = "linux")]
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    }
+    match socket.connect(&to.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(TcpStream::from_std(socket.into())),
+    }
+}
+
+#[cfg(not(unix))]
+fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    TcpStream::connect(to)
 }
 
 /// How many datagrams one GSO send can take: equal ones, and then one that is shorter.
@@ -236,7 +308,7 @@ mod tests {
         for (byte, length) in (0..).zip(lengths) {
             datagrams.push(|out| out.resize(out.len() + length, byte));
         }
-        assert_eq!(sockets.send(to, &datagrams).unwrap(), 0);
+        assert_eq!(sockets.send(to, &datagrams, true).unwrap(), 0);
         let mut received = Vec::new();
         while received.len() < datagrams.lengths.len() {
             sockets.wait(Duration::from_secs(30));
@@ -247,6 +319,23 @@ mod tests {
     }
 
     #[test]
+    fn replaced_sockets_still_receive_up_to_a_limit() {
+        let (mut sockets, mut last) = (Sockets::new(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        for _ in 0..=RETIRED_MAX {
+            let port = sockets.socket(last).unwrap().local_addr().unwrap().port();
+            assert_ne!(port, last.port());
+            last.set_port(port);
+            sockets.replace(Duration::ZERO);
+        }
+        assert_eq!(sockets.retired.len(), RETIRED_MAX);
+        sockets.socket(last).unwrap().send_to(b"late", last).unwrap();
+        sockets.wait(Duration::from_secs(30));
+        assert!(sockets.receive(&mut |_, bytes| assert_eq!(bytes, b"late")));
+        sockets.close_retired(RETIRED_FOR);
+        assert!(sockets.retired.is_empty());
+    }
+
+    #[test]
     fn a_datagram_that_is_too_large_does_not_hold_back_the_others() {
         let (mut sockets, mut datagrams) = (Sockets::new(), Datagrams::default());
         let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -254,7 +343,7 @@ mod tests {
         for length in [70_000, 5] {
             datagrams.push(|out| out.resize(out.len() + length, 0));
         }
-        assert_eq!(sockets.send(server.local_addr().unwrap(), &datagrams).unwrap(), 1);
+        assert_eq!(sockets.send(server.local_addr().unwrap(), &datagrams, true).unwrap(), 1);
         assert_eq!(server.recv(&mut [0; 64]).unwrap(), 5);
     }
 }

@@ -1,4 +1,4 @@
-//! Runs item commands on TCP streams, at most one stream per server. The caller supplies the time and the sockets.
+//! Runs the item commands of one lane on TCP streams, at most one stream per server. The caller supplies the time and the sockets.
 //!
 //! A command takes the first of its servers that has a working stream. If one is slow to open or stops answering, the next is
 //! tried as well, and the first reply counts. A server without a stream is remembered, so that later commands do not wait for it.
@@ -18,6 +18,7 @@ use crate::cookies::Keys;
 use crate::exchange::RetryPolicy;
 use crate::prepared::Owned;
 use crate::results::{Error, ItemError};
+use crate::wire::cluster::ClusterTag;
 use crate::wire::{Format, MessageId, Status};
 use connection::{CLOSED, Connection, Fault};
 use transfer::Transfer;
@@ -26,7 +27,7 @@ use transfer::Transfer;
 const OPEN_MAX: Duration = Duration::from_secs(3);
 /// An idle stream is closed after half the time that a node allows.
 const REUSE_MAX: Duration = Duration::from_secs(60);
-/// A stream outlives this many requests that nobody waits for. Behind more, a new stream is faster.
+/// A stream outlives this many large requests that nobody waits for. Behind more, a new stream is faster.
 const ABANDONED_MAX: usize = 16;
 /// Streams that are closed before their greeting are retried for this many [stalls](Timeouts::stall).
 const CLOSED_STALLS_MAX: u32 = 2;
@@ -36,6 +37,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(1);
 /// A stall may take this part of a deadline, which leaves the rest for failover.
 const STALLS_PER_DEADLINE: u32 = 3;
+/// [`Timeouts::offer`] in steps, which covers one TCP retransmission.
+const OFFER_STEPS: u32 = 3;
 /// The shortest [`Timeouts::step`], so that retries cannot spin.
 const STEP_MIN: Duration = Duration::from_millis(1);
 
@@ -49,6 +52,10 @@ pub(super) struct Job {
     /// Best first; never empty.
     pub(super) servers: Vec<SocketAddr>,
     pub(super) expires_at: Duration,
+    /// Datagrams can do the job too, so it must not wait for a stream.
+    pub(super) is_offer: bool,
+    /// The expected length of the reply.
+    pub(super) reply_bytes: usize,
 }
 
 /// How a job ended.
@@ -65,6 +72,8 @@ pub(super) enum End {
 pub(super) struct Timeouts {
     /// The head start of each stream that is being opened, and the pause between retries.
     step: Duration,
+    /// After this much silence, an offered read also goes in datagrams.
+    offer: Duration,
     /// After this much silence, a command also goes to the next server, or falls back to a datagram.
     stall: Duration,
     /// After this much, it fails.
@@ -76,7 +85,13 @@ impl Timeouts {
         let total = policy.total();
         let stall = STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
         let step = policy.waits.first().map_or(STEP_MIN, |&wait| wait.min(stall / 2).max(STEP_MIN));
-        Self { step, stall, total }
+        Self { step, offer: stall.min(OFFER_STEPS * step), stall, total }
+    }
+
+    /// Allows for the measured RTT. On a lossy path, datagrams would do no better than a stream.
+    pub(super) fn on_path(self, rtt: Duration, is_lossy: bool) -> Self {
+        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(rtt * 5 / 4));
+        Self { offer: if is_lossy { stall } else { offer }, stall, ..self }
     }
 }
 
@@ -88,6 +103,21 @@ pub(super) struct Streams<S> {
     failures: BTreeMap<SocketAddr, Failure>,
     transfers: BTreeMap<Ticket, Transfer>,
     clock: Clock,
+    /// When a part of a reply last arrived.
+    progress_at: Duration,
+    /// Servers outside `listed` must greet with this tag.
+    tag: Option<ClusterTag>,
+    listed: Vec<SocketAddr>,
+    /// For the caller to take after each run.
+    pub(super) notices: Vec<Notice>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Notice {
+    /// The offered read with this sequence number has no working stream. It goes on.
+    Silent(u32),
+    /// This server belongs to another cluster.
+    Foreign(SocketAddr),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -137,6 +167,10 @@ impl<S: Read + Write> Streams<S> {
             failures: BTreeMap::new(),
             transfers: BTreeMap::new(),
             clock: Clock { now: Duration::ZERO, wake_at: Duration::MAX },
+            progress_at: Duration::ZERO,
+            tag: None,
+            listed: Vec::new(),
+            notices: Vec::new(),
         }
     }
 
@@ -144,6 +178,81 @@ impl<S: Read + Write> Streams<S> {
         self.failures.retain(|_, failure| now < failure.at + FAILURE_MEMORY);
         job.servers.sort_by_key(|server| self.failures.contains_key(server));
         self.transfers.insert(job.ticket, Transfer::new(now, job));
+    }
+
+    pub(super) fn withdraw(&mut self, ticket: Ticket) {
+        self.transfers.remove(&ticket);
+    }
+
+    pub(super) fn set_cluster(&mut self, tag: Option<ClusterTag>, listed: Vec<SocketAddr>) {
+        for (server, connection) in &mut self.connections {
+            connection.tag = tag.filter(|_| !listed.contains(server));
+        }
+        self.failures.retain(|_, failure| failure.fault != Fault::Foreign || self.tag == tag);
+        (self.tag, self.listed) = (tag, listed);
+    }
+
+    /// Takes over the other lane's idle stream to a server, so that a client with one call at a time needs only one.
+    pub(super) fn borrow_from(&mut self, other: &mut Self, server: SocketAddr) {
+        if !self.connections.contains_key(&server)
+            && other.connections.get(&server).is_some_and(Connection::is_idle)
+        {
+            self.connections.extend(other.connections.remove_entry(&server));
+        }
+    }
+
+    /// The servers to which a command could be sent at once, if need be on a stream of the other lane.
+    pub(super) fn working<'a>(
+        &'a self,
+        other: &'a Self,
+        now: Duration,
+        timeouts: Timeouts,
+    ) -> impl Iterator<Item = SocketAddr> {
+        let own = self.connections.iter().filter(move |(_, connection)| {
+            connection.is_idle() || (connection.is_open() && now < connection.progress_at + timeouts.offer)
+        });
+        let spare = other
+            .connections
+            .iter()
+            .filter(|(server, connection)| connection.is_idle() && !self.connections.contains_key(server));
+        own.chain(spare).map(|(&server, _)| server)
+    }
+
+    /// Opens a stream for later commands, unless the server has recently failed.
+    pub(super) fn prepare(&mut self, now: Duration, server: SocketAddr, connect: &mut Connect<'_, S>) {
+        let has_failed = self
+            .failures
+            .get(&server)
+            .is_some_and(|failure| !failure.is_passing && now < failure.at + FAILURE_MEMORY);
+        if !has_failed && !self.connections.contains_key(&server) {
+            self.open(now, server, connect);
+        }
+    }
+
+    /// Returns whether the stream has begun to open.
+    fn open(&mut self, now: Duration, server: SocketAddr, connect: &mut Connect<'_, S>) -> bool {
+        match connect(server) {
+            Ok(socket) => {
+                let tag = self.tag.filter(|_| !self.listed.contains(&server));
+                self.connections.insert(server, Connection::new(now, socket, self.keys.clone(), tag));
+                self.clock.wake_at = now;
+                true
+            }
+            Err(error) => {
+                self.failures
+                    .insert(server, Failure { at: now, fault: Fault::Io(error.kind()), is_passing: false });
+                false
+            }
+        }
+    }
+
+    /// Whether a [run](Self::run) may have something to do.
+    #[inline]
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        !self.is_empty()
+            && (!self.transfers.is_empty()
+                || self.clock.wake_at <= now
+                || self.connections.values().any(|connection| connection.is_due(now)))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -170,12 +279,15 @@ impl<S: Read + Write> Streams<S> {
             }
         }
         self.close_abandoned(timeouts);
-        for (ticket, mut transfer) in std::mem::take(&mut self.transfers) {
-            match self.dispatch(&mut transfer, timeouts, connect) {
-                Some(end) => ended.push((transfer.job, end)),
-                None => _ = self.transfers.insert(ticket, transfer),
-            }
+        let mut transfers = std::mem::take(&mut self.transfers);
+        let ends = transfers
+            .iter_mut()
+            .filter_map(|(&ticket, transfer)| Some((ticket, self.dispatch(transfer, timeouts, connect)?)));
+        for (ticket, end) in Vec::from_iter(ends) {
+            ended.extend(transfers.remove(&ticket).map(|transfer| (transfer.job, end)));
         }
+        self.transfers = transfers;
+        self.connections.values_mut().for_each(Connection::send);
         if self.connections.values().any(|connection| connection.has_unread) {
             self.clock.wake_at = now;
         }
@@ -192,6 +304,7 @@ impl<S: Read + Write> Streams<S> {
         let now = self.clock.now;
         let connection = self.connections.get_mut(&server).expect("the caller listed it");
         let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
+        let (progress_at, ended_before) = (connection.progress_at, ended.len());
         connection.advance(now, |ticket, reply| {
             let end = self
                 .transfers
@@ -199,6 +312,11 @@ impl<S: Read + Write> Streams<S> {
                 .and_then(|transfer| transfer.on_reply(now, server, reply, timeouts));
             ended.extend(end.and_then(|end| Some((self.transfers.remove(&ticket)?.job, end))));
         })?;
+        if ended_before < ended.len()
+            || (progress_at < connection.progress_at && !connection.awaited.is_empty())
+        {
+            self.progress_at = now;
+        }
         if connection.is_open() {
             self.failures.remove(&server);
         }
@@ -211,6 +329,9 @@ impl<S: Read + Write> Streams<S> {
 
     fn close(&mut self, server: SocketAddr, fault: Fault, timeouts: Timeouts) {
         let (now, Some(connection)) = (self.clock.now, self.connections.remove(&server)) else { return };
+        if fault == Fault::Foreign {
+            self.notices.push(Notice::Foreign(server));
+        }
         if !connection.is_open() {
             let at = now.min(connection.opened_at + OPEN_MAX);
             // The node responded, but the caller stopped polling during the handshake.
@@ -234,7 +355,7 @@ impl<S: Read + Write> Streams<S> {
             let awaited = &connection.awaited;
             !awaited.is_empty()
                 && awaited.iter().all(|request| !self.transfers.contains_key(&request.ticket))
-                && (ABANDONED_MAX < awaited.len()
+                && (ABANDONED_MAX < awaited.iter().filter(|request| !request.is_offer).count()
                     || self.clock.has_reached(connection.progress_at + OPEN_MAX))
         });
         for server in Vec::from_iter(abandoned.map(|(&server, _)| server)) {
@@ -253,17 +374,30 @@ impl<S: Read + Write> Streams<S> {
         if self.clock.has_reached(transfer.job.expires_at) {
             return Some(self.time_out(transfer));
         }
-        if transfer.holders.iter().any(|&server| !self.has_stalled(server, timeouts))
+        if 0 < transfer.attempts
+            && transfer.reports_silence
+            && transfer.holders.iter().all(|&server| self.is_silent(server, timeouts.offer))
+        {
+            self.report_silence(transfer);
+        }
+        if transfer.holders.iter().any(|&server| !self.is_silent(server, timeouts.stall))
             || !self.clock.has_reached(transfer.round_at)
         {
             return None;
         }
         // Before the first attempt, a working stream is worth any wait.
-        if 0 < transfer.attempts && !transfer.may_send(now, timeouts) {
+        if 0 < transfer.attempts && !transfer.may_send(now, self.progress_at, timeouts) {
             return transfer.holders.is_empty().then(|| transfer.give_up());
         }
-        match self.choose(transfer, timeouts, connect) {
+        let choice = self.choose(transfer, timeouts, connect);
+        if !matches!(choice, Choice::Working(_)) {
+            self.report_silence(transfer);
+        }
+        match choice {
             Choice::Working(server) => return self.send(transfer, server, timeouts),
+            _ if transfer.job.is_offer && transfer.can_fall_back() => {
+                return Some(End::NoStream(self.cause(transfer)));
+            }
             Choice::Opening(since)
                 if transfer.can_fall_back() && self.clock.has_reached(since + timeouts.stall) =>
             {
@@ -288,39 +422,32 @@ impl<S: Read + Write> Streams<S> {
         (transfer.attempts == 0 && self.clock.has_reached(gives_up_at)).then(|| self.time_out(transfer))
     }
 
-    fn has_stalled(&mut self, server: SocketAddr, timeouts: Timeouts) -> bool {
+    fn report_silence(&mut self, transfer: &mut Transfer) {
+        if std::mem::take(&mut transfer.reports_silence) {
+            self.notices.push(Notice::Silent(transfer.job.sequence));
+        }
+    }
+
+    fn is_silent(&mut self, server: SocketAddr, time: Duration) -> bool {
         let connection = &self.connections[&server];
-        !connection.awaited.is_empty() && self.clock.has_reached(connection.progress_at + timeouts.stall)
+        !connection.awaited.is_empty() && self.clock.has_reached(connection.progress_at + time)
     }
 
     /// Looks for a working stream, and opens the next if all earlier ones are slow.
     fn choose(&mut self, transfer: &Transfer, timeouts: Timeouts, connect: &mut Connect<'_, S>) -> Choice {
         let (now, mut choice) = (self.clock.now, Choice::AllFailed);
-        let is_ruled_out = |failure: &Failure| {
-            transfer.round_at <= failure.at || (transfer.can_fall_back() && !failure.is_passing)
-        };
+        let has_alternative = transfer.can_fall_back() || (transfer.job.is_offer && transfer.attempts == 0);
+        let is_ruled_out =
+            |failure: &Failure| transfer.round_at <= failure.at || (has_alternative && !failure.is_passing);
         for &server in &transfer.job.servers {
             let Some(connection) = self.connections.get(&server) else {
-                if self.failures.get(&server).is_some_and(is_ruled_out) {
+                if self.failures.get(&server).is_some_and(is_ruled_out) || !self.open(now, server, connect) {
                     continue;
                 }
-                match connect(server) {
-                    Ok(socket) => {
-                        self.connections.insert(server, Connection::new(now, socket, self.keys.clone()));
-                        self.clock.wake_at = now;
-                        return Choice::Wait;
-                    }
-                    Err(error) => {
-                        self.failures.insert(
-                            server,
-                            Failure { at: now, fault: Fault::Io(error.kind()), is_passing: false },
-                        );
-                        continue;
-                    }
-                }
+                return Choice::Wait;
             };
             if connection.is_open() {
-                if !self.has_stalled(server, timeouts) {
+                if !self.is_silent(server, timeouts.stall) {
                     return Choice::Working(server);
                 }
                 choice = Choice::Wait;
@@ -351,11 +478,12 @@ impl<S: Read + Write> Streams<S> {
         transfer.waiting_since = now;
         if connection.has_room() {
             let start_by = transfer.on_send(now, server);
-            let Job { ticket, id, ref command, .. } = transfer.job;
-            command
+            let job = &transfer.job;
+            job.command
                 .prepared()
-                .with_item(self.format, |command| connection.send(now, ticket, id, start_by, command));
-            self.clock.wake_at = self.clock.wake_at.min(connection.progress_at + timeouts.stall);
+                .with_item(self.format, |command| connection.push(now, job, start_by, command));
+            let silence = if transfer.reports_silence { timeouts.offer } else { timeouts.stall };
+            self.clock.wake_at = self.clock.wake_at.min(connection.progress_at + silence);
         }
         None
     }
@@ -385,6 +513,9 @@ impl<S: Read + Write> Streams<S> {
         let server = live.unwrap_or(&servers[0]);
         match fault_of(server) {
             Fault::Refused(status) => Error::Refused { server: *server, status },
+            Fault::Foreign => {
+                ItemError::NoStream { server: *server, cause: ErrorKind::ConnectionRefused }.at(*server)
+            }
             Fault::Io(cause) => ItemError::NoStream { server: *server, cause }.at(*server),
         }
     }

@@ -1,11 +1,15 @@
 //! Deterministic tests of the engine. Every result is compared with sequential execution.
 
 mod access;
+mod backlog;
 pub(crate) mod cluster;
 mod deadlines;
+mod discovery;
 mod guard;
 mod items;
 mod network;
+mod offers;
+mod paths;
 mod sites;
 mod world;
 
@@ -108,6 +112,7 @@ fn reads_shrink_for_a_node_that_does_not_split_replies() {
     let mut world = routed(1);
     world.cluster.dialect = Dialect::Old;
     world.submit(put(b"key", &[1; 200]));
+    world.check();
     for fits in [false, true] {
         world.longest_reply = 0;
         (0..100).for_each(|_| world.submit(Command::Get(b"key")));

@@ -7,10 +7,15 @@ use std::time::Duration;
 use super::{Error, Output};
 use crate::cookies::Keys;
 use crate::exchange::RetryPolicy;
+use crate::prepared::Kind;
 use crate::wire::{Format, batch};
 
 /// The largest [`Options::window`]; a node's default `pending-max`.
 pub const WINDOW_MAX: usize = 16_384;
+/// The default [`Options::window`].
+pub(super) const DEFAULT_WINDOW: usize = 1_024;
+/// The default [`Options::in_flight_bytes`].
+pub(super) const DEFAULT_IN_FLIGHT_BYTES: usize = 256 << 10;
 /// The default datagram size off loopback: the minimum IPv6 MTU less the IP and UDP headers.
 pub const NETWORK_DATAGRAM_BYTES: usize = 1_232;
 /// The default datagram size on loopback. macOS limits datagrams to 9,216 bytes.
@@ -41,13 +46,14 @@ pub struct Options {
     /// Always retry under a new ID after an overload reply, for servers that cache it. Default: only if the server
     /// rejects batches. A delayed copy of the refused write may then execute as well.
     pub new_id_after_overload: bool,
-    /// The limit on pending operations, 1 to [`WINDOW_MAX`]. Default: 1,024.
+    /// The limit on pending operations, 1 to [`WINDOW_MAX`]. Default: 1,024. Unless it is lowered, [`WINDOW_MAX`] more may
+    /// wait for earlier operations on their keys.
     pub window: usize,
     /// Sending pauses at this many bytes of unanswered requests or expected replies, or sooner if the socket's
-    /// buffers are too small for that. Default: 256 KiB.
+    /// buffers are too small for that. Default: 256 KiB. Unless it is lowered, the excess for a distant node takes a stream.
     pub in_flight_bytes: usize,
     /// The size limit of datagrams, 512 to 59,000. A larger batch goes in pieces, and an item above 16 KiB on a stream. Default:
-    /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination.
+    /// [`LOOPBACK_DATAGRAM_BYTES`] or [`NETWORK_DATAGRAM_BYTES`], by destination. After timeouts, at most the latter.
     pub datagram_bytes: Option<usize>,
     /// The keys for nodes with access control, and whether to encrypt. Default: none.
     pub keys: Keys,
@@ -64,8 +70,8 @@ impl Default for Options {
             failover: true,
             routing: true,
             new_id_after_overload: false,
-            window: 1_024,
-            in_flight_bytes: 256 << 10,
+            window: DEFAULT_WINDOW,
+            in_flight_bytes: DEFAULT_IN_FLIGHT_BYTES,
             datagram_bytes: None,
             keys: Keys::default(),
         }
@@ -99,6 +105,22 @@ impl Options {
 
 pub(super) fn default_datagram_bytes(server: SocketAddr) -> usize {
     if server.ip().to_canonical().is_loopback() { LOOPBACK_DATAGRAM_BYTES } else { NETWORK_DATAGRAM_BYTES }
+}
+
+/// Reads and writes have separate queues and streams, so that a read never waits for a slow write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Lane {
+    #[default]
+    Reads,
+    Writes,
+}
+
+impl Lane {
+    pub(super) const ALL: [Self; 2] = [Self::Reads, Self::Writes];
+
+    pub(super) fn of(kind: Kind) -> Self {
+        if kind.is_read() { Self::Reads } else { Self::Writes }
+    }
 }
 
 /// An empty server list, or an option that is out of range.

@@ -21,7 +21,12 @@ impl Window {
 
     /// Whether the next ID's lag would overflow, which would acknowledge an incomplete request.
     pub(super) fn is_full(&self) -> bool {
-        usize::from(u16::MAX) < self.slots.len()
+        self.room() == 0
+    }
+
+    /// How many more IDs it can issue.
+    pub(super) fn room(&self) -> usize {
+        usize::from(u16::MAX) + 1 - self.slots.len()
     }
 
     /// Issues a sequence number and its ID.

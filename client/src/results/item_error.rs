@@ -82,6 +82,34 @@ impl ItemError {
         }
     }
 
+    pub(super) fn duplicate(&self) -> Self {
+        match *self {
+            Self::Request(ref error) => Self::Request(error.duplicate()),
+            Self::KeyLength(bytes) => Self::KeyLength(bytes),
+            Self::ValueLength(bytes) => Self::ValueLength(bytes),
+            Self::ZeroTtl => Self::ZeroTtl,
+            Self::ZeroToken => Self::ZeroToken,
+            Self::NoSuchKey => Self::NoSuchKey,
+            Self::Exists => Self::Exists,
+            Self::Changed => Self::Changed,
+            Self::NotANumber => Self::NotANumber,
+            Self::TooLong => Self::TooLong,
+            Self::HasSiblings => Self::HasSiblings,
+            Self::TooLarge => Self::TooLarge,
+            Self::NumberLost => Self::NumberLost,
+            Self::NotActivated => Self::NotActivated,
+            Self::Unsupported(server) => Self::Unsupported(server),
+            Self::ValueLimit { bytes, bytes_max } => Self::ValueLimit { bytes, bytes_max },
+            Self::NoStream { server, cause } => Self::NoStream { server, cause },
+            Self::PrefixLength(bytes) => Self::PrefixLength(bytes),
+            Self::CursorLength(bytes) => Self::CursorLength(bytes),
+            Self::ScanUnsupported(server) => Self::ScanUnsupported(server),
+            Self::ScanDisabled => Self::ScanDisabled,
+            Self::ScanIncomplete => Self::ScanIncomplete,
+            Self::Closed => Self::Closed,
+        }
+    }
+
     /// Like [`Self::at`], for an error that involves no server.
     pub(crate) fn local(self) -> Error {
         self.at((Ipv4Addr::UNSPECIFIED, 0).into())

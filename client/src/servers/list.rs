@@ -14,6 +14,8 @@ use super::{Family, Found, Host, ServersError, look_up, parse, servers_of};
 
 /// The shortest time between two rounds of lookups.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Names are also resolved this often while their servers answer, because another cluster may have taken an address.
+const RESOLVED_FOR: Duration = Duration::from_secs(30);
 /// A long list is refreshed less often: at most 20 names per second.
 const REFRESH_INTERVAL_PER_NAME: Duration = Duration::from_millis(50);
 /// How often a client that waits for a silent server checks for new addresses.
@@ -21,12 +23,13 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Resolver = dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// A server list whose host names are resolved again after timeouts. Pass it to the `from_list` constructor of a client.
+/// A server list whose host names are resolved again after timeouts and every 30 s. Pass it to the `from_list` constructor of a client.
 pub struct ServerList {
     hosts: Vec<Host>,
     addresses: Vec<SocketAddr>,
     /// Keeps the clients unwind-safe. After construction, it is called only on other threads.
     resolver: AssertUnwindSafe<Arc<Resolver>>,
+    loaded_at: Instant,
     refreshed_at: Option<Instant>,
     /// Where the running round of lookups leaves its result.
     lookup: Option<Arc<OnceLock<Vec<Host>>>>,
@@ -55,7 +58,10 @@ impl ServerList {
         let found = parsed.some()?;
         let addresses = found.servers.iter().map(|server| server.address).collect();
         let resolver = AssertUnwindSafe(Arc::new(resolver) as Arc<Resolver>);
-        Ok((Self { hosts, addresses, resolver, refreshed_at: None, lookup: None }, found))
+        Ok((
+            Self { hosts, addresses, resolver, loaded_at: Instant::now(), refreshed_at: None, lookup: None },
+            found,
+        ))
     }
 
     /// The current addresses; never empty.
@@ -86,6 +92,13 @@ impl ServerList {
             std::thread::Builder::new().name("violet-lookup".into()).spawn(run).ok().map(|_| result);
     }
 
+    /// Starts the periodic round of lookups if it is due.
+    pub(crate) fn refresh_if_old(&mut self, now: Instant) {
+        if self.refreshed_at.unwrap_or(self.loaded_at) + RESOLVED_FOR <= now {
+            self.refresh(now);
+        }
+    }
+
     /// Takes the result of a finished round. Returns the previous addresses if they have changed.
     pub(crate) fn poll(&mut self) -> Option<Vec<SocketAddr>> {
         // The thread drops its reference when it ends, even by a panic.
@@ -103,6 +116,7 @@ impl Clone for ServerList {
             hosts: self.hosts.clone(),
             addresses: self.addresses.clone(),
             resolver: AssertUnwindSafe(Arc::clone(&self.resolver.0)),
+            loaded_at: self.loaded_at,
             refreshed_at: self.refreshed_at,
             lookup: None,
         }
@@ -170,5 +184,11 @@ pub(crate) mod tests {
         list.refresh(now + REFRESH_INTERVAL);
         reply(Some(3), Some(4));
         assert_eq!(finish(&mut list), [3, 4].map(address));
+
+        list.refresh_if_old(now + RESOLVED_FOR);
+        assert!(list.lookup.is_none());
+        list.refresh_if_old(now + REFRESH_INTERVAL + RESOLVED_FOR);
+        reply(Some(5), Some(6));
+        assert_eq!(finish(&mut list), [5, 6].map(address));
     }
 }

@@ -4,15 +4,14 @@
 
 use std::time::Duration;
 
+use super::path::WIDE_ATTEMPTS;
 use super::{Batching, Engine, Kind, Transport};
 use crate::pipeline::Datagrams;
 use crate::wire::MessageId;
-use crate::wire::batch::{LENGTH_BYTES, OVERHEAD_BYTES_MAX, request_pieces};
+use crate::wire::batch::{BYTES_MAX, LENGTH_BYTES, OVERHEAD_BYTES_MAX, request_pieces};
 
 /// How long to avoid pieces after a node has refused them. It may be upgraded.
 const UNCUT_FOR: Duration = Duration::from_secs(30);
-/// How long batches stay within one datagram after a longer one was lost.
-pub(super) const LOSSY_FOR: Duration = Duration::from_secs(10);
 
 impl Engine {
     fn may_cut(&self, now: Duration) -> bool {
@@ -20,8 +19,8 @@ impl Engine {
     }
 
     /// The limit on the requests of a batch for a server that takes datagrams of this size.
-    pub(super) fn batch_bytes_max(&self, now: Duration, server: usize, datagram_bytes: usize) -> usize {
-        let is_cut = self.may_cut(now) && self.links[server].lossy_until <= now;
+    pub(super) fn batch_bytes_max(&self, now: Duration, datagram_bytes: usize) -> usize {
+        let is_cut = self.may_cut(now) && !self.router.is_narrow;
         (datagram_bytes - OVERHEAD_BYTES_MAX).max(if is_cut {
             request_pieces::batch_bytes_max(datagram_bytes)
         } else {
@@ -29,14 +28,20 @@ impl Engine {
         })
     }
 
-    /// Whether a request that travels alone goes in pieces. Other servers than Violet must get a plain PUT.
+    /// Whether a request that travels alone goes in pieces. Other servers than Violet must get a plain PUT, so until a
+    /// batch is answered, only one of its retries does.
     pub(super) fn is_cut_alone(&self, now: Duration, index: usize, datagram_bytes: usize) -> bool {
         let slot = &self.slots[index];
-        (datagram_bytes + 1..=request_pieces::batch_bytes_max(datagram_bytes) - LENGTH_BYTES)
-            .contains(&slot.datagram.len())
+        let bytes_max = match slot.transport {
+            _ if self.router.is_narrow => BYTES_MAX,
+            Transport::Datagram => request_pieces::batch_bytes_max(datagram_bytes),
+            Transport::Stream { .. } | Transport::Fragments => return false,
+        };
+        let may_cut_put =
+            self.batching == Batching::Supported || slot.attempts.single_timeouts == WIDE_ATTEMPTS;
+        (datagram_bytes + 1..=bytes_max - LENGTH_BYTES).contains(&slot.datagram.len())
             && self.may_cut(now)
-            && slot.transport == Transport::Datagram
-            && (slot.kind.is_item() || (slot.kind == Kind::Put && self.batching == Batching::Supported))
+            && (slot.kind.is_item() || (slot.kind == Kind::Put && may_cut_put))
     }
 
     /// Whether an item that was queued for pieces must take a stream instead.
@@ -45,9 +50,10 @@ impl Engine {
         !self.may_cut(now)
             && self.has_streams
             && slot.kind.is_item()
+            && !slot.kind.is_read()
             && slot.transport == Transport::Datagram
             && !slot.attempts.may_have_executed
-            && self.single_bytes_max.is_some()
+            && self.single_limit().is_some()
             && self.request_bytes_max(now, slot.server) < slot.datagram.len()
     }
 
@@ -62,9 +68,12 @@ impl Engine {
         for &index in slots {
             assert!(self.long_batch.push(&self.slots[index].datagram), "the selection fits a batch");
         }
-        self.long_batch
-            .cut(datagram_bytes)
-            .for_each(|piece| out.push(|out| piece.encode(self.options.format, id, out)));
+        let mut pieces = Vec::from_iter(self.long_batch.cut(datagram_bytes));
+        // A full queue drops the end of a burst, and the node keeps the pieces that it has.
+        if self.slots[slots[0]].attempts.retries % 2 == 1 {
+            pieces.reverse();
+        }
+        pieces.iter().for_each(|piece| out.push(|out| piece.encode(self.options.format, id, out)));
     }
 
     /// Sends the requests of a flight again without pieces.

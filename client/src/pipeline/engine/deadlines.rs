@@ -1,66 +1,39 @@
-//! Ends operations at their deadlines, and fits the retry schedule to the deadline and the RTT.
+//! Ends operations at their deadlines.
 //!
-//! Operations expire in submission order, so one that expires no longer waits for its key.
+//! Operations expire in submission order, so one that expires is the first of its backlog or run.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Engine, Slot};
-use crate::pipeline::Ticket;
+use super::Engine;
+use crate::pipeline::{Completion, Ticket};
+use crate::prepared::Kind;
 use crate::results::Error;
-use crate::timing::{Pace, stretch};
 
 /// The deadline of an operation, which may have completed since.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expiry {
     pub(super) ticket: Ticket,
-    pub(super) index: usize,
+    pub(super) hash: u64,
+    /// The slot in which it last started.
+    pub(super) index: Option<usize>,
     /// `None` until the engine is told the time.
     pub(super) at: Option<Duration>,
 }
 
-impl Engine {
-    /// Derives the retry schedule from now on, unless the options fix it.
-    pub(crate) fn adapt_timeouts(&mut self) {
-        if self.options.is_adaptive() {
-            self.pace = Some(Pace::default());
-            self.update_policy();
-        }
-    }
+/// Where an incomplete operation is.
+enum Place {
+    Slot(usize),
+    /// In the run of this slot, which has later members.
+    Run(usize),
+    Backlog,
+}
 
+impl Engine {
     /// Replaces the deadline. No operation may be pending.
     pub(crate) fn set_deadline(&mut self, deadline: Option<Duration>) {
-        self.options.deadline = deadline;
         self.expiries.clear();
-        self.update_policy();
-    }
-
-    /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
-    pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize) {
-        let Slot { kind, attempts, .. } = &self.slots[index];
-        let Some(started_at) = attempts.started_at else { return };
-        let (first, took) = (self.router.address(attempts.first_server), now.saturating_sub(started_at));
-        // In a mixed batch, the first reply is usually that of a read.
-        let has_write =
-            self.slots[index].flight.map_or(!kind.is_read(), |number| self.flights[number].has_write);
-        self.router.distances.on_answer(now, first, took, has_write, attempts.sent == 1);
-        if !kind.is_scan() && (attempts.sent == 1 || from == first) {
-            self.rtt.record(took);
+        if std::mem::replace(&mut self.options.deadline, deadline) != deadline {
             self.update_policy();
-        }
-    }
-
-    /// The timeout of a flight.
-    pub(super) fn wait(&self, attempt: usize, has_write: bool) -> Duration {
-        let wait_min = self.pace.map_or(Duration::ZERO, |_| self.router.distances.wait_min(has_write));
-        stretch(self.options.policy.waits[attempt], wait_min, attempt, self.options.deadline)
-    }
-
-    fn update_policy(&mut self) {
-        let Some(old) = &mut self.pace else { return };
-        let pace = self.rtt.pace(self.options.deadline);
-        if std::mem::replace(old, pace) != pace {
-            self.options.policy = pace.policy();
         }
     }
 
@@ -78,9 +51,29 @@ impl Engine {
         self.expiries.front().and_then(|expiry| expiry.at).unwrap_or(Duration::MAX)
     }
 
+    /// The position of a ticket in `expiries`, whose tickets are consecutive.
+    fn expiry_position(&self, ticket: Ticket) -> Option<usize> {
+        Some(ticket.0.checked_sub(self.expiries.front()?.ticket.0)? as usize)
+    }
+
     pub(super) fn expiry_of(&self, ticket: Ticket) -> Duration {
-        let position = self.expiries.binary_search_by_key(&ticket, |expiry| expiry.ticket);
-        position.ok().and_then(|position| self.expiries[position].at).unwrap_or(Duration::MAX)
+        self.expiry_position(ticket).and_then(|position| self.expiries[position].at).unwrap_or(Duration::MAX)
+    }
+
+    pub(super) fn set_expiring_slot(&mut self, ticket: Ticket, index: usize) {
+        if let Some(position) = self.expiry_position(ticket) {
+            self.expiries[position].index = Some(index);
+        }
+    }
+
+    /// Whether an operation's reply would come after its deadline, while it takes the place of others.
+    #[inline]
+    pub(super) fn is_futile(&self, now: Duration, index: usize) -> bool {
+        let slot = &self.slots[index];
+        self.options.deadline.is_some()
+            && self.in_flight_bytes != [0; 2]
+            && self.expiry_of(slot.ticket)
+                < now + self.links[slot.server].distance.unwrap_or_default().min(self.measured_rtt(None))
     }
 
     pub(crate) fn has_overdue(&self, now: Duration) -> bool {
@@ -90,17 +83,53 @@ impl Engine {
     /// Fails the operations whose deadlines have passed.
     pub(super) fn expire(&mut self, now: Duration) {
         self.start_deadlines(|| now);
-        while let Some(&Expiry { ticket, index, .. }) = self.expiries.front() {
-            let slot = &self.slots[index];
-            if slot.ticket == ticket && self.window.slot(slot.sequence) == Some(index) {
-                if !self.has_overdue(now) {
-                    return;
-                }
-                let (server, attempts) = (self.router.address(slot.server), slot.attempts.sent.max(1));
-                self.complete(index, Err(Error::TimedOut { server, attempts }));
-                self.note_silence();
+        while let Some(&expiry) = self.expiries.front() {
+            match self.place_of(expiry) {
+                None => _ = self.expiries.pop_front(),
+                Some(place) if self.has_overdue(now) => self.on_deadline(now, expiry, place),
+                Some(_) => return,
             }
-            self.expiries.pop_front();
         }
+    }
+
+    fn place_of(&mut self, Expiry { ticket, hash, index, .. }: Expiry) -> Option<Place> {
+        if let Some(index) =
+            index.filter(|&index| self.window.slot(self.slots[index].sequence) == Some(index))
+        {
+            let slot = &self.slots[index];
+            if slot.ticket == ticket {
+                return Some(Place::Slot(index));
+            }
+            if slot.run.as_ref().is_some_and(|run| run.members[run.expired].ticket == ticket) {
+                return Some(Place::Run(index));
+            }
+        }
+        (self.order.backlog(hash)?.front()?.ticket == ticket).then_some(Place::Backlog)
+    }
+
+    #[cold]
+    fn on_deadline(&mut self, now: Duration, Expiry { ticket, hash, .. }: Expiry, place: Place) {
+        self.note_silence();
+        let error = match place {
+            Place::Slot(index) => {
+                if let Some(number) = self.slots[index].flight {
+                    self.on_silent_flight(now, number);
+                }
+                return self.complete(index, Err(self.timeout_error(index, 1)));
+            }
+            Place::Run(index) => {
+                self.slots[index].run.as_mut().expect("it was found there").expired += 1;
+                self.timeout_error(index, 1)
+            }
+            Place::Backlog => {
+                let waiter = self.order.backlog(hash).and_then(|backlog| backlog.pop_front());
+                self.held_bytes -= waiter.expect("it was found there").command.value_bytes();
+                Error::TimedOut {
+                    server: self.router.address(self.router.route(hash, Kind::Put, 0, 0)),
+                    attempts: 1,
+                }
+            }
+        };
+        self.completions.push_back(Completion { ticket, result: Err(error) });
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! An operation on a stream keeps its slot, so it keeps its place in the key order and the session.
 
-use super::{Attempts, Engine, Slot, Transport};
-use crate::pipeline::Ticket;
+use super::{Attempts, Engine, Lane, Offer, Slot, Transport};
+use crate::pipeline::Output;
 use crate::pipeline::streams::{End, Job, Timeouts};
 use crate::prepared::{Kind, Owned, Prepared};
 use crate::results::ItemError;
@@ -13,19 +13,13 @@ use crate::wire::{self, Accept, MessageId, item};
 
 /// The servers that one operation may try streams to.
 const STREAM_SERVERS_MAX: usize = 5;
+/// The assumed length of a value that has outgrown a datagram. It lets a stream carry 64 such reads.
+const LARGE_REPLY_BYTES: usize = 32 << 10;
 
 impl Engine {
     /// The caller will run the jobs of [`Self::next_stream_job`].
     pub(crate) fn enable_streams(&mut self) {
         self.has_streams = true;
-    }
-
-    /// Queues an item command for a stream. The window must have room.
-    #[inline(never)]
-    pub(crate) fn submit_to_stream(&mut self, prepared: Prepared<'_>) -> Ticket {
-        let index = self.open_slot(prepared.kind, &prepared.operation(self.options.format));
-        self.enter_stream(index, prepared);
-        self.start(index)
     }
 
     /// Moves an item command that is in no queue or flight to a stream.
@@ -38,10 +32,11 @@ impl Engine {
         self.enqueue(index);
     }
 
-    fn enter_stream(&mut self, index: usize, prepared: Prepared<'_>) {
+    pub(super) fn enter_stream(&mut self, index: usize, prepared: Prepared<'_>) {
         let (slot, value_bytes) = (&mut self.slots[index], prepared.arguments.value.bytes.len());
         slot.transport = Transport::Stream { value_bytes: value_bytes as u32 };
-        self.stream_bytes += value_bytes;
+        self.held_bytes += value_bytes;
+        self.offers.bulk[Lane::of(slot.kind) as usize] += 1;
         self.stream_commands.insert(slot.sequence, Owned::new(prepared));
     }
 
@@ -50,7 +45,8 @@ impl Engine {
         let slot = &mut self.slots[index];
         if let Transport::Stream { value_bytes } = slot.transport {
             slot.transport = Transport::Fragments;
-            self.stream_bytes -= value_bytes as usize;
+            self.held_bytes -= value_bytes as usize;
+            self.offers.bulk[Lane::of(slot.kind) as usize] -= 1;
             self.stream_commands.remove(&slot.sequence);
         }
     }
@@ -58,29 +54,60 @@ impl Engine {
     pub(in crate::pipeline) fn next_stream_job(&mut self) -> Option<Job> {
         let mut queued = std::iter::from_fn(|| self.stream_queue.pop_front());
         let index = queued.find_map(|sequence| self.window.slot(sequence))?;
-        let Slot { ticket, kind, hash, sequence, id, .. } = self.slots[index];
+        let Slot { ticket, kind, hash, sequence, id, transport, .. } = self.slots[index];
         let command = self.stream_commands.remove(&sequence).expect("it is queued once");
+        let is_offer = transport == Transport::Datagram;
+        let first = match self.slots[index].server {
+            server if is_offer && self.router.is_usable(server) => server,
+            _ => self.router.route(hash, kind, 0, 0),
+        };
+        self.note_asked(first);
+        let reply_bytes = match kind.is_read() {
+            true if is_offer => {
+                self.offers.length_of(hash).unwrap_or(self.reply_bytes).min(LARGE_REPLY_BYTES)
+            }
+            true => LARGE_REPLY_BYTES,
+            false => 0,
+        };
         let servers =
-            self.router.candidates(hash, kind, if self.options.failover { STREAM_SERVERS_MAX } else { 1 });
-        Some(Job { ticket, sequence, id, command, servers, expires_at: self.expiry_of(ticket) })
+            self.router.candidates(first, if self.options.failover { STREAM_SERVERS_MAX } else { 1 });
+        Some(Job {
+            ticket,
+            sequence,
+            id,
+            command,
+            servers,
+            expires_at: self.expiry_of(ticket),
+            is_offer,
+            reply_bytes,
+        })
     }
 
     pub(in crate::pipeline) fn stream_timeouts(&self) -> Timeouts {
         Timeouts::new(&self.options.policy, self.options.deadline)
+            .on_path(self.measured_rtt(None), self.offers.is_lossy())
     }
 
     pub(in crate::pipeline) fn on_stream_end(&mut self, job: &Job, end: End) {
         let Some(index) = self.window.slot(job.sequence) else { return };
+        let Some(end) = (if job.is_offer { self.on_offer_end(index, end) } else { Some(end) }) else {
+            return;
+        };
         let prepared = job.command.prepared();
         let result = match end {
             End::Answered(result) => {
                 self.answered += 1;
+                // The streams do not say whether an earlier attempt was lost.
+                self.slots[index].attempts.may_have_executed = true;
+                if prepared.kind.is_read() {
+                    self.offers.on_read(self.slots[index].hash, result.as_ref().map_or(0, value_bytes));
+                }
                 // The duration of a transfer does not show whether its server is near.
                 self.router.distances.start_probing();
                 result
             }
             // Only a limited read can have been refused a value that fits a datagram.
-            End::NoStream(_) if prepared.kind.is_read() && self.single_bytes_max.is_none() => {
+            End::NoStream(_) if prepared.kind.is_read() && self.single_limit().is_none() => {
                 Err(ItemError::TooLarge.at(job.servers[0]))
             }
             End::NoStream(_) if prepared.fits_datagram() => {
@@ -106,7 +133,9 @@ impl Engine {
         }
         // After a late reply, a retry is already scheduled.
         if self.slots[index].flight.is_none() {
-            self.links[server].queue.retain(|&queued| queued != sequence);
+            for queue in &mut self.links[server].queues {
+                queue.sequences.retain(|&queued| queued != sequence);
+            }
             self.backoffs.retain(|&(_, paused)| paused != sequence);
         }
         self.detach(index);
@@ -115,6 +144,10 @@ impl Engine {
         let old = SessionId::of(id).expect("the window issued it");
         (slot.id, slot.attempts) =
             (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
+        let has_stream = matches!(slot.offer, Offer::Racing | Offer::Last);
+        if has_stream {
+            slot.offer = if kind == Kind::Get { Offer::Racing } else { Offer::Last };
+        }
         if kind == Kind::Get {
             let datagram = std::mem::take(&mut slot.datagram);
             let request = wire::decode_request(&datagram, Accept::Auto).expect("it was encoded here");
@@ -122,7 +155,7 @@ impl Engine {
             (slot.kind, self.has_long_values) = (prepared.kind, true);
             prepared.encode_item(format, slot.id, &mut slot.datagram);
             self.enqueue(index);
-        } else {
+        } else if !has_stream {
             self.move_to_stream(index);
         }
         true
@@ -130,16 +163,27 @@ impl Engine {
 
     /// The ID under which a read is sent alone, so that its reply needs no IP fragments. It differs after [`Self::move_up`].
     pub(super) fn limited_id(&self, index: usize) -> Option<MessageId> {
-        let slot = &self.slots[index];
-        let limit =
-            self.single_bytes_max.filter(|_| slot.kind.is_read() && slot.transport == Transport::Datagram)?;
-        let number = u64::from(slot.kind.is_item()) << u32::BITS | u64::from(slot.sequence);
-        Some(limited_read_id(limit as u16, self.read_salt ^ number))
+        Some(limited_read_id(self.single_limit()? as u16, self.read_number(index)?))
     }
 
-    /// The operation that has this [`Self::limited_id`].
+    fn read_number(&self, index: usize) -> Option<u64> {
+        let slot = &self.slots[index];
+        let number = u64::from(slot.kind.is_item()) << u32::BITS | u64::from(slot.sequence);
+        (slot.kind.is_read() && slot.transport == Transport::Datagram).then_some(self.read_salt ^ number)
+    }
+
+    /// The operation that has this [`Self::limited_id`] under any limit, or whose pieces have this ID.
     pub(super) fn find_limited(&self, id: MessageId) -> Option<usize> {
-        let index = self.window.slot(u128::from_be_bytes(id.0) as u32 ^ self.read_salt as u32)?;
-        (self.limited_id(index) == Some(id) && 0 < self.slots[index].attempts.sent).then_some(index)
+        let number = u128::from_be_bytes(id.0) as u64;
+        let index = self.window.slot((number ^ self.read_salt) as u32)?;
+        (self.read_number(index) == Some(number) && 0 < self.slots[index].attempts.sent).then_some(index)
+    }
+}
+
+fn value_bytes(output: &Output) -> usize {
+    match output {
+        Output::Value(stored) => stored.bytes.len(),
+        Output::Item(item) => item.value.len(),
+        _ => 0,
     }
 }

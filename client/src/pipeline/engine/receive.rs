@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Batching, Engine};
 use crate::cookies::Evidence;
 use crate::wire::access::RefusalReply;
+use crate::wire::cluster::ClusterTag;
 use crate::wire::session::SessionId;
 use crate::wire::{self, Format, MessageId, Response, Status, batch};
 
@@ -17,10 +18,18 @@ const ITEMS_ALONE_FOR: Duration = Duration::from_secs(30);
 const GROWTH_DIVISOR: usize = 4;
 /// Each GET reply lowers the estimated reply size by at most this fraction.
 const DECAY_DIVISOR: usize = 16;
+/// The token, TTL and version before an item's value.
+const ITEM_REPLY_HEAD_BYTES: usize = 20;
 
 impl Engine {
     /// Handles a received datagram. Duplicate, corrupt and unrelated ones are ignored.
     pub fn on_datagram(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
+        if let Some(tag) = ClusterTag::refused_by(datagram) {
+            if self.router.tag() == Some(tag) {
+                self.on_foreign(now, from);
+            }
+            return;
+        }
         let mut plaintext = std::mem::take(&mut self.plaintext);
         if let Some((reply, evidence)) =
             self.cookies.open((now, from), self.options.format, datagram, &mut plaintext)
@@ -33,6 +42,7 @@ impl Engine {
     #[inline(always)]
     fn on_reply(&mut self, now: Duration, from: SocketAddr, datagram: &[u8], evidence: Evidence) {
         let Some((response, index)) = self.decode(datagram) else { return };
+        self.path.on_heard(now);
         if let Some(server) = self.router.index(from) {
             self.router.on_heard(now, server);
         }
@@ -47,7 +57,8 @@ impl Engine {
                 let Some(number) = self.slots[index].flight else { return };
                 return self.on_refusal(now, from, number, &refusal, evidence);
             }
-            (None, _) => {}
+            (None, None) => self.on_surplus_reply(response.id),
+            (None, Some(_)) => {}
         }
         let Some(limit) = batch::reply_datagram_bytes(response.id) else { return };
         let [.., high, low] = response.id.0;
@@ -69,8 +80,11 @@ impl Engine {
             _ if self.router.on_reply(now, response.id, datagram) => {}
             // The value of a refusal is a cookie, and may be forged.
             _ if refusal.is_some() => {}
-            // The flight has timed out, but its results are still valid.
-            _ => _ = self.on_entries(now, from, entries),
+            // These are pieces of a single read, or the flight has timed out. Its results are still valid.
+            _ => {
+                let read = self.find_limited(response.id).map(|index| self.slots[index].sequence);
+                self.on_entries(now, from, entries, read.as_slice());
+            }
         }
     }
 
@@ -92,14 +106,16 @@ impl Engine {
 
     #[inline]
     fn find(&self, id: MessageId) -> Option<usize> {
-        let Some(SessionId { sequence, .. }) = SessionId::of(id) else { return self.find_limited(id) };
+        let Some(SessionId { sequence, .. }) = SessionId::of(id) else {
+            return batch::pieces::batch_id_of(id).and_then(|id| self.find_limited(id));
+        };
         let index = self.window.slot(sequence)?;
         (self.slots[index].id == id && 0 < self.slots[index].attempts.sent).then_some(index)
     }
 
     fn on_single_reply(&mut self, now: Duration, from: SocketAddr, index: usize, response: &Response<'_>) {
         let slot = &self.slots[index];
-        if from != self.router.address(slot.server) {
+        if from != self.router.address(slot.server) && !self.router.prefers_listed() {
             self.router.mark_stale();
         }
         if response.status == Status::Overload {
@@ -110,13 +126,15 @@ impl Engine {
         {
             self.batching = Batching::Unknown(now + BATCH_RETRY_INTERVAL);
         }
-        self.record_rtt(now, from, index);
+        self.record_rtt(now, from, index, response.id);
         self.on_result(from, index, response);
     }
 
     fn on_batch_reply(&mut self, now: Duration, from: SocketAddr, number: usize, response: &Response<'_>) {
         if let (Status::Success, Some(entries)) = (response.status, response.value) {
-            let omitted = self.on_entries(now, from, entries.bytes);
+            let (mut sequences, count) = ([0; batch::REQUESTS_MAX], self.flights[number].sequences.len());
+            sequences[..count].copy_from_slice(&self.flights[number].sequences);
+            let omitted = self.on_entries(now, from, entries.bytes, &sequences[..count]);
             let flight = &mut self.flights[number];
             flight.omitted |= omitted;
             // Without progress, an immediate retry could loop forever; the timer handles that case.
@@ -152,12 +170,19 @@ impl Engine {
         }
     }
 
-    /// Handles the entries of a batch reply. Returns a bit for each position without a usable reply.
-    fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8]) -> u64 {
+    /// Handles the entries of a reply to the batch of these requests, if they are known. Returns a bit for each position
+    /// without a usable reply.
+    fn on_entries(&mut self, now: Duration, from: SocketAddr, entries: &[u8], sequences: &[u32]) -> u64 {
         let (mut omitted, mut pieces) = (0, std::mem::take(&mut self.pieces));
         let mut is_first = true;
-        for (position, datagram) in pieces.replies(entries) {
-            let Some((response, Some(index))) = &self.decode(datagram.as_deref().unwrap_or_default()) else {
+        for (position, datagram) in
+            pieces.replies_by_request(entries, |position| sequences.get(position).copied())
+        {
+            let decoded = self.decode(datagram.as_deref().unwrap_or_default());
+            let Some((response, Some(index))) = &decoded else {
+                if let Some((response, _)) = decoded {
+                    self.on_surplus_reply(response.id);
+                }
                 omitted |= 1_u64.checked_shl(position as u32).unwrap_or(0);
                 continue;
             };
@@ -168,7 +193,7 @@ impl Engine {
                 self.on_item_unbatchable(now, *index);
             } else {
                 if std::mem::take(&mut is_first) {
-                    self.record_rtt(now, from, *index);
+                    self.record_rtt(now, from, *index, response.id);
                 }
                 self.on_result(from, *index, response);
             }
@@ -196,6 +221,16 @@ impl Engine {
         let value = response.value.unwrap_or_default();
         if slot.kind.is_read() {
             self.has_read = true;
+            if !slot.kind.is_scan() {
+                self.offers.on_read(
+                    slot.hash,
+                    value.bytes.len().saturating_sub(if slot.kind.is_item() {
+                        ITEM_REPLY_HEAD_BYTES
+                    } else {
+                        0
+                    }),
+                );
+            }
             let decayed = self.reply_bytes - self.reply_bytes / DECAY_DIVISOR;
             self.reply_bytes = decayed.max(super::REPLY_OVERHEAD_BYTES + value.bytes.len());
         }

@@ -14,12 +14,7 @@ impl Engine {
         }
         self.router.set_listed(now, servers);
         self.single_bytes_max = self.options.single_bytes_max(servers);
-        let queued: Vec<u32> = self.links.iter_mut().flat_map(|link| link.queue.drain(..)).collect();
-        for sequence in queued {
-            if let Some(index) = self.window.slot(sequence) {
-                self.enqueue(index);
-            }
-        }
+        (0..self.links.len()).for_each(|server| self.reroute(server));
         if !self.options.failover || !self.router.has_healthy_listed() {
             return;
         }

@@ -4,11 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::cutting::LOSSY_FOR;
-use super::{Batching, Engine, Flight, Kind};
+use super::path::WIDE_ATTEMPTS;
+use super::{Batching, Engine, Flight, Kind, Offer};
 use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
-use crate::results::Error;
+use crate::results::{Error, duplicate_io};
 use crate::udp;
 use crate::wire::{self, Status};
 
@@ -59,7 +59,7 @@ impl Engine {
     }
 
     /// Reports that the system cannot send to a server. Treat a full send buffer as packet loss instead. Report
-    /// `EMSGSIZE` once for each datagram that caused it, and send the others.
+    /// `EMSGSIZE` once for each datagram that caused it, and send the others. `EPERM` ends no operation early.
     pub fn on_send_error(&mut self, now: Duration, to: SocketAddr, error: &io::Error) {
         if udp::is_too_large(error) {
             return self.on_too_large(to);
@@ -68,8 +68,11 @@ impl Engine {
         self.note_silence();
         self.router.suspect(now, server);
         let Some(link) = self.links.get_mut(server) else { return };
-        link.send_error = Some(copy_error(error));
-        let is_final = !self.options.failover || !self.router.has_several();
+        link.send_error = Some(duplicate_io(error));
+        let is_final = !self.may_fail_over();
+        if is_final && udp::is_filtered(error) {
+            return;
+        }
         for number in self.open_flights(|flight| flight.server == server) {
             for index in self.slots_in(number, u64::MAX) {
                 if is_final {
@@ -110,14 +113,11 @@ impl Engine {
     fn on_flight_timeout(&mut self, now: Duration, number: usize) {
         let Flight { server, sent_at, is_cut, .. } = self.flights[number];
         if is_cut {
-            self.links[server].lossy_until = now + LOSSY_FOR;
+            self.offers.on_loss(now);
         }
+        self.on_silent_flight(now, number);
         if self.router.on_timeout(now, server, sent_at) {
-            for sequence in std::mem::take(&mut self.links[server].queue) {
-                if let Some(index) = self.window.slot(sequence) {
-                    self.enqueue(index);
-                }
-            }
+            self.reroute(server);
         }
         for index in self.slots_in(number, u64::MAX) {
             let attempts = &mut self.slots[index].attempts;
@@ -127,12 +127,23 @@ impl Engine {
                 true => attempts.batch_timeouts += 1,
                 false => attempts.single_timeouts += 1,
             }
+            if WIDE_ATTEMPTS <= attempts.batch_timeouts + attempts.single_timeouts {
+                self.narrow(now);
+            }
             if self.is_expired(now, index) {
                 self.time_out(index);
-            } else {
-                self.requeue(index);
+                continue;
             }
+            self.requeue(index);
+            if self.slots[index].kind.is_read() {
+                self.on_read_timeout(now, index);
+            }
+            self.plan_repeat(number, index);
         }
+    }
+
+    fn may_fail_over(&self) -> bool {
+        self.options.failover && self.router.has_several()
     }
 
     /// Whether an operation must not be sent again.
@@ -140,7 +151,8 @@ impl Engine {
     pub(super) fn is_expired(&self, now: Duration, index: usize) -> bool {
         let (slot, waits) = (&self.slots[index], &self.options.policy.waits);
         let is_too_old = |started_at| RESEND_AGE_MAX < now.saturating_sub(started_at);
-        waits.len() <= slot.attempts.single_timeouts as usize
+        let rounds = if self.single_call.is_some() && self.may_fail_over() { 2 } else { 1 };
+        rounds * waits.len() <= slot.attempts.single_timeouts as usize
             || (!slot.kind.is_read() && slot.attempts.started_at.is_some_and(is_too_old))
     }
 
@@ -188,13 +200,14 @@ impl Engine {
         attempts.retries += 1;
         // Servers other than Violet may have cached the overload reply under the old ID.
         let needs_new_id = self.options.new_id_after_overload
-            || match self.batching {
-                Batching::Unknown(_) => slot.kind == Kind::Get,
-                Batching::Supported => false,
-                Batching::Unsupported => true,
+            || match (self.batching, self.single_call) {
+                (Batching::Supported, _) => false,
+                (_, Some(call)) => !call.keeps_id && (slot.kind.is_read() || !attempts.may_have_executed),
+                (Batching::Unknown(_), None) => slot.kind == Kind::Get,
+                (Batching::Unsupported, None) => true,
             };
-        // Under a new ID, a counter could step twice.
-        if needs_new_id && !slot.kind.is_item() && !self.window.is_full() {
+        // Under a new ID, a counter could step twice, and a stream would not find its read.
+        if needs_new_id && !slot.kind.is_item() && slot.offer != Offer::Racing && !self.window.is_full() {
             self.window.close(slot.sequence);
             (slot.sequence, slot.id) = self.window.open(index);
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);
@@ -211,11 +224,22 @@ impl Engine {
     }
 
     pub(super) fn time_out(&mut self, index: usize) {
+        if !self.leave_to_stream(index) {
+            self.give_up(index, self.timeout_error(index, 0));
+        }
+    }
+
+    pub(super) fn timeout_error(&self, index: usize, attempts_min: u32) -> Error {
         let slot = &self.slots[index];
         let server = self.router.address(slot.server);
-        match &self.links[slot.server].send_error {
-            Some(error) => self.give_up(index, Error::Io { server, source: copy_error(error) }),
-            None => self.give_up(index, Error::TimedOut { server, attempts: slot.attempts.sent }),
+        match self
+            .links
+            .get(slot.server)
+            .and_then(|link| link.send_error.as_ref())
+            .filter(|_| 0 < slot.attempts.sent)
+        {
+            Some(error) => Error::Io { server, source: udp::unsent(error) },
+            None => Error::TimedOut { server, attempts: slot.attempts.sent.max(attempts_min) },
         }
     }
 
@@ -230,19 +254,19 @@ impl Engine {
         let is_stalled = is_exhausted && slot.attempts.answered_before == self.answered;
         self.complete(index, Err(error));
         self.consecutive_failures += 1;
-        let was_last = self.in_flight_bytes == 0 && self.backoffs.is_empty();
+        let was_last = self.in_flight_bytes == [0; 2] && self.backoffs.is_empty();
         if is_stalled && (was_last || OUTAGE_FAILURES <= self.consecutive_failures) {
             self.outage = Some(outage);
-            while let Some(sequence) = self.links.iter_mut().find_map(|link| link.queue.pop_front()) {
+            while let Some(sequence) = self.pop_queued() {
                 if let Some(index) = self.window.slot(sequence) {
                     self.complete(index, Err(outage.error(self.slots[index].attempts.sent)));
                 }
             }
         }
     }
-}
 
-fn copy_error(error: &io::Error) -> io::Error {
-    let from_text = || io::Error::new(error.kind(), error.to_string());
-    error.raw_os_error().map_or_else(from_text, io::Error::from_raw_os_error)
+    fn pop_queued(&mut self) -> Option<u32> {
+        self.start_runs();
+        self.links.iter_mut().flat_map(|link| &mut link.queues).find_map(|queue| queue.sequences.pop_front())
+    }
 }

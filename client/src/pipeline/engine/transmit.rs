@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Batching, Engine, Flight, Kind, REPLY_OVERHEAD_BYTES, Transport};
+use super::{Batching, Engine, Flight, Kind, Lane, REPLY_OVERHEAD_BYTES, Transport};
 use crate::pipeline::Datagrams;
 use crate::pipeline::receive_buffer::{self, DATAGRAM_OVERHEAD_BYTES};
 use crate::wire::batch::{self, LENGTH_BYTES, OVERHEAD_BYTES_MAX, REPLY_HEAD_BYTES, REQUESTS_MAX};
@@ -32,6 +32,7 @@ pub enum Flush {
 
 /// The operations at the front of a queue that make one flight.
 struct Selection {
+    lane: Lane,
     slots: [usize; REQUESTS_MAX],
     count: usize,
     /// Queue entries covered, including those of completed operations.
@@ -47,24 +48,32 @@ impl Engine {
     /// is nothing to send.
     pub fn transmit(&mut self, now: Duration, flush: Flush, out: &mut Datagrams) -> Option<SocketAddr> {
         out.clear();
+        self.advance(now);
         self.expire(now);
+        self.start_runs();
         (self.has_burst, self.linger_until) = (false, Duration::MAX);
         if self.options.routing
-            && UNROUTED_OPERATIONS < self.submitted
+            && (UNROUTED_OPERATIONS < self.submitted
+                || (self.router.is_zero_hop && self.router.placement().is_some()))
+            && self.router.is_fetch_due(now)
             && self.batching != Batching::Unsupported
         {
-            self.router.refresh(now);
+            self.router.start_fetch(now, Duration::MAX);
         }
         if 0 < self.pending() {
             self.router.plan_probes(now);
         }
-        if let Some(server) = self.router.transmit(now, out) {
+        if let Some(server) = self.transmit_repeat(now, out).or_else(|| self.router.transmit(now, out)) {
             return Some(self.seal(now, server, out));
         }
         // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
         for step in 0..2 * self.links.len() {
             let server = (self.next_link + step) % self.links.len();
-            self.drain_queue(now, server, flush, step < self.links.len(), out);
+            for lane in Lane::ALL {
+                if !self.links[server].queues[lane as usize].sequences.is_empty() {
+                    self.drain_queue(now, (server, lane), flush, step < self.links.len(), out);
+                }
+            }
             if !out.lengths.is_empty() {
                 self.next_link = server + 1;
                 return Some(self.seal(now, server, out));
@@ -76,7 +85,7 @@ impl Engine {
     fn drain_queue(
         &mut self,
         now: Duration,
-        server: usize,
+        (server, lane): (usize, Lane),
         flush: Flush,
         only_retries: bool,
         out: &mut Datagrams,
@@ -86,45 +95,29 @@ impl Engine {
             Batching::Supported => true,
             Batching::Unsupported => false,
         };
-        let link = &self.links[server];
-        let due_at = if link.flights < LINGER_FLIGHTS { now } else { link.sent_at + LINGER };
-        while let Some(&sequence) = self.links[server].queue.front() {
-            let first = self.window.slot(sequence);
-            if first.is_none_or(|index| self.is_expired(now, index)) {
-                self.links[server].queue.pop_front();
-                if let Some(index) = first {
-                    self.time_out(index);
-                    // Its successor may be in a queue that this pass has already visited.
-                    self.linger_until = now;
-                }
-                continue;
-            }
-            if let Some(index) = first.filter(|&index| self.needs_stream_instead(now, index)) {
-                self.links[server].queue.pop_front();
-                self.move_to_stream(index);
-                self.linger_until = now;
-                continue;
-            }
-            if only_retries && first.is_some_and(|index| self.slots[index].attempts.sent == 0) {
+        let queue = &self.links[server].queues[lane as usize];
+        let due_at = if queue.flights < LINGER_FLIGHTS { now } else { queue.sent_at + LINGER };
+        while let Some(first) = self.first_sendable(now, server, lane) {
+            if only_retries && self.slots[first].attempts.sent == 0 {
                 return;
             }
             let flights = self.flights.len() - self.free_flights.len();
-            if self.in_flight_bytes_max <= self.in_flight_bytes
+            if self.in_flight_bytes_max <= self.in_flight_bytes[lane as usize]
                 || self.receive_buffer.is_full()
                 || (!may_batch && SINGLES_MAX <= flights)
             {
-                return;
+                return self.offer_excess(server, lane);
             }
-            let selection = self.select(now, server, may_batch);
+            let selection = self.select(now, server, lane, may_batch);
             if !selection.is_full && (flush == Flush::Full || (flush == Flush::Due && now < due_at)) {
                 self.linger_until = self.linger_until.min(due_at);
                 return;
             }
             let charge = self.reply_charge(server, &selection);
             if !self.receive_buffer.reserve(charge) {
-                return;
+                return self.offer_excess(server, lane);
             }
-            self.links[server].queue.drain(..selection.entries);
+            self.links[server].queues[lane as usize].sequences.drain(..selection.entries);
             let batch_id = self.launch(now, server, &selection, charge);
             let datagram_bytes = self.request_bytes_max(now, server);
             match batch_id {
@@ -137,18 +130,36 @@ impl Engine {
         }
     }
 
-    fn select(&self, now: Duration, server: usize, may_batch: bool) -> Selection {
+    /// The front of a queue, after removing what must not leave as a datagram.
+    fn first_sendable(&mut self, now: Duration, server: usize, lane: Lane) -> Option<usize> {
+        loop {
+            let sequence = self.links[server].queues[lane as usize].sequences.pop_front()?;
+            let Some(index) = self.window.slot(sequence) else { continue };
+            if self.is_expired(now, index) {
+                self.time_out(index);
+                // Its successor starts in the next pass.
+                self.linger_until = now;
+            } else if self.needs_stream_instead(now, index) {
+                self.move_to_stream(index);
+            } else if !self.is_futile(now, index) {
+                self.links[server].queues[lane as usize].sequences.push_front(sequence);
+                return Some(index);
+            }
+        }
+    }
+
+    fn select(&self, now: Duration, server: usize, lane: Lane, may_batch: bool) -> Selection {
         let link = &self.links[server];
         let datagram_bytes = self.request_bytes_max(now, server);
         let (uncut_bytes_max, request_bytes_max) =
-            (datagram_bytes - OVERHEAD_BYTES_MAX, self.batch_bytes_max(now, server, datagram_bytes));
+            (datagram_bytes - OVERHEAD_BYTES_MAX, self.batch_bytes_max(now, datagram_bytes));
         let reply_bytes_max = if link.ignores_reply_limit { uncut_bytes_max } else { batch::BYTES_MAX };
         let reply_bytes_max = reply_bytes_max.min(self.receive_buffer.batch_bytes_max());
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
         let mut slots = [0; REQUESTS_MAX];
         let (mut count, mut entries, mut request_bytes, mut reply_bytes) = (0, 0, 0, 0);
         let (mut is_full, mut attempt) = (false, 0);
-        for (entry, &sequence) in link.queue.iter().enumerate() {
+        for (entry, &sequence) in link.queues[lane as usize].sequences.iter().enumerate() {
             let Some(index) = self.window.slot(sequence) else { continue };
             let slot = &self.slots[index];
             let is_single = batch_attempts <= slot.attempts.batch_timeouts
@@ -183,7 +194,7 @@ impl Engine {
         } else {
             uncut_bytes_max < request_bytes
         };
-        Selection { slots, count, entries, request_bytes, reply_bytes, is_full, is_cut }
+        Selection { lane, slots, count, entries, request_bytes, reply_bytes, is_full, is_cut }
     }
 
     /// The receive buffer space that the replies may need. Until a GET is answered, it assumes large values.
@@ -219,6 +230,10 @@ impl Engine {
                 slot.attempts.first_server = server;
             }
             slot.attempts.sent += 1;
+            let path = (server, self.path.socket);
+            slot.attempts.is_repeated =
+                slot.attempts.last_path.replace(path) == Some(path) && 0 < slot.attempts.retries;
+            slot.attempts.last_sent_at = now;
             slot.attempts.refusals.on_sent(is_hello);
             slot.attempts.started_at.get_or_insert(now);
             slot.flight = Some(number);
@@ -233,7 +248,8 @@ impl Engine {
             .then(|| batch::split_reply_id(limit, self.next_batch << 16 | number as u64));
         let attempts = &self.slots[selection.slots[0]].attempts;
         let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
-        let deadline = now.saturating_add(self.wait(attempt as usize, has_write));
+        let attempt = if 1 < open { attempt } else { self.paced_attempt(selection.slots[0], attempt) };
+        let deadline = now.saturating_add(self.wait(server, attempt as usize, has_write));
         let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
         let request_bytes = if selection.is_cut { limit.into() } else { request_bytes };
         let datagrams = if selection.is_cut { selection.request_bytes.div_ceil(limit.into()) } else { 1 };
@@ -244,6 +260,7 @@ impl Engine {
             batch_id,
             is_cut: selection.is_cut,
             has_write,
+            lane: selection.lane,
             server,
             sequences,
             open,
@@ -254,14 +271,16 @@ impl Engine {
             sent_at: now,
             deadline,
         };
-        self.in_flight_bytes += bytes;
+        self.note_asked(server);
+        self.in_flight_bytes[selection.lane as usize] += bytes;
         self.timeout_at = self.timeout_at.min(deadline);
         let link = &mut self.links[server];
-        (link.flights, link.sent_at, link.send_error) = (link.flights + 1, now, None);
+        let queue = &mut link.queues[selection.lane as usize];
+        (queue.flights, queue.sent_at, link.send_error) = (queue.flights + 1, now, None);
         batch_id
     }
 
-    fn encode_single(&self, index: usize, out: &mut Vec<u8>) {
+    pub(super) fn encode_single(&self, index: usize, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.slots[index].datagram);
         if let Some(id) = self.limited_id(index) {

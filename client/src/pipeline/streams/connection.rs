@@ -4,20 +4,28 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
+use super::Job;
 use crate::cookies::Keys;
 use crate::pipeline::Ticket;
 use crate::wire::access::Refusal;
 use crate::wire::cipher::{self, TAG_BYTES};
+use crate::wire::cluster::ClusterTag;
 use crate::wire::item::{Command, LARGE_VALUE_BYTES_MAX, Reply};
 use crate::wire::stream::{
-    self, Encryption, GREETING_BYTES, Greeting, LENGTH_BYTES, MAGIC, OVERHEAD_BYTES_MAX, Signer,
+    self, Encryption, GREETING_BYTES, Greeting, LENGTH_BYTES, MAGIC, Nonce, OVERHEAD_BYTES_MAX, Signer,
 };
 use crate::wire::{MessageId, Status};
 
 /// Unanswered requests on one stream.
-pub(super) const AWAITED_MAX: usize = 64;
-/// No request is added to this many unanswered bytes, because its time to start runs while it is queued.
+pub(super) const AWAITED_MAX: usize = 1_024;
+/// No request is added to this many bytes of requests and expected replies, because its time to start runs while it is queued.
 const AWAITED_BYTES_MAX: usize = 2 << 20;
+/// Requests share a system call up to this length.
+const OUTPUT_BYTES_MAX: usize = 32 << 10;
+/// The first size of the input buffer, which doubles whenever it is full.
+const INPUT_BYTES_MIN: usize = 16 << 10;
+/// How often an idle stream is checked for its end. Small calls beside it then cost no further system call.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest reply, after its length field.
 const REPLY_BYTES_MAX: usize = LARGE_VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX;
 
@@ -27,6 +35,8 @@ pub(super) enum Fault {
     /// [`ErrorKind::Unsupported`] if the peer speaks another protocol.
     Io(ErrorKind),
     Refused(Status),
+    /// The peer belongs to another cluster.
+    Foreign,
 }
 
 /// The peer has closed the stream during its handshake. A node does that if it has too many connections, or no streams.
@@ -49,7 +59,16 @@ pub(super) struct Connection<S> {
     pub(super) awaited: VecDeque<Awaited>,
     /// The last receive stopped before the socket was empty.
     pub(super) has_unread: bool,
+    /// The cluster that the peer must belong to.
+    pub(super) tag: Option<ClusterTag>,
+    nonce: Option<Nonce>,
+    awaited_bytes: usize,
+    checked_at: Duration,
+    /// The socket has not taken all of `output`.
+    is_blocked: bool,
     input: Vec<u8>,
+    /// The part of `input` that has been received.
+    filled: usize,
     output: Vec<u8>,
     /// The part of `output` that the socket has taken.
     written: usize,
@@ -66,12 +85,13 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) ticket: Ticket,
+    pub(super) is_offer: bool,
     id: MessageId,
     bytes: usize,
 }
 
 impl<S: Read + Write> Connection<S> {
-    pub(super) fn new(now: Duration, socket: S, keys: Keys) -> Self {
+    pub(super) fn new(now: Duration, socket: S, keys: Keys, tag: Option<ClusterTag>) -> Self {
         Self {
             socket,
             process: std::process::id(),
@@ -84,7 +104,13 @@ impl<S: Read + Write> Connection<S> {
             value_bytes_max: 0,
             awaited: VecDeque::new(),
             has_unread: false,
+            tag,
+            nonce: None,
+            awaited_bytes: 0,
+            checked_at: now,
+            is_blocked: false,
             input: Vec::new(),
+            filled: 0,
             output: MAGIC.into(),
             written: 0,
         }
@@ -94,34 +120,52 @@ impl<S: Read + Write> Connection<S> {
         matches!(self.phase, Phase::Open)
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.output.is_empty()
-            && self.awaited.len() < AWAITED_MAX
-            && self.awaited.iter().map(|request| request.bytes).sum::<usize>() < AWAITED_BYTES_MAX
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_open() && self.awaited.is_empty()
     }
 
-    /// Sends a request that the node must start by the given time. The stream must be open and have room.
-    pub(super) fn send(
-        &mut self,
-        now: Duration,
-        ticket: Ticket,
-        id: MessageId,
-        start_by: Duration,
-        command: &Command<'_>,
-    ) {
+    /// Whether [`Self::advance`] may have something to do.
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        !self.is_idle() || self.has_unread || self.checked_at + IDLE_CHECK_INTERVAL <= now
+    }
+
+    fn check_cluster(&self) -> Result<(), Fault> {
+        match self.tag.zip(self.nonce) {
+            Some((tag, nonce)) if !tag.has_marked(&nonce) => Err(Fault::Foreign),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        !self.is_blocked && self.awaited.len() < AWAITED_MAX && self.awaited_bytes < AWAITED_BYTES_MAX
+    }
+
+    /// Queues a request that the node must start by the given time. The stream must be open and have room.
+    pub(super) fn push(&mut self, now: Duration, job: &Job, start_by: Duration, command: &Command<'_>) {
+        let (start, &Job { ticket, id, is_offer, .. }) = (self.output.len(), job);
         stream::encode_request(id, start_by.saturating_sub(self.greeted_at), command, &mut self.output);
+        let request = &mut self.output[start..];
         if let Some(signer) = &mut self.signer {
-            signer.sign(&mut self.output);
+            signer.sign(request);
         }
         if let Some(encryption) = &mut self.encryption {
-            encryption.requests.encrypt(&mut self.output);
+            encryption.requests.encrypt(request);
         }
         if self.awaited.is_empty() {
             self.progress_at = now;
         }
-        self.awaited.push_back(Awaited { ticket, id, bytes: self.output.len() });
+        let bytes = request.len() + job.reply_bytes;
+        self.awaited_bytes += bytes;
+        self.awaited.push_back(Awaited { ticket, is_offer, id, bytes });
+        if OUTPUT_BYTES_MAX <= self.output.len() {
+            self.send();
+        }
+    }
+
+    /// Sends the queued requests.
+    pub(super) fn send(&mut self) {
         // The next `advance` meets the error again.
-        self.has_unread |= self.flush().is_err();
+        self.has_unread |= self.is_open() && !self.is_blocked && self.flush().is_err();
     }
 
     /// Reads and writes what the socket allows, and passes on the replies.
@@ -133,14 +177,22 @@ impl<S: Read + Write> Connection<S> {
         if self.encryption.is_some() && self.process != std::process::id() {
             return Err(Fault::Io(ErrorKind::ConnectionAborted));
         }
+        self.check_cluster()?;
+        if !self.is_due(now) {
+            return Ok(());
+        }
+        self.checked_at = now;
         // Replies that arrived before an error still count.
         let received = self.receive(now);
         let mut input = std::mem::take(&mut self.input);
         let mut parsed = 0;
-        while let Some(bytes) = self.parse(now, &mut input[parsed..], &mut on_reply)? {
+        while let Some(bytes) = self.parse(now, &mut input[parsed..self.filled], &mut on_reply)? {
             parsed += bytes;
         }
-        input.drain(..parsed);
+        if 0 < parsed {
+            input.copy_within(parsed..self.filled, 0);
+            self.filled -= parsed;
+        }
         self.input = input;
         match received.and_then(|()| self.flush()).map_err(|error| error.kind()) {
             Ok(0) => {}
@@ -156,23 +208,28 @@ impl<S: Read + Write> Connection<S> {
     }
 
     fn receive(&mut self, now: Duration) -> io::Result<()> {
-        let before = self.input.len();
-        let result = Read::by_ref(&mut self.socket).take(REPLY_BYTES_MAX as u64).read_to_end(&mut self.input);
-        if before < self.input.len() {
-            self.progress_at = now;
+        let limit = self.filled + REPLY_BYTES_MAX;
+        self.has_unread = false;
+        while self.filled < limit {
+            if self.filled == self.input.len() {
+                self.input.resize((2 * self.filled).clamp(INPUT_BYTES_MIN, limit), 0);
+            }
+            match self.socket.read(&mut self.input[self.filled..]) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(bytes) => (self.filled, self.progress_at) = (self.filled + bytes, now),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if is_not_ready(&error) => return Ok(()),
+                Err(error) => return Err(error),
+            }
         }
-        self.has_unread = result.is_ok();
-        match result {
-            Ok(REPLY_BYTES_MAX) => Ok(()),
-            Ok(_) => Err(ErrorKind::UnexpectedEof.into()),
-            Err(error) if is_not_ready(&error) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.has_unread = true;
+        Ok(())
     }
 
     /// Returns how many bytes the socket took.
     fn flush(&mut self) -> io::Result<usize> {
         let before = self.written;
+        self.is_blocked = true;
         while self.written < self.output.len() {
             match self.socket.write(&self.output[self.written..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
@@ -183,6 +240,7 @@ impl<S: Read + Write> Connection<S> {
             }
         }
         self.output.clear();
+        self.is_blocked = false;
         Ok(std::mem::take(&mut self.written) - before)
     }
 
@@ -215,7 +273,10 @@ impl<S: Read + Write> Connection<S> {
         let body = &message[head_bytes..];
         let (id, reply) = stream::decode_reply(body).ok_or(MALFORMED)?;
         match (self.awaited.pop_front_if(|request| request.id == id), reply) {
-            (Some(request), reply) => on_reply(request.ticket, reply),
+            (Some(request), reply) => {
+                self.awaited_bytes -= request.bytes;
+                on_reply(request.ticket, reply);
+            }
             (None, Err(status)) => return Err(Fault::Refused(status)),
             (None, Ok(_)) if self.is_open() => return Err(MALFORMED),
             (None, Ok(_)) => self.phase = Phase::Open,
@@ -225,6 +286,9 @@ impl<S: Read + Write> Connection<S> {
 
     fn on_greeting(&mut self, now: Duration, greeting: Greeting, keys: &Keys) -> Result<(), Fault> {
         (self.greeted_at, self.value_bytes_max) = (now, greeting.value_bytes_max as usize);
+        // A full node closes the stream anyway, and need not mark its greeting.
+        self.nonce = (greeting.status != Status::Overload).then_some(greeting.nonce);
+        self.check_cluster()?;
         let asks_for_key = greeting.status == Refusal::ClientKeyRequired.status();
         self.phase = match (greeting.status, keys.preferred()) {
             (Status::Success, _) if keys.encrypts => {

@@ -72,7 +72,15 @@ impl Write for Socket {
             Node::Down => return Err(ErrorKind::ConnectionRefused.into()),
             Node::Old => self.is_closed = true,
             _ if bytes == MAGIC => self.greet(&mut out),
-            _ => self.serve(bytes, &mut out),
+            _ => {
+                let mut rest = bytes;
+                while let Some(&length) = rest.first_chunk() {
+                    self.serve(
+                        rest.split_off(..REQUEST_HEAD_BYTES + u32::from_le_bytes(length) as usize).unwrap(),
+                        &mut out,
+                    );
+                }
+            }
         }
         self.replies.extend(out);
         self.log.borrow_mut().has_input = true;
@@ -123,27 +131,34 @@ struct World {
     nodes: Vec<Node>,
     deadline: Option<Duration>,
     log: Rc<RefCell<Log>>,
-    jobs: u8,
+    jobs: u16,
+    is_offer: bool,
 }
 
 impl World {
     fn new(nodes: &[Node], deadline_ms: Option<u64>) -> Self {
         let (streams, deadline) = (Streams::new(&Options::default()), deadline_ms.map(Duration::from_millis));
-        Self { streams, nodes: nodes.into(), deadline, log: Rc::default(), jobs: 0 }
+        Self { streams, nodes: nodes.into(), deadline, log: Rc::default(), jobs: 0, is_offer: false }
     }
 
+    /// Without a value, it is a read.
     fn submit(&mut self, value_bytes: usize) {
         let (now, value) = (self.log.borrow().now, &vec![1; value_bytes]);
-        let set =
-            Prepared::new(Command::Set(Entry { key: b"key", value, ..Entry::default() }), Format::Protobuf);
+        let command = if value.is_empty() {
+            Command::GetItem(b"key")
+        } else {
+            Command::Set(Entry { key: b"key", value, ..Entry::default() })
+        };
         self.jobs += 1;
         let job = Job {
             ticket: Ticket(self.jobs.into()),
             sequence: 0,
-            id: MessageId([self.jobs; 16]),
-            command: Owned::new(set.unwrap()),
+            id: MessageId([self.jobs as u8; 16]),
+            command: Owned::new(Prepared::new(command, Format::Protobuf).unwrap()),
             servers: (0..self.nodes.len() as u16).map(|port| ([127, 0, 0, 1], port).into()).collect(),
             expires_at: self.deadline.map_or(Duration::MAX, |limit| now + limit),
+            is_offer: self.is_offer,
+            reply_bytes: 0,
         };
         self.streams.submit(now, job);
     }
@@ -174,6 +189,7 @@ impl World {
                 End::Failed(error) => format!("failed: {error}"),
             });
         }
+        self.streams.notices.drain(..).for_each(|notice| self.log.borrow_mut().note(&format!("{notice:?}")));
     }
 
     fn finish(mut self) -> Self {
@@ -349,9 +365,44 @@ fn requests_are_signed_with_the_client_key() {
 
 #[test]
 fn writes_are_pipelined_up_to_the_limits_of_a_stream() {
-    for (value_bytes, expected) in [(2_000, connection::AWAITED_MAX), (MIB, 2)] {
+    for (value_bytes, expected) in [(100, connection::AWAITED_MAX), (MIB, 2)] {
         let mut world = World::new(&[Node::Hangs], Some(600));
         (0..=expected).for_each(|_| world.submit(value_bytes));
         assert_eq!(world.finish().text().matches("gets").count(), expected);
     }
+}
+
+#[test]
+fn an_unlisted_node_of_another_cluster_gets_nothing_even_on_an_open_stream() {
+    let mut world = World::new(&[WORKING; 2], None);
+    for tag in [1, 2] {
+        world.streams.set_cluster(Some(ClusterTag([tag; 8])), vec![([127, 0, 0, 1], 1).into()]);
+        world = world.set(MIB);
+    }
+    world.check(expect![[r#"
+        0 connect n0
+        0 n0 gets 1 to start by 5000
+        0 Ok(Stored(7))
+        0 connect n0
+        0 Foreign(n0)
+        0 connect n1
+        0 Foreign(n0)
+        0 n1 gets 2 to start by 5000
+        0 Ok(Stored(7))
+    "#]]);
+}
+
+#[test]
+fn an_offer_waits_for_no_stream() {
+    let mut world = World::new(&[Node::Hangs], Some(600));
+    world.is_offer = true;
+    let mut world = world.set(2_000);
+    (0..2).for_each(|_| world.step());
+    world.set(0).check(expect![[r#"
+        0 connect n0
+        0 no stream: NoStream { server: n0, cause: TimedOut }
+        0 n0 gets 2 to start by 60000
+        200 Silent(0)
+        600 failed: no reply from n0
+    "#]]);
 }

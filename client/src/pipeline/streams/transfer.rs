@@ -13,6 +13,8 @@ use crate::wire::stream::{START_WITHIN, TOO_LATE};
 
 /// The time to start for a read, and for the last attempt of a write on a slow path: 1 MiB at 140 kbit/s.
 const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
+/// The attempts of a read while streams make progress.
+const READ_ATTEMPTS_MAX: u32 = 16;
 
 #[derive(Debug)]
 pub(super) struct Transfer {
@@ -25,6 +27,8 @@ pub(super) struct Transfer {
     pub(super) holders: Vec<SocketAddr>,
     pub(super) attempts: u32,
     pub(super) was_overloaded: bool,
+    /// It is an offered read, and the caller relies on the streams alone.
+    pub(super) reports_silence: bool,
     first_sent_at: Option<Duration>,
     may_have_executed: bool,
     /// All earlier attempts arrived too late, so the next has more time and is the last.
@@ -34,6 +38,7 @@ pub(super) struct Transfer {
 impl Transfer {
     pub(super) fn new(now: Duration, job: Job) -> Self {
         Self {
+            reports_silence: job.is_offer && job.command.kind().is_read(),
             job,
             waiting_since: now,
             round_at: now,
@@ -47,7 +52,7 @@ impl Transfer {
     }
 
     fn is_read(&self) -> bool {
-        self.job.command.prepared().kind.is_read()
+        self.job.command.kind().is_read()
     }
 
     /// Whether a datagram can do the job. Nodes do not deduplicate between the two transports.
@@ -55,10 +60,14 @@ impl Transfer {
         self.attempts == 0 && !self.is_read() && self.job.command.prepared().fits_datagram()
     }
 
-    pub(super) fn may_send(&self, now: Duration, timeouts: Timeouts) -> bool {
+    /// `progress_at` is when a value last moved on any stream.
+    pub(super) fn may_send(&self, now: Duration, progress_at: Duration, timeouts: Timeouts) -> bool {
         match self.first_sent_at {
             None => now - self.waiting_since < timeouts.total,
-            Some(first) if self.is_read() => now - first < timeouts.total,
+            Some(first) if self.is_read() => {
+                let since = if self.attempts < READ_ATTEMPTS_MAX { first.max(progress_at) } else { first };
+                now - since < timeouts.total
+            }
             Some(first) => !self.is_slow && now - first < timeouts.total.min(START_WITHIN),
         }
     }
@@ -67,8 +76,8 @@ impl Transfer {
     pub(super) fn on_send(&mut self, now: Duration, server: SocketAddr) -> Duration {
         self.attempts += 1;
         self.holders.push(server);
-        let within = if self.is_slow || self.is_read() { SLOW_START_WITHIN } else { START_WITHIN };
-        *self.first_sent_at.get_or_insert(now) + within
+        let first = *self.first_sent_at.get_or_insert(now);
+        if self.is_slow || self.is_read() { now + SLOW_START_WITHIN } else { first + START_WITHIN }
     }
 
     /// Returns the end, unless the reply calls for a retry.
@@ -91,7 +100,7 @@ impl Transfer {
                 }
             }
             status => {
-                let kind = self.job.command.prepared().kind;
+                let kind = self.job.command.kind();
                 return Some(End::Answered(kind.item_output(server, status, reply.ok())));
             }
         }
@@ -107,7 +116,7 @@ impl Transfer {
     fn end_attempt(&mut self, now: Duration, server: SocketAddr, timeouts: Timeouts) {
         self.holders.retain(|&holder| holder != server);
         self.job.servers.sort_by_key(|&other| other == server);
-        self.round_at = now + timeouts.step * (self.attempts - 1);
+        self.round_at = now + timeouts.step * self.attempts.saturating_sub(1);
     }
 
     pub(super) fn give_up(&self) -> End {

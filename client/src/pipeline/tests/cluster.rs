@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::scramble;
 use crate::wire::batch::request_pieces::{self, Piece};
+use crate::wire::cluster::{ClusterTag, TAG_OFFSET};
 use crate::wire::placement::{TableMember, TableShape, encode_page};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Accept, Key, MessageId, Operation, Request, Response, Status, Value, batch};
@@ -18,7 +19,7 @@ const PARTITIONS_LOG2: u8 = 11;
 pub(crate) enum Dialect {
     #[default]
     Current,
-    /// Violet without sessions, pieces and split replies.
+    /// Violet without tags, sessions, pieces and split replies.
     Old,
     /// It answers extensions with this status, or not at all.
     Course(Option<Status>),
@@ -28,6 +29,8 @@ pub(crate) enum Dialect {
 pub(crate) struct Cluster {
     pub(crate) members: Vec<SocketAddr>,
     pub(crate) dialect: Dialect,
+    /// Determines the tag.
+    pub(crate) generation: u8,
     pub(crate) overload_percent: u64,
     pub(crate) caches_overload: bool,
     pub(crate) ignored_key: Option<Key>,
@@ -50,6 +53,10 @@ impl Cluster {
         Self { members, ..Self::default() }
     }
 
+    pub(crate) fn tag(&self) -> Option<ClusterTag> {
+        (self.dialect == Dialect::Current).then_some(ClusterTag([self.generation; 8]))
+    }
+
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.random = scramble(self.random);
         self.random % bound
@@ -67,6 +74,9 @@ impl Cluster {
             }
             (Operation::Unknown(wire::encryption::HELLO_COMMAND), _) => {
                 vec![reply(&request, Status::Malformed, None)]
+            }
+            (Operation::GetPlacement { offset: TAG_OFFSET }, _) => {
+                vec![self.tag().map_or(reply(&request, Status::Malformed, None), |tag| success(&tag.0))]
             }
             (Operation::GetPlacement { offset }, _) => vec![success(&self.page(offset))],
             (operation, Dialect::Old) if operation.command() == request_pieces::COMMAND => {

@@ -7,20 +7,20 @@ use crate::wire::batch::{self, pieces};
 use crate::wire::item::{self, CONFLICT, LARGE_VALUE_BYTES_MAX};
 use crate::wire::{self, Accept, MessageId, Response, Value};
 
-const NOW: Duration = Duration::ZERO;
+pub(super) const NOW: Duration = Duration::ZERO;
 
-fn engine() -> Engine {
+pub(super) fn engine() -> Engine {
     let mut engine = Engine::new(&[node(1)], Options::default(), 1).unwrap();
     engine.enable_streams();
     engine
 }
 
-fn entry<'a>(key: &'a [u8], value: &'a [u8]) -> Entry<'a> {
+pub(super) fn entry<'a>(key: &'a [u8], value: &'a [u8]) -> Entry<'a> {
     Entry { key, value, ..Entry::default() }
 }
 
 /// Checks the number of datagrams that are due, and returns them.
-fn sent<const N: usize>(engine: &mut Engine) -> [Vec<u8>; N] {
+pub(super) fn sent<const N: usize>(engine: &mut Engine) -> [Vec<u8>; N] {
     let (mut all, mut datagrams) = (Vec::new(), Datagrams::default());
     while engine.transmit(NOW, Flush::All, &mut datagrams).is_some() {
         all.extend(datagrams.iter().map(Vec::from));
@@ -28,23 +28,23 @@ fn sent<const N: usize>(engine: &mut Engine) -> [Vec<u8>; N] {
     all.try_into().unwrap()
 }
 
-fn id_of(request: &[u8]) -> MessageId {
+pub(super) fn id_of(request: &[u8]) -> MessageId {
     wire::decode_request(request, Accept::Auto).unwrap().id
 }
 
-fn response(id: MessageId, status: Status, bytes: &[u8]) -> Vec<u8> {
+pub(super) fn response(id: MessageId, status: Status, bytes: &[u8]) -> Vec<u8> {
     let (value, mut out) = (Some(Value { bytes, version: 0 }), Vec::new());
     wire::encode_response(Format::Protobuf, &Response { value, ..Response::of_status(id, status) }, &mut out);
     out
 }
 
-fn reply(request: &[u8], status: Status, bytes: &[u8]) -> Vec<u8> {
+pub(super) fn reply(request: &[u8], status: Status, bytes: &[u8]) -> Vec<u8> {
     let mut payload = Vec::new();
     item::Reply { token: 7, ttl_ms: 0, value: Value { bytes, version: 0 } }.encode(&mut payload);
     response(id_of(request), status, &payload)
 }
 
-fn batch_entry(place: usize, reply: &[u8]) -> Vec<u8> {
+pub(super) fn batch_entry(place: usize, reply: &[u8]) -> Vec<u8> {
     [&[place as u8][..], &(reply.len() as u16).to_le_bytes(), reply].concat()
 }
 
@@ -61,7 +61,7 @@ fn answer_batch(engine: &mut Engine, statuses: &[Option<Status>]) {
     engine.on_datagram(NOW, node(1), &response(id_of(&datagram), Status::Success, &Vec::from_iter(entries)));
 }
 
-fn results(engine: &mut Engine) -> String {
+pub(super) fn results(engine: &mut Engine) -> String {
     let completions = std::iter::from_fn(|| engine.next_completion());
     format!("{:?}", Vec::from_iter(completions.map(|completion| completion.result.map_err(ItemError::from))))
 }
@@ -187,8 +187,8 @@ fn a_stream_can_fail_over_to_members_that_were_never_contacted() {
     let key = (0..).map(|byte| [byte]).find(|key| placement.replicas(key)[0] == 0).unwrap();
     let mut engine = Engine::new(&[member(1)], Options::default(), 1).unwrap();
     engine.enable_streams();
-    engine.seed_placement(NOW, &placement);
-    engine.seed_suspect(NOW, member(3));
+    engine.router.install(NOW, placement);
+    engine.router.seed_suspect(NOW, member(3));
     engine.submit(Command::Set(entry(&key, &[1; 70_000]))).unwrap();
     assert_eq!(engine.next_stream_job().unwrap().servers, [1, 2, 4].map(member));
 }

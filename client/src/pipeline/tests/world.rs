@@ -1,12 +1,13 @@
 //! An engine and a model cluster on a simulated network, in virtual time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::guard::Guard;
 use crate::pipeline::{Command, Datagrams, Engine, Flush, Options, Output, Ticket};
+use crate::wire::cluster::ClusterTag;
 use crate::{Error, Stored};
 
 /// An address in the documentation range, so that it is not loopback. No socket is involved.
@@ -25,6 +26,16 @@ pub(super) struct World {
     /// The chance of loss, of duplication and of a delay of up to 400 ms, each.
     pub(super) fault_percent: u64,
     pub(super) dead: Vec<SocketAddr>,
+    /// The addresses that another cluster has taken, and the datagrams that it would have executed.
+    pub(super) foreign: Vec<SocketAddr>,
+    pub(super) strays: usize,
+    /// Only a request that a node has seen from this socket before is answered.
+    pub(super) is_firewalled: bool,
+    seen: BTreeSet<(SocketAddr, u32, Vec<u8>)>,
+    /// Counts the client's sockets.
+    pub(super) socket: u32,
+    /// Longer requests vanish.
+    pub(super) mtu: usize,
     pub(super) unroutable: Vec<SocketAddr>,
     /// Sending a larger datagram fails with `EMSGSIZE`.
     pub(super) datagram_bytes_max: usize,
@@ -55,6 +66,12 @@ impl World {
             extra_delays: BTreeMap::new(),
             fault_percent: 0,
             dead: Vec::new(),
+            foreign: Vec::new(),
+            strays: 0,
+            is_firewalled: false,
+            seen: BTreeSet::new(),
+            socket: 0,
+            mtu: usize::MAX,
             unroutable: Vec::new(),
             guard: Guard::default(),
             datagram_bytes_max: usize::MAX,
@@ -90,7 +107,7 @@ impl World {
     pub(super) fn check(&mut self) {
         self.drain();
         assert!(self.errors.is_empty(), "{:?}", self.errors[0]);
-        assert_eq!(self.cluster.writes_executed, self.writes);
+        assert_eq!(self.cluster.writes_executed + self.engine.merged_writes, self.writes);
     }
 
     pub(super) fn submit(&mut self, command: Command<'_>) {
@@ -113,6 +130,9 @@ impl World {
     pub(super) fn drain(&mut self) {
         while !self.expected.is_empty() || !self.network.is_empty() {
             self.step();
+            if self.expected.is_empty() {
+                self.transmit();
+            }
         }
         assert_eq!(self.engine.pending(), 0);
     }
@@ -133,7 +153,9 @@ impl World {
 
     pub(super) fn transmit(&mut self) {
         let mut datagrams = Datagrams::default();
-        while let Some(to) = self.engine.transmit(self.now, Flush::Due, &mut datagrams) {
+        loop {
+            self.socket += u32::from(self.engine.take_socket_change(self.now));
+            let Some(to) = self.engine.transmit(self.now, Flush::Due, &mut datagrams) else { return };
             if self.unroutable.contains(&to) {
                 self.engine.on_send_error(self.now, to, &std::io::ErrorKind::NetworkUnreachable.into());
                 continue;
@@ -148,7 +170,9 @@ impl World {
                     continue;
                 }
                 self.sent.push((to, datagram.len(), self.now));
-                self.carry(to, true, datagram);
+                if !(self.is_firewalled && self.seen.insert((to, self.socket, datagram.into()))) {
+                    self.carry(to, true, datagram);
+                }
             }
         }
     }
@@ -166,14 +190,23 @@ impl World {
             self.longest_reply = self.longest_reply.max(datagram.len());
             return self.engine.on_datagram(self.now, node, &datagram);
         }
-        let admitted = self.guard.admit(node, &datagram);
+        let (tag, datagram) =
+            ClusterTag::split(&datagram).map_or((None, &datagram[..]), |(tag, rest)| (Some(tag), rest));
+        match tag {
+            Some(tag) if self.foreign.contains(&node) || self.cluster.tag() != Some(tag) => {
+                return self.carry(node, false, &tag.refusal());
+            }
+            None if self.foreign.contains(&node) => return self.strays += 1,
+            _ => {}
+        }
+        let admitted = self.guard.admit(node, datagram);
         for reply in admitted.map_or_else(|refusal| refusal, |request| self.cluster.handle(node, request)) {
             self.carry(node, false, &reply);
         }
     }
 
     fn carry(&mut self, node: SocketAddr, is_request: bool, datagram: &[u8]) {
-        if self.dead.contains(&node) || self.is_faulty() {
+        if self.dead.contains(&node) || (is_request && self.mtu < datagram.len()) || self.is_faulty() {
             return;
         }
         for _ in 0..1 + usize::from(self.is_faulty()) {

@@ -117,11 +117,12 @@ fn push_head(place: usize, length: usize, out: &mut Vec<u8>) {
 pub struct Reassembly {
     /// Oldest first.
     partials: Vec<Partial>,
-    is_of_one_read: bool,
 }
 
 #[derive(Clone, Debug)]
 struct Partial {
+    /// The caller's number for the request, if it is known.
+    request: Option<u32>,
     checksum: u32,
     bytes: Vec<u8>,
     /// Sorted by start. Those of different attempts may overlap.
@@ -129,32 +130,42 @@ struct Partial {
 }
 
 impl Reassembly {
-    /// For the attempts of a single read. A remaining TTL gives each of their replies another checksum, so pieces overwrite
-    /// those of earlier attempts until the checksum fits.
-    pub(crate) fn of_one_read() -> Self {
-        Self { partials: Vec::new(), is_of_one_read: true }
-    }
-
     /// Like [`replies`], but a reply that was cut appears with the piece that completes it.
     pub fn replies<'a>(&mut self, value: &'a [u8]) -> impl Iterator<Item = (usize, Option<Cow<'a, [u8]>>)> {
-        replies(value).filter_map(|(place, reply)| match place.checked_sub(IS_PIECE) {
+        self.replies_by_request(value, |_| None)
+    }
+
+    /// Also combines the attempts of a read, which `request_at` identifies by the place of a piece. A remaining TTL gives each
+    /// of their replies another checksum, so pieces overwrite those of earlier attempts until the checksum fits.
+    pub(crate) fn replies_by_request<'a>(
+        &mut self,
+        value: &'a [u8],
+        request_at: impl Fn(usize) -> Option<u32>,
+    ) -> impl Iterator<Item = (usize, Option<Cow<'a, [u8]>>)> {
+        replies(value).filter_map(move |(place, reply)| match place.checked_sub(IS_PIECE) {
             None => Some((place, reply.map(Cow::Borrowed))),
-            Some(place) => Some((place, Some(Cow::Owned(self.add(reply?)?)))),
+            Some(place) => Some((place, Some(Cow::Owned(self.add(request_at(place), reply?)?)))),
         })
     }
 
-    fn add(&mut self, piece: &[u8]) -> Option<Vec<u8>> {
+    /// Whether a part of the reply to this request has arrived.
+    pub(crate) fn has_part_of(&self, request: u32) -> bool {
+        self.partials.iter().any(|partial| partial.request == Some(request))
+    }
+
+    fn add(&mut self, request: Option<u32>, piece: &[u8]) -> Option<Vec<u8>> {
         let (checksum, rest) = piece.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         let (offset, bytes) = rest.split_first_chunk()?;
         let [length, offset] = [length, offset].map(|field| usize::from(u16::from_le_bytes(*field)));
         let (checksum, range) = (u32::from_le_bytes(*checksum), offset..offset + bytes.len());
         let is_it = |partial: &Partial| {
-            (self.is_of_one_read || partial.checksum == checksum) && partial.bytes.len() == length
+            ((request.is_some() && partial.request == request) || partial.checksum == checksum)
+                && partial.bytes.len() == length
         };
         let index = self.partials.iter().rposition(is_it).unwrap_or_else(|| {
             self.partials.drain(..self.partials.len().saturating_sub(PARTIALS_MAX - 1));
-            self.partials.push(Partial { checksum, bytes: vec![0; length], received: Vec::new() });
+            self.partials.push(Partial { request, checksum, bytes: vec![0; length], received: Vec::new() });
             self.partials.len() - 1
         });
         let Partial { bytes: whole, received, .. } = &mut self.partials[index];
@@ -223,8 +234,10 @@ mod tests {
             let [first, second] =
                 [attempt(2, 7), attempt(1, byte)].map(|reply| parts_of(&[reply], Overflow::Cut));
             let (mut reassembly, arrived) =
-                (Reassembly::of_one_read(), [&first[0], &first[1], &second[0], &second[2]]);
-            let whole = arrived.into_iter().find_map(|part| reassembly.replies(part).next()?.1);
+                (Reassembly::default(), [&first[0], &first[1], &second[0], &second[2]]);
+            let whole = arrived
+                .into_iter()
+                .find_map(|part| reassembly.replies_by_request(part, |_| Some(0)).next()?.1);
             assert_eq!(whole.map(Cow::into_owned), expected);
         }
     }

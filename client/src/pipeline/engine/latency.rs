@@ -1,0 +1,143 @@
+//! Measures round trips, and derives from them the timeouts and whether writes need batches of their own.
+//!
+//! The reply to a retried request may answer any attempt. Its time counts as certain only if a second reply follows, which shows
+//! that the retry was needless.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::{Engine, Slot};
+use crate::timing::{Pace, Rtt, RttFloor, answers_retry, stretch};
+use crate::wire::MessageId;
+
+/// Writes are slow if they take this much longer than two reads.
+const SLOW_WRITE_MARGIN: Duration = Duration::from_millis(1);
+/// From this latency on they are slow in any case, because mixed batches do not measure reads.
+const SLOW_WRITE: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Default)]
+pub(super) struct Latency {
+    rtt: Rtt,
+    /// Over all servers, for those that have not been measured.
+    floor: RttFloor,
+    /// The smoothed latency of flights without and with a write.
+    reads: Option<Duration>,
+    writes: Option<Duration>,
+    are_writes_slow: bool,
+    unconfirmed: Option<Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    id: MessageId,
+    server: usize,
+    took: Duration,
+    /// A second reply would have arrived by then.
+    due_at: Duration,
+}
+
+impl Latency {
+    pub(super) fn new(servers: &[SocketAddr]) -> Self {
+        Self { are_writes_slow: !servers.iter().all(|server| server.ip().is_loopback()), ..Self::default() }
+    }
+
+    fn record(&mut self, took: Duration, has_write: bool) {
+        self.rtt.record(took);
+        let smoothed = if has_write { &mut self.writes } else { &mut self.reads };
+        *smoothed = Some((smoothed.unwrap_or(took) * 7 + took) / 8);
+        if let Some(writes) = self.writes {
+            self.are_writes_slow =
+                SLOW_WRITE.min(self.reads.unwrap_or_default() * 2 + SLOW_WRITE_MARGIN) < writes;
+        }
+    }
+}
+
+impl Engine {
+    /// Derives the retry schedule from now on, unless the options fix it.
+    pub(crate) fn adapt_timeouts(&mut self) {
+        if self.options.is_adaptive() {
+            self.pace = Some(Pace::default());
+            self.update_policy();
+        }
+    }
+
+    /// A node answers a batch after its slowest request, so such writes must not share one with reads.
+    pub(super) fn are_writes_slow(&self) -> bool {
+        self.latency.are_writes_slow || self.router.distances.differ()
+    }
+
+    /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
+    pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize, id: MessageId) {
+        let Slot { kind, ref attempts, flight, .. } = self.slots[index];
+        let Some(started_at) = attempts.started_at else { return };
+        let (server, took, is_certain) =
+            (attempts.first_server, now.saturating_sub(started_at), attempts.sent == 1);
+        let first = self.router.address(server);
+        let is_of_retry = answers_retry(took, now.saturating_sub(attempts.last_sent_at));
+        // In a mixed batch, the first reply is usually that of a read.
+        let has_write = flight.map_or(!kind.is_read(), |number| self.flights[number].has_write);
+        self.router.distances.on_answer(now, first, took, has_write && !is_of_retry, is_certain);
+        if kind.is_scan() {
+            return;
+        }
+        if is_certain || (from == first && !is_of_retry) {
+            self.latency.record(took, has_write);
+            self.update_policy();
+        }
+        if is_certain {
+            self.record_floor(server, took);
+        } else if !is_of_retry || from == first {
+            self.latency.unconfirmed.take_if(|sample| sample.due_at < now);
+            self.latency.unconfirmed.get_or_insert(Sample { id, server, took, due_at: now + took });
+        }
+    }
+
+    /// Handles a reply that no operation waits for.
+    #[inline]
+    pub(super) fn on_surplus_reply(&mut self, id: MessageId) {
+        if let Some(Sample { server, took, .. }) = self.latency.unconfirmed.take_if(|sample| sample.id == id)
+        {
+            self.record_floor(server, took);
+        }
+    }
+
+    fn record_floor(&mut self, server: usize, took: Duration) {
+        self.latency.floor.record(took);
+        let link = &mut self.links[server];
+        link.rtt.record(took);
+        link.distance = Some(link.distance.map_or(took, |distance| distance.min(took)));
+    }
+
+    /// The measurements may be why nothing is answered in time.
+    pub(super) fn forget_rtts(&mut self) {
+        self.latency.floor = RttFloor::default();
+        self.links.iter_mut().for_each(|link| (link.rtt, link.distance) = (RttFloor::default(), None));
+    }
+
+    /// The measured RTT to a server, or else to any; zero if there is none.
+    pub(super) fn measured_rtt(&self, server: Option<usize>) -> Duration {
+        let floor = self.latency.floor.get().unwrap_or_default();
+        // A server that is rarely asked may still have the samples of a past delay.
+        let own = server.and_then(|server| self.links[server].rtt.get());
+        own.map_or(floor, |own| if self.router.distances.differ() { own } else { own.min(floor * 2) })
+    }
+
+    /// The timeout of a flight.
+    pub(super) fn wait(&self, server: usize, attempt: usize, has_write: bool) -> Duration {
+        let waits = &self.options.policy.waits;
+        let wait = waits[attempt % waits.len()];
+        if self.pace.is_none() {
+            return wait;
+        }
+        let wait = stretch(wait, self.router.distances.wait_min(has_write), attempt, self.options.deadline);
+        wait.max(self.measured_rtt(Some(server)) * 5 / 4)
+    }
+
+    pub(super) fn update_policy(&mut self) {
+        let Some(old) = &mut self.pace else { return };
+        let pace = self.latency.rtt.pace(self.options.deadline);
+        if std::mem::replace(old, pace) != pace {
+            self.options.policy = pace.policy();
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Offers a stream the operations that datagrams could carry, but slowly: long reads, long writes after loss, and what exceeds the
+//! window to a distant node.
+//!
+//! No operation waits for such a stream to open, so blocked TCP costs nothing. A read can use both transports at once, and the first
+//! result counts. Invariant: a write is offered only before its first datagram, and returns only if no stream has sent it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::path::WIDE_ATTEMPTS;
+use super::{Batching, Engine, Kind, Lane, Slot, Transport};
+use crate::pipeline::streams::End;
+use crate::pipeline::types::DEFAULT_IN_FLIGHT_BYTES;
+use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Ticket};
+use crate::prepared::{Owned, Prepared};
+use crate::wire::{self, Accept, item};
+
+/// Without loss, pieces are faster for values of up to this length.
+const PIECES_BYTES_MAX: usize = 4 << 10;
+/// How long a loss makes streams the better choice for anything above one datagram.
+const LOSSY_FOR: Duration = Duration::from_secs(30);
+/// The time between attempts to open a stream ahead of need. A full node displaces idle ones.
+const OPEN_INTERVAL: Duration = Duration::from_secs(2);
+/// From this RTT on, a full window means that the path has room for more. Below it, the node is the limit.
+const DISTANT_RTT: Duration = Duration::from_millis(10);
+/// The keys whose value lengths are remembered.
+const LENGTHS_MAX: usize = 4_096;
+
+/// The state of an operation's offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Offer {
+    None,
+    /// Only a stream has it so far.
+    First,
+    /// A stream and datagrams both have this read.
+    Racing,
+    /// Datagrams have failed, and the stream goes on.
+    Last,
+    /// The stream has ended.
+    Spent,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    pub(super) now: Duration,
+    lossy_until: Duration,
+    /// By lane, the servers that have a working stream.
+    open: [Vec<SocketAddr>; 2],
+    /// By lane, the operations that need a stream. Shorter ones do not queue behind them.
+    pub(super) bulk: [usize; 2],
+    /// The last read whose known length needs a stream.
+    last_large: Option<u32>,
+    wanted: Vec<(Lane, SocketAddr)>,
+    withdrawn: Vec<Ticket>,
+    /// A direct-mapped cache of the upper half of a key's hash and its value length. Empty until a value exceeds a datagram.
+    lengths: Vec<(u32, u32)>,
+    last_length: usize,
+    may_exceed_window: bool,
+    /// A node has refused the item command that stands for a plain GET.
+    refuses_plain: bool,
+}
+
+impl Offers {
+    pub(super) fn new(options: &Options) -> Self {
+        Self { may_exceed_window: DEFAULT_IN_FLIGHT_BYTES <= options.in_flight_bytes, ..Self::default() }
+    }
+
+    pub(super) fn on_loss(&mut self, now: Duration) {
+        self.lossy_until = now + LOSSY_FOR;
+    }
+
+    pub(super) fn is_lossy(&self) -> bool {
+        self.now < self.lossy_until
+    }
+
+    #[inline]
+    pub(super) fn on_read(&mut self, hash: u64, bytes: usize) {
+        let is_long = NETWORK_DATAGRAM_BYTES < bytes;
+        if is_long || self.length_of(hash).is_some() {
+            self.lengths.resize(LENGTHS_MAX, (0, 0));
+            self.lengths[hash as usize % LENGTHS_MAX] = ((hash >> u32::BITS) as u32, bytes as u32);
+        }
+        self.last_length = bytes;
+    }
+
+    #[inline]
+    pub(super) fn length_of(&self, hash: u64) -> Option<usize> {
+        let &(check, bytes) = self.lengths.get(hash as usize % LENGTHS_MAX)?;
+        (check == (hash >> u32::BITS) as u32).then_some(bytes as usize)
+    }
+}
+
+impl Engine {
+    pub(in crate::pipeline) fn set_open_streams(
+        &mut self,
+        lane: Lane,
+        servers: impl Iterator<Item = SocketAddr>,
+    ) {
+        self.offers.open[lane as usize].clear();
+        self.offers.open[lane as usize].extend(servers);
+    }
+
+    /// A stream to open for later operations.
+    pub(in crate::pipeline) fn next_wanted_stream(&mut self) -> Option<(Lane, SocketAddr)> {
+        self.offers.wanted.pop()
+    }
+
+    /// A read that the streams can drop.
+    pub(in crate::pipeline) fn next_withdrawn_read(&mut self) -> Option<Ticket> {
+        self.offers.withdrawn.pop()
+    }
+
+    #[inline]
+    pub(in crate::pipeline) fn has_stream_work(&self) -> bool {
+        !self.stream_queue.is_empty() || !self.offers.wanted.is_empty()
+    }
+
+    /// Offers a new operation if its value is long. Returns whether it did.
+    #[inline]
+    pub(super) fn starts_on_stream(&mut self, index: usize) -> bool {
+        let (Slot { kind, hash, datagram, .. }, offers) = (&self.slots[index], &self.offers);
+        let bytes = match kind.is_read() {
+            // A wrong guess costs a lone read nothing, but would put others behind long values.
+            true => offers.length_of(*hash).unwrap_or(if self.pending == 1 { offers.last_length } else { 0 }),
+            false if offers.is_lossy() => datagram.len(),
+            false => 0,
+        };
+        NETWORK_DATAGRAM_BYTES < bytes
+            && (PIECES_BYTES_MAX < bytes || offers.is_lossy())
+            && self.offer_long(index, bytes)
+    }
+
+    fn offer_long(&mut self, index: usize, bytes: usize) -> bool {
+        let Slot { kind, hash, sequence, .. } = self.slots[index];
+        let is_large = item::VALUE_BYTES_MAX < bytes && kind.is_read();
+        if bytes <= self.single_limit().unwrap_or(item::VALUE_BYTES_MAX) || (!is_large && self.has_bulk(kind))
+        {
+            return false;
+        }
+        if is_large {
+            self.offers.last_large = Some(sequence);
+        }
+        self.offer_first(index, self.router.route(hash, kind, 0, 0))
+    }
+
+    fn has_bulk(&self, kind: Kind) -> bool {
+        0 < self.offers.bulk[Lane::of(kind) as usize]
+            || (kind.is_read()
+                && self.offers.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
+    }
+
+    /// Offers the operations that wait for the window, if their server is distant.
+    pub(super) fn offer_excess(&mut self, server: usize, lane: Lane) {
+        if !self.offers.may_exceed_window
+            || self.links[server].distance < Some(DISTANT_RTT)
+            || self.router.address(server).ip().is_loopback()
+        {
+            return;
+        }
+        while let Some(&sequence) = self.links[server].queues[lane as usize].sequences.back()
+            && self
+                .window
+                .slot(sequence)
+                .is_none_or(|index| !self.has_bulk(self.slots[index].kind) && self.offer_first(index, server))
+        {
+            self.links[server].queues[lane as usize].sequences.pop_back();
+        }
+    }
+
+    /// Offers an unsent operation if the server has a working stream, and otherwise asks for one. Returns whether it did the former.
+    fn offer_first(&mut self, index: usize, server: usize) -> bool {
+        if !self.may_offer(index) || 0 < self.slots[index].attempts.sent || !self.router.is_healthy(server) {
+            return false;
+        }
+        let (lane, address, now) =
+            (Lane::of(self.slots[index].kind), self.router.address(server), self.offers.now);
+        if self.offers.open[lane as usize].contains(&address) {
+            self.slots[index].server = server;
+            self.offer(index, Offer::First);
+            return true;
+        }
+        let queue = &mut self.link(server).queues[lane as usize];
+        if queue.opens_at <= now {
+            queue.opens_at = now + OPEN_INTERVAL;
+            self.offers.wanted.push((lane, address));
+        }
+        false
+    }
+
+    fn may_offer(&self, index: usize) -> bool {
+        let Slot { kind, transport, offer, .. } = self.slots[index];
+        self.has_streams
+            && (transport, offer) == (Transport::Datagram, Offer::None)
+            && (kind.is_item() || (kind == Kind::Get && !self.offers.refuses_plain))
+            && self.batching != Batching::Unsupported
+    }
+
+    fn offer(&mut self, index: usize, offer: Offer) {
+        let slot = &mut self.slots[index];
+        let command = if slot.kind == Kind::Get {
+            let request = wire::decode_request(&slot.datagram, Accept::Auto).expect("it was encoded here");
+            Owned::new(Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes()))
+        } else {
+            let (_, arguments) =
+                item::Command::decode(self.options.format, &slot.datagram).expect("it was encoded here");
+            Owned::new(Prepared { kind: slot.kind, arguments })
+        };
+        slot.offer = offer;
+        self.stream_commands.insert(slot.sequence, command);
+        self.stream_queue.push_back(slot.sequence);
+    }
+
+    /// Adds a stream to the retries of a read whose reply was incomplete, or has vanished twice.
+    pub(super) fn on_read_timeout(&mut self, now: Duration, index: usize) {
+        let Slot { sequence, attempts, .. } = &mut self.slots[index];
+        attempts.is_long |= self.pieces.has_part_of(*sequence);
+        if attempts.is_long || WIDE_ATTEMPTS <= attempts.batch_timeouts + attempts.single_timeouts {
+            self.offers.on_loss(now);
+            if self.may_offer(index) {
+                self.offer(index, Offer::Racing);
+            }
+        }
+    }
+
+    /// The attempt whose timeout applies. Early retries of a long read would only take a full link from its stream.
+    pub(super) fn paced_attempt(&self, index: usize, attempt: u32) -> u32 {
+        let slot = &self.slots[index];
+        let is_beside_stream = slot.offer == Offer::Racing && slot.attempts.is_long && self.pace.is_some();
+        if is_beside_stream && self.options.deadline.is_none() { attempt.max(WIDE_ATTEMPTS) } else { attempt }
+    }
+
+    /// Adds datagrams to a read whose stream is silent.
+    pub(in crate::pipeline) fn on_stream_silent(&mut self, sequence: u32) {
+        if let Some(index) =
+            self.window.slot(sequence).filter(|&index| self.slots[index].offer == Offer::First)
+        {
+            self.slots[index].offer = Offer::Racing;
+            self.enqueue(index);
+        }
+    }
+
+    /// Leaves a read that is out of retries to a stream, if the link seems to be slow rather than down. Returns whether it did.
+    pub(super) fn leave_to_stream(&mut self, index: usize) -> bool {
+        let Slot { kind, transport, offer, ref attempts, .. } = self.slots[index];
+        if self.pace.is_none() {
+            return false;
+        }
+        if offer == Offer::Racing && (attempts.is_long || !self.offers.open[Lane::Reads as usize].is_empty())
+        {
+            self.detach(index);
+            self.slots[index].offer = Offer::Last;
+        } else if offer == Offer::Spent
+            && attempts.is_long
+            && kind.is_item()
+            && transport == Transport::Datagram
+        {
+            self.move_up(index);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Returns the end of an offer if it is the operation's result. Otherwise datagrams go on, and report any lasting error.
+    pub(super) fn on_offer_end(&mut self, index: usize, end: End) -> Option<End> {
+        let slot = &mut self.slots[index];
+        let offer = std::mem::replace(&mut slot.offer, Offer::Spent);
+        match end {
+            End::Answered(Ok(_)) => return Some(end),
+            End::Answered(_) | End::Failed(_) if !slot.kind.is_read() => return Some(end),
+            End::Answered(Err(_)) => self.offers.refuses_plain |= slot.kind == Kind::Get,
+            End::NoStream(_) | End::Failed(_) => {}
+        }
+        if offer != Offer::Racing {
+            self.enqueue(index);
+        }
+        None
+    }
+
+    #[inline]
+    pub(super) fn withdraw_offer(&mut self, index: usize) {
+        let Slot { ticket, kind, sequence, offer, .. } = self.slots[index];
+        if !matches!(offer, Offer::None | Offer::Spent)
+            && self.stream_commands.remove(&sequence).is_none()
+            && kind.is_read()
+        {
+            self.offers.withdrawn.push(ticket);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Makes a retry differ from the attempt that vanished: first small datagrams without GSO, then a new socket.
+//!
+//! A node relays a reply through NAT only if it sees the request twice from one port. So a request that leaves a server or socket
+//! after one attempt is sent there once more.
+
+use std::time::Duration;
+
+use super::{Engine, Flight, Slot};
+use crate::pipeline::{Datagrams, NETWORK_DATAGRAM_BYTES};
+use crate::udp::SILENT_ATTEMPTS_MAX;
+
+/// The silent attempts after which the path counts as narrow.
+pub(super) const WIDE_ATTEMPTS: u32 = 2;
+/// How long it then does.
+const NARROW_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Path {
+    narrow_until: Duration,
+    /// Attempts that went unanswered one after the other, of any operations, since the last reply or new socket.
+    silent_attempts: u32,
+    /// Only a flight that left at or after this time adds to them.
+    counted_at: Duration,
+    /// Counts the sockets.
+    pub(super) socket: u32,
+    /// The server and sequence number of each second copy that is due.
+    repeats: Vec<(usize, u32)>,
+}
+
+impl Path {
+    #[inline]
+    pub(super) fn on_heard(&mut self, now: Duration) {
+        (self.silent_attempts, self.counted_at) = (0, now);
+    }
+}
+
+impl Engine {
+    /// Applies what changes with time alone.
+    #[inline]
+    pub(in crate::pipeline) fn advance(&mut self, now: Duration) {
+        self.router.is_narrow = now < self.path.narrow_until;
+        self.offers.now = now;
+        if self.router.expire(now) {
+            (0..self.links.len()).for_each(|server| self.reroute(server));
+        }
+    }
+
+    /// The size limit of single requests and replies, if there is one.
+    #[inline]
+    pub(super) fn single_limit(&self) -> Option<usize> {
+        match self.router.is_narrow {
+            true => Some(self.single_bytes_max.unwrap_or(usize::MAX).min(NETWORK_DATAGRAM_BYTES)),
+            false => self.single_bytes_max,
+        }
+    }
+
+    pub(super) fn on_silent_flight(&mut self, now: Duration, number: usize) {
+        if self.path.counted_at <= self.flights[number].sent_at {
+            (self.path.silent_attempts, self.path.counted_at) = (self.path.silent_attempts + 1, now);
+            if WIDE_ATTEMPTS <= self.path.silent_attempts {
+                self.narrow(now);
+            }
+        }
+    }
+
+    pub(super) fn narrow(&mut self, now: Duration) {
+        (self.path.narrow_until, self.router.is_narrow) = (now + NARROW_FOR, true);
+    }
+
+    /// Returns whether the caller should send from a new socket from now on.
+    #[inline]
+    pub(in crate::pipeline) fn take_socket_change(&mut self, now: Duration) -> bool {
+        let is_due = SILENT_ATTEMPTS_MAX <= self.path.silent_attempts && self.path.repeats.is_empty();
+        if is_due {
+            self.path.on_heard(now);
+            self.path.socket = self.path.socket.wrapping_add(1);
+            self.forget_rtts();
+        }
+        is_due
+    }
+
+    /// Schedules the second copy for an operation that has been queued again after this flight, if it needs one. The reply to a
+    /// batch always comes from the node that was asked.
+    pub(super) fn plan_repeat(&mut self, number: usize, index: usize) {
+        let (Flight { server, batch_id, .. }, slot) = (&self.flights[number], &self.slots[index]);
+        let moves_on = slot.server != *server || SILENT_ATTEMPTS_MAX == self.path.silent_attempts;
+        if moves_on
+            && batch_id.is_none()
+            && !slot.attempts.is_repeated
+            && !slot.attempts.is_long
+            && self.router.is_listed(*server)
+        {
+            self.path.repeats.push((*server, slot.sequence));
+        }
+    }
+
+    /// Writes a second copy that is due, and returns its server.
+    #[inline]
+    pub(super) fn transmit_repeat(&mut self, now: Duration, out: &mut Datagrams) -> Option<usize> {
+        loop {
+            let (server, sequence) = self.path.repeats.pop()?;
+            let Some(index) = self.window.slot(sequence) else { continue };
+            let Slot { datagram, attempts, .. } = &self.slots[index];
+            // A read that has moved up has no attempts.
+            if 0 < attempts.sent
+                && !(self.router.is_narrow && NETWORK_DATAGRAM_BYTES < datagram.len())
+                && !self.is_expired(now, index)
+                && !self.cookies.needs_hello(now, self.router.address(server))
+            {
+                self.slots[index].attempts.refusals.on_sent(false);
+                out.push(|out| self.encode_single(index, out));
+                return Some(server);
+            }
+        }
+    }
+}
