@@ -49,7 +49,7 @@ class Network:
         """Gives the link a rate and a drop-tail queue, which sees single packets instead of GSO bursts."""
         for end in ENDS:
             self.run(end, "ip link set eth gso_max_segs 1")
-            self.run("router", f"tc qdisc add dev {end} root tbf rate {megabits}mbit burst 16kb limit 128kb")
+            self.run("router", f"tc qdisc add dev {end} root tbf rate {megabits}mbit burst 16kb limit 256kb")
         yield
         for end in ENDS:
             self.run(end, "ip link set eth gso_max_segs 65535")
