@@ -94,8 +94,8 @@ import javax.crypto.spec.SecretKeySpec;
  * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
  * A client is safe to share between threads. {@link #async} has the same calls with futures.
  *
- * <p>A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
- * The JVM caches lookups for {@code networkaddress.cache.ttl} seconds, 30 by default, which delays that.
+ * <p>A host name stands for all of its addresses. A background thread resolves names again every 30 s, and after a
+ * timeout. The JVM caches lookups for {@code networkaddress.cache.ttl} seconds, 30 by default, which delays that.
  *
  * <p>Every call throws a {@link VioletException} when it has no result, and a NullPointerException for null.
  */
@@ -128,6 +128,8 @@ public final class Violet implements AutoCloseable {
     private static final long RESEND_AGE_MS_MAX = 7_600;
     /** The shortest time between two rounds of host name lookups. */
     private static final long REFRESH_INTERVAL_MS = 1_000;
+    /** The time after which a call starts such a round even without a timeout. */
+    private static final long NAMES_USED_FOR_MS = 30_000;
     /** A long list is refreshed less often: at most 20 entries per second. */
     private static final long REFRESH_INTERVAL_PER_HOST_MS = 50;
     /** How often a call that waits for a silent server checks for new addresses. */
@@ -175,25 +177,25 @@ public final class Violet implements AutoCloseable {
     private static final int PIECE_HEAD_BYTES = 8;
     /** The longest batch in pieces. It fits the smallest congestion window. */
     private static final int PIECED_BATCH_BYTES_MAX = 32 << 10;
-    /** The longest value of an item that uses pieces instead of a stream. */
+    /** The longest value of an item that uses pieces while there is no stream. */
     private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
-    /** The shortest silence within a reply that suggests a lost piece. */
-    private static final long PIECE_GAP_MS_MIN = 10;
     /** How long to avoid pieces after a server rejected them. */
     private static final long PIECES_RETRY_INTERVAL_MS = 30_000;
-    /** How long a server gets one-datagram batches after pieces timed out. */
-    private static final long LOSSY_FOR_MS = 10_000;
 
     /** Idle engines that are kept, each with a UDP socket. Each running call allows one more, which avoids churn. */
     private static final int IDLE_ENGINES_MAX = 8;
-    /** I/O threads for the large values of blocking calls. Each has one stream per node, as has that of the futures. */
-    private static final int STREAM_LOOPS_MAX = 2;
-    /** Unanswered requests on one stream. */
-    private static final int STREAM_REQUESTS_MAX = 64;
+    /** Unanswered requests on one stream. They fill a long path with values of a few kilobytes. */
+    private static final int STREAM_REQUESTS_MAX = 512;
+    /** The same limit for a large value. */
+    private static final int STREAM_LARGE_REQUESTS_MAX = 64;
     /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
     private static final int STREAM_ABANDONED_MAX = 8;
     /** Half the time after which a node closes an idle stream. It may close one earlier. */
     private static final long STREAM_IDLE_MS_MAX = 60_000;
+    /** A write reopens a stream that was idle for longer, because a firewall may have forgotten it. */
+    private static final long STREAM_TRUSTED_FOR_MS = 20_000;
+    /** How often a read may leave datagrams that timed out for a stream. */
+    private static final int STREAM_MOVES_MAX = 3;
     /** A streamed write executes at most once if all its attempts must start within this time. */
     private static final long START_WITHIN_MS = 5_000;
     /** The same limit for a read, and for a write that is never retried. */
@@ -211,7 +213,9 @@ public final class Violet implements AutoCloseable {
     private static final int DATAGRAM_OVERHEAD_BYTES = 1_024;
     /** Unanswered datagrams of one engine. Course servers have short queues. */
     private static final int FLIGHTS_MAX = 64;
-    /** Unanswered requests of one engine until a batch is answered. All may have to be resent alone in time. */
+    /** Those that each kind of traffic may have even if others fill the window. */
+    private static final int FLIGHTS_RESERVED = 8;
+    /** Unanswered requests per kind of traffic while batches may be unknown. All may have to be resent alone in time. */
     private static final int FIRST_PENDING_MAX = 256;
     private static final int PENDING_MAX = 1_024;
     /** The lag in a session ID has 16 bits. */
@@ -228,12 +232,17 @@ public final class Violet implements AutoCloseable {
     private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
     private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
     private static final int SEAL_BYTES = 49;
+    private static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
+    private static final int TAG_HEADER_BYTES = 17;
+    /** The key of a GetPlacement that asks for the cluster's tag. */
+    private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
+    private static final byte[] NO_BYTES = {};
     /** The kind of a hello from a client that seals with the client key. */
     private static final byte SEALING_KIND = 1;
     private static final int COOKIE_BYTES = 16;
     /** Half the time for which a node accepts a cookie. */
     private static final long COOKIE_USED_FOR_MS = 60_000;
-    /** Immediate resends of one attempt: with a new cookie, or after a lone reply was omitted or lost a piece. */
+    /** Immediate resends of one attempt: with a new cookie, or after a lone reply was omitted. */
     private static final int CHALLENGES_MAX = 3;
     private static final int CLIENT_KEY_BYTES_MIN = 16;
     private static final int CLIENT_KEY_BYTES_MAX = 4_096;
@@ -261,11 +270,15 @@ public final class Violet implements AutoCloseable {
 
     /** Not private, for tests. A lookup replaces the list, and never changes it in place. */
     volatile List<Server> servers;
+    private volatile Set<SocketAddress> listedAddresses;
+    private volatile boolean isLoopback;
     private final List<Host> hosts;
     private final boolean hasNames;
     private final Resolver resolver;
     /** When the next round of lookups may start; never while one is running. */
     private final AtomicLong refreshFromMs = new AtomicLong();
+    /** When that round is due without a timeout. Tests lower it. */
+    volatile long namesExpireAtMs = nowMs() + NAMES_USED_FOR_MS;
     /** Not private, for tests. */
     final Timeouts timeouts;
     private final long deadlineMs;
@@ -273,13 +286,17 @@ public final class Violet implements AutoCloseable {
     private final byte[] clientKey;
     /** Null unless the client encrypts. */
     private final Secret secret;
-    /** What a seal or encryption adds to a request. */
+    /** What a cluster tag and a seal or encryption add to a request. */
     private final int protectionBytes;
     /** The payload of a hello; null unless the client has a key and does not encrypt. */
     private final byte[] hello;
-    private final Router router;
+    /** Not private, for tests. */
+    final Router router;
+    /** Not private, for tests. */
+    final Transports transports = new Transports();
     private final Async async = new Async(new EventLoop());
-    private final EventLoop[] streamLoops = new EventLoop[STREAM_LOOPS_MAX];
+    /** Runs the blocking calls that use streams. */
+    private final EventLoop streamLoop = new EventLoop();
     /** Not private, for tests. */
     final Set<Engine> engines = ConcurrentHashMap.newKeySet();
     /** Each blocking call takes an engine and puts it back, so threads do not wait for each other. */
@@ -294,8 +311,8 @@ public final class Violet implements AutoCloseable {
     private volatile long itemBatchesFromMs;
     /** When batches may be sent in pieces again. */
     private volatile long piecesFromMs;
-    /** Until when a server gets one-datagram batches. */
-    private final Map<SocketAddress, Long> lossyUntilMs = new ConcurrentHashMap<>();
+    /** When a plain GET may try a stream again, which needs item commands. */
+    private volatile long itemsFromMs;
     /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
     private volatile long streamsFromMs;
     /** When batches may be tried next; never if the servers reject them. */
@@ -338,12 +355,11 @@ public final class Violet implements AutoCloseable {
 
     private Violet(Options options, List<Host> hosts) {
         this.hosts = hosts;
-        servers = Host.serversOf(hosts);
+        list(Host.serversOf(hosts));
         hasNames = hosts.stream().anyMatch(Host::isName);
         resolver = options.resolver;
         timeouts = new Timeouts(options.waitsMs, options.deadlineMs);
         router = new Router(options.isRouting);
-        Arrays.setAll(streamLoops, index -> new EventLoop());
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
         clientKey = options.clientKey;
@@ -357,7 +373,7 @@ public final class Violet implements AutoCloseable {
             // Loading the cipher takes longer than a first timeout, so it must not happen during a call.
             new Gcm(new byte[32]).encrypt(0, new byte[0], new byte[0]);
         }
-        protectionBytes = options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : SEAL_BYTES;
+        protectionBytes = TAG_HEADER_BYTES + (options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : SEAL_BYTES);
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -403,7 +419,7 @@ public final class Violet implements AutoCloseable {
     /**
      * Returns the values of many keys in their order.
      *
-     * <p>The methods for many keys send many requests in one datagram. Each is executed by itself, and those for the
+     * <p>The methods for many keys send many requests in one packet. Each is executed by itself, and those for the
      * same key in the order given.
      *
      * @throws SomeFailedException if some have no result
@@ -704,7 +720,10 @@ public final class Violet implements AutoCloseable {
      * retries, but a write that was already sent may still take effect.
      */
     public static final class Async {
-        /** Beyond this many unfinished operations, a call fails with {@link QueueFullException} unless it is alone. */
+        /**
+         * Beyond this many unfinished operations, a call fails with {@link QueueFullException} unless it is alone. For
+         * a call on idle keys, up to as many do not count while they wait for earlier operations on their own keys.
+         */
         public static final int QUEUED_OPERATIONS_MAX = 16_384;
         /** The same limit for the bytes of their requests. */
         public static final int QUEUED_BYTES_MAX = 64 << 20;
@@ -928,6 +947,8 @@ public final class Violet implements AutoCloseable {
 
     /** An entry of a batch, whose result has type T. It is checked when it is created, and copies its arguments. */
     public static final class Operation<T> {
+        private static final Function<Reply, Optional<byte[]>> VALUE = Violet::value;
+
         private final Command command;
         private final Function<Reply, T> conclude;
 
@@ -945,7 +966,7 @@ public final class Violet implements AutoCloseable {
         public static Operation<Optional<byte[]>> get(byte[] key) {
             boolean isPlain = isPlainKey(key);
             Command command = isPlain ? Command.plain(GET, key, null) : new ItemCommand(Verb.GET).build(key);
-            return new Operation<>(command, Violet::value);
+            return new Operation<>(command, VALUE);
         }
 
         /** As {@link Violet#getItem(String)}. */
@@ -1282,7 +1303,7 @@ public final class Violet implements AutoCloseable {
 
         /**
          * Limits batches, item writes and replies. The default is 1,232, which needs no IP fragments. On loopback it
-         * is 8,192, and applies only to batches.
+         * is 8,192, and applies only to batches. Longer items use TCP if they can.
          */
         public Options datagramBytes(int bytes) {
             if (bytes < BATCH_BYTES_MIN || BATCH_BYTES_MAX < bytes) {
@@ -1802,6 +1823,7 @@ public final class Violet implements AutoCloseable {
             return null;
         }
         long next = now + Math.max(REFRESH_INTERVAL_MS, REFRESH_INTERVAL_PER_HOST_MS * hosts.size());
+        namesExpireAtMs = now + NAMES_USED_FOR_MS;
         Thread lookup = new Thread(() -> {
             try {
                 resolveAgain();
@@ -1830,22 +1852,53 @@ public final class Violet implements AutoCloseable {
             }
         }
         List<Server> found = Host.serversOf(hosts);
-        if (!addresses(found).equals(addresses(servers))) {
-            servers = found;
+        if (!addresses(found).equals(listedAddresses)) {
+            list(found);
         }
+    }
+
+    private void list(List<Server> found) {
+        isLoopback = found.stream().allMatch(Distances::isLoopback);
+        listedAddresses = addresses(found);
+        servers = found;
+    }
+
+    private boolean isListed(Server server) {
+        return listedAddresses.contains(server.address);
+    }
+
+    /** Whether the servers are known to be Violet nodes. */
+    private boolean isViolet() {
+        return hasBatchReply || hasItems;
     }
 
     private static Set<SocketAddress> addresses(List<Server> servers) {
         return servers.stream().map(server -> server.address).collect(Collectors.toSet());
     }
 
-    /** Runs a blocking call on the caller's thread, and then what needs a stream on an I/O thread. */
+    /** Runs a blocking call: on the I/O thread if it uses streams, and otherwise on the caller's. */
     private Results run(List<? extends Operation<?>> operations) {
         Call call = new Call(operations);
         if (operations.isEmpty()) {
             return new Results(operations, call);
         }
         checkRunning();
+        call.startMs = nowMs();
+        if (transports.usesStreams(call)) {
+            streamLoop.finish(call, call.startMs);
+        } else {
+            drive(call);
+        }
+        if (call.hasDeferred) {
+            Call rest = call.takeDeferred();
+            streamLoop.finish(rest, call.startMs);
+            call.failure = rest.failure;
+        }
+        return new Results(operations, call);
+    }
+
+    /** Runs a call on this thread, until each request has ended or turned out to need a stream. */
+    private void drive(Call call) {
         Engine engine = borrowEngine();
         boolean isReusable = false;
         try {
@@ -1863,15 +1916,6 @@ public final class Violet implements AutoCloseable {
         } finally {
             returnEngine(engine, isReusable);
         }
-        if (call.hasDeferred) {
-            leastBusyLoop().finish(call);
-        }
-        return new Results(operations, call);
-    }
-
-    /** The first among equals, so that consecutive calls reuse its streams. */
-    private EventLoop leastBusyLoop() {
-        return Collections.min(Arrays.asList(streamLoops), Comparator.comparingInt(loop -> loop.callers.get()));
     }
 
     private void checkRunning() {
@@ -2018,10 +2062,90 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A UDP socket with its cookies. One thread uses it at a time, so no counter is shared. */
+    /**
+     * An engine's UDP sockets, which are not connected, because any member may reply. One that hears nothing is
+     * replaced, since a NAT or load balancer may have a stale entry for its port. It is read until its calls end.
+     */
+    static final class Sockets {
+        static final int RETIRED_MAX = 8;
+        private static final int SILENT_ATTEMPTS_MAX = 3;
+        /** Between replacements while the silence lasts. The retired sockets then cover a whole retry schedule. */
+        private static final long REPLACE_INTERVAL_MS = 1_000;
+
+        DatagramChannel current;
+        /** When each was replaced, oldest first. */
+        final Map<DatagramChannel, Long> retired = new LinkedHashMap<>();
+        /** Consecutive attempts, of any calls, during which nothing arrived. */
+        int silentAttempts;
+        private final Selector selector;
+        /** An attempt that was sent earlier overlaps a reply or a counted attempt. */
+        private long countFromMs;
+        private long replaceFromMs;
+
+        Sockets(Selector selector) throws IOException {
+            this.selector = selector;
+            current = open();
+        }
+
+        private DatagramChannel open() throws IOException {
+            DatagramChannel socket = DatagramChannel.open();
+            try {
+                socket.bind(null).configureBlocking(false).register(selector, SelectionKey.OP_READ);
+                try {
+                    return resize(socket, SOCKET_BUFFER_BYTES);
+                } catch (IOException refused) {
+                    // Some systems refuse a size that Linux would cap.
+                    return resize(socket, DATAGRAM_BYTES_MAX);
+                }
+            } catch (IOException error) {
+                closeQuietly(socket);
+                throw error;
+            }
+        }
+
+        private static DatagramChannel resize(DatagramChannel socket, int bytes) throws IOException {
+            socket.setOption(StandardSocketOptions.SO_RCVBUF, bytes);
+            return socket.setOption(StandardSocketOptions.SO_SNDBUF, bytes);
+        }
+
+        void onHeard(long now) {
+            silentAttempts = 0;
+            countFromMs = now;
+            replaceFromMs = 0;
+        }
+
+        void onSilence(long sentAtMs, long now) {
+            if (sentAtMs < countFromMs) {
+                return;
+            }
+            countFromMs = now;
+            if (++silentAttempts < SILENT_ATTEMPTS_MAX || now < replaceFromMs) {
+                return;
+            }
+            try {
+                DatagramChannel old = current;
+                current = open();
+                retired.put(old, now);
+                silentAttempts = 0;
+                replaceFromMs = now + REPLACE_INTERVAL_MS;
+                closeRetired(0);
+            } catch (IOException noSocket) {
+                // The next silent attempt tries again.
+            }
+        }
+
+        /** Closes the sockets that were replaced before this time, and the oldest beyond the limit. */
+        void closeRetired(long beforeMs) {
+            while (!retired.isEmpty() && (RETIRED_MAX < retired.size() || first(retired.values()) < beforeMs)) {
+                closeQuietly(first(retired.keySet()));
+                retired.remove(first(retired.keySet()));
+            }
+        }
+    }
+
+    /** An engine's sockets with their cookies, which hold for any port. One thread uses it at a time. */
     private static final class Channel {
-        /** It is not connected, because any member may reply. */
-        private final DatagramChannel socket = DatagramChannel.open();
+        final Sockets sockets;
         final ByteBuffer buffer = ByteBuffer.allocate(DATAGRAM_BYTES_MAX);
         final Map<SocketAddress, Grant> grants = new HashMap<>();
         /** Nodes that answered a hello without asking for a key, and have refused nothing since. */
@@ -2034,24 +2158,13 @@ public final class Violet implements AutoCloseable {
         Channel(Selector selector, Mac clientKey, Encryption encryption) throws IOException {
             this.clientKey = clientKey;
             this.encryption = encryption;
-            socket.configureBlocking(false).register(selector, SelectionKey.OP_READ);
-            socket.bind(null);
-            try {
-                resizeBuffers(SOCKET_BUFFER_BYTES);
-            } catch (IOException refused) {
-                // Some systems refuse a size that Linux would cap.
-                resizeBuffers(DATAGRAM_BYTES_MAX);
-            }
+            sockets = new Sockets(selector);
             // The kernel's bookkeeping also takes room. On Linux, Java reports only half of the buffer.
-            windowBytes = Math.min(socket.getOption(StandardSocketOptions.SO_RCVBUF) / 2, WINDOW_BYTES_MAX);
-        }
-
-        private void resizeBuffers(int bytes) throws IOException {
-            socket.setOption(StandardSocketOptions.SO_RCVBUF, bytes).setOption(StandardSocketOptions.SO_SNDBUF, bytes);
+            windowBytes = Math.min(sockets.current.getOption(StandardSocketOptions.SO_RCVBUF) / 2, WINDOW_BYTES_MAX);
         }
 
         /** Reads a datagram into the buffer. Returns its sender, or null if none has arrived. */
-        InetSocketAddress receive() {
+        InetSocketAddress receive(DatagramChannel socket) {
             try {
                 return (InetSocketAddress) socket.receive(buffer.clear());
             } catch (IOException nothing) {
@@ -2081,8 +2194,8 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** Sends a datagram. Without encryption, it is sealed if the server has issued a cookie. */
-        void send(byte[] datagram, Server server, long now) throws IOException {
+        /** Sends a datagram behind a header. Without encryption, it is sealed if the server has issued a cookie. */
+        void send(byte[] header, byte[] datagram, Server server, long now) throws IOException {
             Grant grant = grant(server, now);
             if (encryption != null) {
                 datagram = encryption.protect(datagram, server.address, now);
@@ -2090,9 +2203,12 @@ public final class Violet implements AutoCloseable {
                 int ageMs = (int) (now - grant.receivedAtMs);
                 datagram = Wire.seal(grant.key, ++grant.counter, ageMs, grant.cookie, datagram);
             }
+            if (0 < header.length) {
+                datagram = ByteBuffer.allocate(header.length + datagram.length).put(header).put(datagram).array();
+            }
             try {
                 // A full socket buffer drops the datagram, as the network might.
-                socket.send(ByteBuffer.wrap(datagram), server.address);
+                sockets.current.send(ByteBuffer.wrap(datagram), server.address);
             } catch (UnsupportedAddressTypeException error) {
                 throw new IOException("IPv6 is not available", error);
             }
@@ -2374,6 +2490,8 @@ public final class Violet implements AutoCloseable {
         final int code;
         /** Empty for a scan. */
         final ByteBuffer key;
+        /** Of the key. */
+        final int checksum;
         /** The value field, or null. That of an item command contains the key. */
         final byte[] field;
         final boolean isWrite;
@@ -2381,6 +2499,7 @@ public final class Violet implements AutoCloseable {
         Command(int code, byte[] key, byte[] field, boolean isWrite) {
             this.code = code;
             this.key = ByteBuffer.wrap(key.clone());
+            checksum = (int) Wire.checksum(key, NO_BYTES);
             this.field = field;
             this.isWrite = isWrite;
         }
@@ -2403,6 +2522,14 @@ public final class Violet implements AutoCloseable {
             return code == ITEM ? field.length - ItemCommand.HEAD_BYTES - key.capacity() : 0;
         }
 
+        boolean has(Verb verb) {
+            return code == ITEM && field[0] == verb.ordinal();
+        }
+
+        boolean isGet() {
+            return code == GET || has(Verb.GET);
+        }
+
         byte[] payload() {
             return Wire.payload(code, code == ITEM ? null : code == SCAN ? SCAN_REPORT_KEY : key.array(), field);
         }
@@ -2414,6 +2541,10 @@ public final class Violet implements AutoCloseable {
     /** Checks the arguments of an item command and encodes it. */
     private static final class ItemCommand {
         private static final int HEAD_BYTES = 39;
+        private static final int OPTIONS_AT = 1;
+        private static final int TOKEN_AT = 15;
+        private static final int DELTA_AT = 23;
+        private static final int INITIAL_AT = 31;
         private static final int HAS_INITIAL = 1;
         private static final int HAS_TTL = 2;
         /** 1,000 years. */
@@ -2503,6 +2634,12 @@ public final class Violet implements AutoCloseable {
         VioletException error;
         boolean isOpen = true;
         boolean isAdmitted;
+        /** Null until it is ready for admission. */
+        Traffic traffic;
+        /** It is a read whose caller wants no metadata. */
+        boolean wantsOnlyValue;
+        /** What is sent in its place, or null. */
+        Merge merge;
         /** The servers in the order in which they are tried. */
         List<Server> servers;
         int turn;
@@ -2535,13 +2672,12 @@ public final class Violet implements AutoCloseable {
         SocketAddress silentBatchServer;
         /** It was resent early because the server list changed. */
         boolean wasRedirected;
-        /** It is an item write that exceeds a datagram, so it travels in a batch in pieces even when alone. */
-        boolean needsPieces;
-        /** The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts. */
+        /** The ID of its own batch in pieces that has just timed out. The retry reuses it, so a late refusal counts. */
         ByteBuffer batchId;
 
         /** It is a read whose value was too long for datagrams. */
         boolean needsStream;
+        int streamMoves;
         /** The engine of its blocking call has left it to an I/O thread. No copy of it was executed. */
         boolean isDeferred;
         /** Null unless it travels over TCP. */
@@ -2558,6 +2694,12 @@ public final class Violet implements AutoCloseable {
 
         Server server() {
             return servers.get(turn % servers.size());
+        }
+
+        /** Replaces a plain GET that was not sent under its current ID. */
+        void askForItem() {
+            plainGet = command;
+            command = new ItemCommand(Verb.GET).build(command.key.array());
         }
 
         void onSent(Server server) {
@@ -2604,7 +2746,7 @@ public final class Violet implements AutoCloseable {
         final byte[] id;
         int status = Status.SUCCESS;
         /** Some servers leave an empty value out. */
-        byte[] value = {};
+        byte[] value = NO_BYTES;
         /** Null when the server does not say. */
         Integer overloadWaitMs;
         final String server;
@@ -2640,10 +2782,11 @@ public final class Violet implements AutoCloseable {
         Map<ByteBuffer, KeyQueue> keys;
         int longestValueBytes;
         boolean hasDeferred;
+        boolean hasFuture;
 
         Call(List<? extends Operation<?>> operations) {
             for (Operation<?> operation : operations) {
-                add(operation.command);
+                add(operation.command).wantsOnlyValue = Operation.VALUE.equals(operation.conclude);
             }
         }
 
@@ -2656,14 +2799,17 @@ public final class Violet implements AutoCloseable {
             return requests.get(unfinished++);
         }
 
+        boolean isBulk() {
+            return BATCH_REQUESTS_MAX < requests.size();
+        }
+
         /** Moves the deferred requests to a new call, whose results then appear in this one. */
         Call takeDeferred() {
             Call rest = new Call(List.of());
-            rest.keys = new HashMap<>();
             for (int place = 0; place < requests.size(); place++) {
                 Request request = requests.get(place);
                 if (request.isDeferred) {
-                    requests.set(place, rest.add(request.command));
+                    requests.set(place, rest.add(request.plainGet == null ? request.command : request.plainGet));
                     requests.get(place).needsStream = request.needsStream;
                 }
             }
@@ -2688,6 +2834,311 @@ public final class Violet implements AutoCloseable {
     }
 
     /**
+     * A run of unsent sets or increments of one key, with the reads between them, that is sent as one write. That
+     * executes at most once, and each request gets the result that it would have if the run were not interrupted.
+     */
+    private static final class Merge {
+        static final int REQUESTS_MAX = 1_024;
+        /** An odd number, which spreads the tokens of overwritten items. */
+        private static final long TOKEN_STEP = 0x9e3779b97f4a7c15L;
+
+        /** In call order. The first and the last are writes. */
+        final List<Request> requests;
+        /** It has the merged write, which thus outlives the deadline or cancellation of any one request. */
+        final Call call = new Call(List.of());
+        int unfinished;
+
+        private Merge(List<Request> requests) {
+            this.requests = requests;
+            unfinished = requests.size();
+            Command head = requests.get(0).command;
+            call.add(head.has(Verb.INCREMENT) ? sum(head) : requests.get(requests.size() - 1).command);
+            call.keys = new HashMap<>();
+        }
+
+        /** The longest run that starts with this write; null if it has no second one. */
+        static Merge of(Request head, Collection<Request> backlog) {
+            if (backlog.isEmpty() || !canMerge(head.command, head.command)) {
+                return null;
+            }
+            List<Request> run = new ArrayList<>(List.of(head));
+            int length = 1;
+            for (Request next : backlog) {
+                boolean fits = next.wantsOnlyValue || canMerge(head.command, next.command);
+                if (!fits || next.call.sizeCheck != null || run.size() == REQUESTS_MAX) {
+                    break;
+                }
+                run.add(next);
+                length = next.command.isWrite ? run.size() : length;
+            }
+            return length == 1 ? null : new Merge(run.subList(0, length));
+        }
+
+        private static boolean canMerge(Command head, Command next) {
+            if (head.has(Verb.INCREMENT) && next.has(Verb.INCREMENT)) {
+                // A missing counter must be created by the first or by none.
+                return head.field[ItemCommand.OPTIONS_AT] == next.field[ItemCommand.OPTIONS_AT];
+            }
+            if (head.has(Verb.SET) && next.has(Verb.SET)) {
+                // A node might refuse a longer value, and accept the others.
+                return number(next, ItemCommand.TOKEN_AT) == 0 && next.valueBytes() <= VALUE_BYTES_MAX;
+            }
+            return head.code == PUT && next.code == PUT;
+        }
+
+        private static long number(Command command, int offset) {
+            return command.code == ITEM ? littleEndian(command.field).getLong(offset) : 0;
+        }
+
+        /** The sum of the steps after the first, modulo 2^64. */
+        private long laterSteps() {
+            return requests.stream().skip(1).mapToLong(one -> number(one.command, ItemCommand.DELTA_AT)).sum();
+        }
+
+        private Command sum(Command head) {
+            ByteBuffer field = littleEndian(head.field.clone());
+            field.putLong(ItemCommand.DELTA_AT, number(head, ItemCommand.DELTA_AT) + laterSteps());
+            if ((head.field[ItemCommand.OPTIONS_AT] & ItemCommand.HAS_INITIAL) != 0) {
+                field.putLong(ItemCommand.INITIAL_AT, number(head, ItemCommand.INITIAL_AT) + laterSteps());
+            }
+            return new Command(ITEM, head.key.array(), field.array(), true);
+        }
+
+        /** Gives each open request its reply or error. A read gets neither if it must run by itself. */
+        void conclude() {
+            Request merged = call.requests.get(0);
+            try {
+                succeed(merged.result());
+                share(merged.reply, merged.command.has(Verb.INCREMENT));
+            } catch (VioletException error) {
+                int status = merged.reply == null ? Status.INTERNAL_FAILURE : merged.reply.status;
+                boolean wasRejected = status == Status.NO_SUCH_KEY || status == Status.CONFLICT
+                    || status != Status.SUCCESS && status != Status.INTERNAL_FAILURE && !merged.mayHaveExecuted;
+                for (Request request : requests) {
+                    if (request.isOpen && request.command.isWrite) {
+                        request.reply = merged.reply;
+                        request.error = merged.error;
+                    } else if (request.isOpen && !wasRejected) {
+                        // If it ran now, it could see the writes that were called after it.
+                        request.error = new TimedOutException("an earlier write of the key has no result", error);
+                    }
+                }
+            }
+        }
+
+        private void share(Reply whole, boolean isCounter) {
+            long count = isCounter ? Violet.number(whole) - laterSteps() : 0;
+            long token = whole.isItem ? new Item(whole).token : 0;
+            Command written = null;
+            for (int place = 0; place < requests.size(); place++) {
+                Request request = requests.get(place);
+                written = request.command.isWrite ? request.command : written;
+                count += place == 0 ? 0 : number(request.command, ItemCommand.DELTA_AT);
+                byte[] value = isCounter ? utf8(Long.toUnsignedString(count)) : NO_BYTES;
+                if (request.command.isWrite) {
+                    long own = token + (requests.size() - 1 - place) * TOKEN_STEP;
+                    value = littleEndian(new byte[Item.HEAD_BYTES + value.length]).putLong(own == 0 ? ~token : own)
+                        .position(Item.HEAD_BYTES).put(value).array();
+                } else if (!isCounter) {
+                    int end = written.field.length;
+                    value = Arrays.copyOfRange(written.field, written.code == PUT ? 0 : end - written.valueBytes(), end);
+                }
+                if (request.isOpen) {
+                    request.reply = new Reply(whole.id, whole.server);
+                    request.reply.value = value;
+                }
+            }
+        }
+    }
+
+    /** Kinds of requests that never wait for each other. Each has its own admission, batches and streams. */
+    private enum Traffic {
+        SHORT_READ, SHORT_WRITE, LONG_READ, LONG_WRITE, BULK_READ, BULK_WRITE;
+
+        static final int COUNT = values().length;
+
+        static Traffic of(Request request, boolean isLong, boolean isLarge) {
+            boolean isWrite = request.command.isWrite;
+            if (isLarge || request.call.isBulk() || isLong && 1 < request.call.requests.size()) {
+                return isWrite ? BULK_WRITE : BULK_READ;
+            }
+            return isLong ? (isWrite ? LONG_WRITE : LONG_READ) : isWrite ? SHORT_WRITE : SHORT_READ;
+        }
+
+        boolean isWrite() {
+            return this == SHORT_WRITE || this == LONG_WRITE || this == BULK_WRITE;
+        }
+    }
+
+    /** Names the queue or stream for one kind of traffic to one server. */
+    private static final class Lane {
+        private final SocketAddress address;
+        final Traffic traffic;
+
+        Lane(Server server, Traffic traffic) {
+            address = server.address;
+            this.traffic = traffic;
+        }
+
+        @Override
+        public boolean equals(Object other) {
+            return other instanceof Lane && traffic == ((Lane) other).traffic && address.equals(((Lane) other).address);
+        }
+
+        @Override
+        public int hashCode() {
+            return address.hashCode() * Traffic.COUNT + traffic.ordinal();
+        }
+    }
+
+    /**
+     * Predicts the length of a value: the last one of its key, or else that of other unfamiliar keys if most were
+     * long. Threads share it without a lock, because a wrong prediction costs only time.
+     */
+    static final class Lengths {
+        static final int KEYS_MAX = 8_192;
+        /** A slot has the length, capped at this mask, below the upper half of the key's checksum. */
+        private static final int LENGTH_MASK = 0xffff;
+        /** A long value raises the score by one, and a short one lowers it by this, from where it predicts long ones. */
+        private static final int SCORE_MIN = 2;
+
+        private final int[] slots = new int[KEYS_MAX];
+        private int score;
+        private int longBytes;
+
+        int predict(int checksum) {
+            return knows(checksum) ? slots[checksum & KEYS_MAX - 1] & LENGTH_MASK : score < SCORE_MIN ? 0 : longBytes;
+        }
+
+        void onRead(int checksum, int bytes, boolean isLong) {
+            // The datagram that finds a large value is cheap, so those need no guess.
+            if (!knows(checksum) && bytes <= ITEM_VALUE_BYTES_MAX) {
+                score = isLong ? Math.min(score + 1, 2 * SCORE_MIN) : Math.max(0, score - SCORE_MIN);
+                longBytes = isLong ? bytes : longBytes;
+            }
+            record(checksum, bytes);
+        }
+
+        void record(int checksum, int bytes) {
+            slots[checksum & KEYS_MAX - 1] = checksum & ~LENGTH_MASK | Math.min(bytes, LENGTH_MASK);
+        }
+
+        private boolean knows(int checksum) {
+            return ((slots[checksum & KEYS_MAX - 1] ^ checksum) & ~LENGTH_MASK) == 0;
+        }
+    }
+
+    /** Chooses between datagrams and streams for all engines of a client. */
+    final class Transports {
+        /** After so many silent attempts, the path may be dropping long datagrams. */
+        private static final int NARROW_AFTER_ATTEMPTS = 2;
+        private static final long NARROW_FOR_MS = 30_000;
+        /** About what TCP sends in its first round trip, also after a pause. */
+        private static final int INITIAL_WINDOW_BYTES = 12_000;
+        /** What slow start needs for a value that fits datagrams, with one to spare. */
+        private static final int SLOW_START_ROUND_TRIPS = 4;
+
+        /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
+        long openingMsMax = 100;
+        /** How long the last one took. */
+        private volatile long openingMs;
+        private volatile long narrowUntilMs;
+        /** A long reply was lost shortly before. */
+        private volatile long congestedUntilMs;
+        private final Lengths lengths = new Lengths();
+
+        private void onSilence(int attempts, long now) {
+            if (NARROW_AFTER_ATTEMPTS <= attempts) {
+                narrowUntilMs = now + NARROW_FOR_MS;
+            }
+        }
+
+        private boolean isNarrow(long now) {
+            return now < narrowUntilMs;
+        }
+
+        /** Whether datagrams must avoid IP fragments. */
+        private boolean isLimited(long now) {
+            return 0 < datagramBytes || !isLoopback || isNarrow(now);
+        }
+
+        private int datagramBytesMax(long now) {
+            int bytes = 0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+            return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
+        }
+
+        private boolean isOversized(Command command, long now) {
+            int bytes = command.code == ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
+            return isLimited(now) && datagramBytesMax(now) < protectionBytes + ENVELOPE_BYTES_MAX + bytes;
+        }
+
+        private boolean isLongReply(int valueBytes, long now) {
+            return isLimited(now) && datagramBytesMax(now) < REPLY_OVERHEAD_BYTES + Item.HEAD_BYTES + valueBytes;
+        }
+
+        /** Whether an item write fits neither a datagram nor pieces. */
+        private boolean needsFragments(Command command, long now) {
+            return command.code == ITEM && isOversized(command, now)
+                && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < piecesFromMs);
+        }
+
+        private int valueBytes(Command command) {
+            return command.isGet() ? lengths.predict(command.checksum) : command.valueBytes();
+        }
+
+        private void onRead(Command command, int valueBytes, long now) {
+            lengths.onRead(command.checksum, valueBytes, isLongReply(valueBytes, now));
+        }
+
+        private Traffic traffic(Request request, long now) {
+            int bytes = valueBytes(request.command);
+            boolean isLong = request.command.isWrite ? isOversized(request.command, now) : isLongReply(bytes, now);
+            return Traffic.of(request, isLong, ITEM_VALUE_BYTES_MAX < bytes || needsFragments(request.command, now));
+        }
+
+        private boolean needsStream(Request request, long now) {
+            return request.needsStream || ITEM_VALUE_BYTES_MAX < request.command.valueBytes()
+                || needsFragments(request.command, now) && streamsFromMs <= now;
+        }
+
+        /** Whether a stream is better for a request that datagrams could carry. */
+        private boolean prefersStream(Request request, long now) {
+            Command command = request.command;
+            boolean isItem = command.code == ITEM || command.code == GET && isViolet() && itemsFromMs <= now;
+            if (!isItem || now < streamsFromMs) {
+                return false;
+            }
+            int bytes = valueBytes(command);
+            if (ITEM_VALUE_BYTES_MAX < bytes || request.call.isBulk() && isLimited(now)) {
+                return true;
+            }
+            // Futures share one window for datagrams, which would cost them more on a long path.
+            boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * timeouts.distanceMs() < deadlineMs
+                || request.call.hasFuture && bytes <= INITIAL_WINDOW_BYTES;
+            return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
+        }
+
+        private boolean usesStreams(Call call) {
+            for (Request request : call.requests) {
+                if (needsStream(request, call.startMs) || prefersStream(request, call.startMs)) {
+                    return true;
+                }
+            }
+            return false;
+        }
+
+        /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
+        private long openingWaitMs(boolean hasWorkingStream, long now) {
+            if (deadlineMs == NEVER && (hasWorkingStream || now < congestedUntilMs)) {
+                // A full link delays the opening, and datagrams would make that worse.
+                return timeouts.fallBackMs;
+            }
+            long waitMs = Math.min(openingMsMax, Math.min(timeouts.shareMs, timeouts.outageMs) / 2);
+            return streamsFromMs == 0 && Math.max(openingMs, 2 * timeouts.floorMs()) <= waitMs ? waitMs : 0;
+        }
+    }
+
+    /**
      * Runs calls on non-blocking sockets. One thread drives it at a time, by alternating {@link #advance} and
      * {@link #await}: the caller of a blocking method, or an {@link EventLoop}.
      *
@@ -2707,20 +3158,26 @@ public final class Violet implements AutoCloseable {
         final Set<Call> calls = new LinkedHashSet<>();
         /** Requests with an ID and no answer. */
         final Map<ByteBuffer, Request> pending = new HashMap<>();
-        private final Map<ByteBuffer, KeyQueue> keys = new HashMap<>();
-        private final Set<Request> ready = new LinkedHashSet<>();
+        /** The callers of futures read it too. */
+        final Map<ByteBuffer, KeyQueue> keys = new ConcurrentHashMap<>();
+        /** The requests that wait for earlier ones on their keys, and their bytes. */
+        volatile int blocked;
+        volatile long blockedBytes;
+        /** Requests that wait for admission. */
+        private final Map<Traffic, Set<Request>> ready = new EnumMap<>(Traffic.class);
         /** Requests that wait for an overloaded server, and until when. */
         private final Map<Request, Long> paused = new LinkedHashMap<>();
         private final Session session = new Session();
         /** Writes with an ID and no answer, oldest first. */
         private final Set<Request> openWrites = new LinkedHashSet<>();
         private long writes;
-        private int admitted;
+        /** By kind of traffic. */
+        private final int[] admitted = new int[Traffic.COUNT];
         private final long idPrefix = RANDOM.nextLong();
         private final SplittableRandom idSuffixes = new SplittableRandom(RANDOM.nextLong());
         /** The client's list as this engine last saw it. */
         private List<Server> listed = List.of();
-        /** Whether datagrams must avoid IP fragments. */
+        /** The datagram limit of the current pass. Another thread may change the client's at any time. */
         boolean isLimited;
         int datagramBytesMax;
         /** The list has names, and nothing was answered since the last timeout. */
@@ -2754,14 +3211,6 @@ public final class Violet implements AutoCloseable {
         }
 
         void submit(Call call) {
-            int valueBytesMax = isLimited ? PIECED_VALUE_BYTES_MAX : ITEM_VALUE_BYTES_MAX;
-            if (!isShared && valueBytesMax < call.longestValueBytes) {
-                // Deferring all of it lets its datagrams and streams overlap.
-                call.requests.forEach(request -> request.isDeferred = true);
-                call.hasDeferred = true;
-                call.unfinished = 0;
-                return;
-            }
             call.keys = call.keys == null ? keys : call.keys;
             if (calls.isEmpty()) {
                 overloadedServer = null;
@@ -2772,7 +3221,7 @@ public final class Violet implements AutoCloseable {
             calls.add(call);
             wakeAt(call.startMs + Math.min(deadlineMs, timeouts.outageMs));
             if (call.sizeCheck != null) {
-                ready.add(call.sizeCheck);
+                makeReady(call.sizeCheck);
             }
             for (Request request : call.requests) {
                 KeyQueue queue = call.keys.get(request.command.key);
@@ -2784,12 +3233,20 @@ public final class Violet implements AutoCloseable {
                     makeReady(request);
                 } else {
                     queue.blocked.add(request);
+                    blocked++;
+                    blockedBytes += request.command.bytes();
                 }
             }
         }
 
         private void makeReady(Request request) {
-            (request.call.sizeCheck == null ? ready : request.call.held).add(request);
+            if (request.call.sizeCheck != null && request.call.sizeCheck != request) {
+                request.call.held.add(request);
+                return;
+            }
+            // A caller's own engine has one call, whose requests may all share batches.
+            request.traffic = isShared ? transports.traffic(request, request.call.startMs) : Traffic.BULK_WRITE;
+            ready.computeIfAbsent(request.traffic, traffic -> new LinkedHashSet<>()).add(request);
         }
 
         /** Runs the timers that are due, and sends what can be sent. */
@@ -2803,6 +3260,12 @@ public final class Violet implements AutoCloseable {
             if (listed != servers) {
                 onNewServers();
             }
+            isLimited = transports.isLimited(now);
+            datagramBytesMax = transports.datagramBytesMax(now);
+            datagrams.channel.sockets.closeRetired(calls.isEmpty() ? NEVER : first(calls).startMs);
+            if (calls.isEmpty() && !isShared) {
+                return;
+            }
             boolean isDiscovering = now < router.discoveryEndMs;
             if (isDiscovering ? isShared : !calls.isEmpty()) {
                 datagrams.sendInquiries(now);
@@ -2811,19 +3274,25 @@ public final class Violet implements AutoCloseable {
             if (isStalled && !calls.isEmpty()) {
                 refresh(now);
                 wakeAt(now + REFRESH_POLL_INTERVAL_MS);
+            } else if (hasNames && namesExpireAtMs <= now) {
+                refresh(now);
             }
+            admit(now);
             do {
-                admit();
                 streams.transmit();
                 datagrams.transmit();
-            } while (canAdmit());
+            } while (admit(now));
         }
 
         /** Waits for input, a timer, an interrupt or a wakeup, and handles the input. */
         void await(long untilMs) throws IOException {
             long waitMs = Math.min(timerMs, untilMs) - nowMs();
             if (0 < (waitMs <= 0 ? selector.selectNow() : selector.select(waitMs))) {
-                datagrams.receive();
+                for (SelectionKey key : selector.selectedKeys()) {
+                    if (key.channel() instanceof DatagramChannel) {
+                        datagrams.receive((DatagramChannel) key.channel());
+                    }
+                }
                 streams.receive(selector.selectedKeys());
                 selector.selectedKeys().clear();
             }
@@ -2837,10 +3306,6 @@ public final class Violet implements AutoCloseable {
         private void onNewServers() {
             Set<SocketAddress> old = addresses(listed);
             listed = servers;
-            boolean isLoopback = listed.stream().allMatch(server -> server.address.getAddress().isLoopbackAddress());
-            isLimited = 0 < datagramBytes || !isLoopback;
-            datagramBytesMax =
-                0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
             Set<SocketAddress> current = addresses(listed);
             boolean hasGained = !old.containsAll(current);
             List<Server> turns = router.turns();
@@ -2861,42 +3326,80 @@ public final class Violet implements AutoCloseable {
         }
 
         private int pendingMax() {
-            return hasBatchReply ? PENDING_MAX : FIRST_PENDING_MAX;
+            return isViolet() ? PENDING_MAX : FIRST_PENDING_MAX;
         }
 
         private int lag() {
             return openWrites.isEmpty() ? 0 : (int) (writes - first(openWrites).writeNumber);
         }
 
-        private int room() {
-            return Math.min(pendingMax() - admitted, LAG_MAX - lag());
+        private int room(Traffic traffic) {
+            return Math.min(pendingMax() - admitted[traffic.ordinal()], LAG_MAX - (traffic.isWrite() ? lag() : 0));
         }
 
-        /** Admitting a few requests at a time would shrink the batches. */
-        private boolean canAdmit() {
-            return !ready.isEmpty() && pendingMax() / 4 <= room();
+        /** Starts the ready requests that have room. Returns whether there were any. */
+        private boolean admit(long now) {
+            boolean hasStarted = false;
+            for (Traffic traffic : ready.keySet()) {
+                Set<Request> queue = ready.get(traffic);
+                // Admitting a few requests at a time would shrink the batches.
+                if (queue.isEmpty() || room(traffic) < pendingMax() / 4) {
+                    continue;
+                }
+                hasStarted = true;
+                while (!queue.isEmpty() && BATCH_REQUESTS_MAX <= room(traffic)) {
+                    List<Server> turns = router.turns();
+                    for (int count = 0; count < BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
+                        Request request = first(queue);
+                        queue.remove(request);
+                        if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
+                            start(request, turns, now);
+                        }
+                    }
+                }
+            }
+            return hasStarted;
         }
 
-        private void admit() {
-            if (!canAdmit()) {
+        /** Submits one write in place of this one and its key's backlog, if that is possible. */
+        private boolean tryMerge(Request head, long now) {
+            KeyQueue queue = head.call.keys.get(head.command.key);
+            Merge merge = Merge.of(head, queue.blocked);
+            if (merge == null) {
+                return false;
+            }
+            for (Request request : merge.requests) {
+                queue.running += unblock(queue, request) ? 1 : 0;
+                request.merge = merge;
+            }
+            merge.call.startMs = now;
+            merge.call.onDone = () -> onMergeDone(merge);
+            submit(merge.call);
+            return true;
+        }
+
+        private void onMergeDone(Merge merge) {
+            if (merge.call.failure != null) {
+                // The I/O thread has stopped, and fails all calls itself.
                 return;
             }
-            while (!ready.isEmpty() && BATCH_REQUESTS_MAX <= room()) {
-                List<Server> turns = router.turns();
-                for (int count = 0; count < BATCH_REQUESTS_MAX && !ready.isEmpty(); count++) {
-                    start(first(ready), turns);
+            merge.conclude();
+            for (Request request : merge.requests) {
+                request.merge = null;
+                if (request.isOpen && request.reply == null && request.error == null) {
+                    makeReady(request);
+                } else if (request.isOpen) {
+                    release(request);
                 }
             }
         }
 
-        private void start(Request request, List<Server> turns) {
-            ready.remove(request);
+        private void start(Request request, List<Server> turns, long now) {
             request.isAdmitted = true;
-            admitted++;
+            admitted[request.traffic.ordinal()]++;
             if (request.command.code == GET && hasItems && request.call.requests.size() == 1
                     && itemBatchesFromMs <= request.call.startMs) {
-                request.plainGet = request.command;
-                request.command = new ItemCommand(Verb.GET).build(request.command.key.array());
+                request.askForItem();
             }
             Command command = request.command;
             request.servers = router.route(command, turns);
@@ -2907,34 +3410,42 @@ public final class Violet implements AutoCloseable {
             } else {
                 identify(request, newId());
             }
-            chooseTransport(request);
+            chooseTransport(request, now);
         }
 
-        /** Hands a request to the datagrams or the streams. */
-        void chooseTransport(Request request) {
-            Command command = request.command;
-            boolean isOversized = isLimited && command.code == ITEM
-                && datagramBytesMax < protectionBytes + ENVELOPE_BYTES_MAX + command.field.length;
-            request.needsPieces =
-                isOversized && command.valueBytes() <= PIECED_VALUE_BYTES_MAX && piecesFromMs <= nowMs();
-            boolean needsFragments = isOversized && !request.needsPieces;
-            if (needsFragments && 0 < request.sent) {
-                // Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
-                request.streamFailure = "a node rejected its pieces";
-                datagrams.requeue(List.of(request), true);
-            } else if (request.needsStream || ITEM_VALUE_BYTES_MAX < command.valueBytes()
-                    || needsFragments && streamsFromMs <= nowMs()) {
-                stream(request);
+        /** Hands a request that cannot have executed to the datagrams or the streams. */
+        void chooseTransport(Request request, long now) {
+            if (transports.needsStream(request, now)) {
+                stream(request, false);
+            } else if (transports.prefersStream(request, now)) {
+                stream(request, true);
             } else {
+                boolean needsFragments = transports.needsFragments(request.command, now);
                 request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
                 datagrams.add(request);
             }
         }
 
+        /** Moves a read that timed out to a stream if its value is long, since a retry would repeat all pieces. */
+        boolean tryStream(Request request, long now) {
+            if (!request.command.isGet() || request.needsStream || request.streamMoves == STREAM_MOVES_MAX
+                    || streamsFromMs != 0 || !transports.prefersStream(request, now)) {
+                return false;
+            }
+            request.streamMoves++;
+            transports.congestedUntilMs = now + timeouts.fallBackMs;
+            restart(request, request.plainGet == null ? request.command : request.plainGet);
+            stream(request, true);
+            return true;
+        }
+
         /** Puts a request on a stream, or defers it together with those that must follow it. */
-        private void stream(Request request) {
+        private void stream(Request request, boolean isOptional) {
             if (isShared) {
-                streams.add(request);
+                if (request.command.code == GET) {
+                    request.askForItem();
+                }
+                streams.add(request, isOptional);
                 return;
             }
             List<Request> deferred = new ArrayList<>(keys.get(request.command.key).blocked);
@@ -2982,7 +3493,7 @@ public final class Violet implements AutoCloseable {
             isStalled = false;
             if (router.onAnswer() && (isShared || 1 < engines.size() || 1 < request.call.requests.size())) {
                 // A burst may end before the members are known, and no later call may read its sockets in time.
-                (async.loop.engine == this ? async.loop : streamLoops[0]).discover();
+                (async.loop.engine == this ? async.loop : streamLoop).discover();
             }
             if (request.transfer != null) {
                 // The duration of a transfer does not show whether its server is near.
@@ -2991,7 +3502,8 @@ public final class Violet implements AutoCloseable {
             Command command = request.command;
             if (command.code == ITEM && Status.lacksItems(reply.status)) {
                 hasItems = false;
-                if (request.plainGet != null && request.transfer == null) {
+                itemsFromMs = progressAtMs + FEATURE_RETRY_INTERVAL_MS;
+                if (request.plainGet != null) {
                     restart(request, request.plainGet);
                     datagrams.requeue(List.of(request), true);
                     return;
@@ -3005,6 +3517,12 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             reply.isItem = command.code == ITEM;
+            if (command.isGet()) {
+                int valueBytes = Math.max(0, reply.value.length - (reply.isItem ? Item.HEAD_BYTES : 0));
+                transports.onRead(command, valueBytes, progressAtMs);
+            } else if (0 < command.valueBytes() && reply.status == Status.SUCCESS) {
+                transports.lengths.record(command.checksum, command.valueBytes());
+            }
             request.reply = reply;
             release(request);
         }
@@ -3017,7 +3535,7 @@ public final class Violet implements AutoCloseable {
             } else {
                 restart(request, request.command);
                 request.needsStream = true;
-                stream(request);
+                stream(request, false);
             }
         }
 
@@ -3026,6 +3544,7 @@ public final class Violet implements AutoCloseable {
             withdraw(request);
             request.command = command;
             request.plainGet = null;
+            request.transfer = null;
             request.servers = router.route(request.command, router.turns());
             request.turn = 0;
             request.sent = 0;
@@ -3076,8 +3595,8 @@ public final class Violet implements AutoCloseable {
             request.scheduleStartMs = NEVER;
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
-            boolean isViolet = hasBatchReply || secret != null;
-            if (!isViolet && request.command.code <= REMOVE && !request.mayHaveExecuted && request.awaited == null) {
+            boolean keepsId = hasBatchReply || secret != null;
+            if (!keepsId && request.command.code <= REMOVE && !request.mayHaveExecuted && request.awaited == null) {
                 identify(request, newId());
             }
             datagrams.requeue(List.of(request), true);
@@ -3105,6 +3624,7 @@ public final class Violet implements AutoCloseable {
                 long outageAtMs = Math.max(call.startMs, progressAtMs) + timeouts.outageMs;
                 Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
                 if (endMs <= now) {
+                    datagrams.onDeadline(call, now);
                     expired.put(call, missedDeadline(call));
                 } else if (now < outageAtMs) {
                     wakeAt(Math.min(endMs, outageAtMs));
@@ -3145,7 +3665,7 @@ public final class Violet implements AutoCloseable {
         void onSizeChecked(Call call) {
             forget(call.sizeCheck);
             call.sizeCheck = null;
-            ready.addAll(call.held);
+            call.held.forEach(this::makeReady);
         }
 
         void fail(Request request, VioletException error) {
@@ -3185,25 +3705,41 @@ public final class Violet implements AutoCloseable {
 
         private void forget(Request request) {
             withdraw(request);
-            ready.remove(request);
-            pending.remove(request.id);
-            openWrites.remove(request);
-            admitted -= request.isAdmitted ? 1 : 0;
+            if (request.isAdmitted) {
+                pending.remove(request.id);
+                openWrites.remove(request);
+                admitted[request.traffic.ordinal()]--;
+            } else if (request.traffic != null) {
+                ready.get(request.traffic).remove(request);
+            }
             request.datagram = null;
             request.isOpen = false;
+        }
+
+        /** Returns whether the request was waiting for its key. */
+        private boolean unblock(KeyQueue queue, Request request) {
+            if (!queue.blocked.remove(request)) {
+                return false;
+            }
+            blocked--;
+            blockedBytes -= request.command.bytes();
+            return true;
         }
 
         /** Forgets a finished request, and unblocks those that waited for it. */
         private void release(Request request) {
             forget(request);
+            if (request.merge != null && --request.merge.unfinished == 0) {
+                abandon(request.merge.call);
+            }
             Call call = request.call;
             KeyQueue queue = call.keys.get(request.command.key);
-            if (!queue.blocked.remove(request)) {
+            if (!unblock(queue, request)) {
                 queue.running--;
             }
             while (!queue.blocked.isEmpty() && queue.tryStart(first(queue.blocked))) {
                 Request next = first(queue.blocked);
-                queue.blocked.remove(next);
+                unblock(queue, next);
                 makeReady(next);
             }
             if (queue.running == 0) {
@@ -3250,8 +3786,8 @@ public final class Violet implements AutoCloseable {
         int challenges;
         long sentAtMs;
         long dueMs;
-        /** When a lone read with an incomplete reply asks again. */
-        long repairAtMs = NEVER;
+        /** A part of the reply has arrived, or a refusal that counts as loss. */
+        boolean wasHeard;
 
         Flight(List<Request> requests) {
             this.requests = requests;
@@ -3278,7 +3814,10 @@ public final class Violet implements AutoCloseable {
             if (command.code == SCAN) {
                 return Workload.SCAN;
             }
-            return isBatch() ? Workload.BATCH : command.isWrite ? Workload.WRITE : Workload.READ;
+            if (isBatch()) {
+                return hasWrite() ? Workload.WRITE_BATCH : Workload.READ_BATCH;
+            }
+            return command.isWrite ? Workload.WRITE : Workload.READ;
         }
 
         List<Request> remaining() {
@@ -3299,6 +3838,8 @@ public final class Violet implements AutoCloseable {
         final byte[] key;
         /** The flight that waits for this hello. */
         ByteBuffer flightId;
+        /** It is a probe for the floor of the timeouts. */
+        boolean measuresFloor;
         int challenges;
         long sentAtMs;
 
@@ -3316,11 +3857,14 @@ public final class Violet implements AutoCloseable {
     private final class Datagrams {
         private final Engine engine;
         private final Channel channel;
-        private final Map<SocketAddress, Deque<Request>> lanes = new LinkedHashMap<>();
+        private final Map<Lane, Deque<Request>> lanes = new LinkedHashMap<>();
         private final Map<ByteBuffer, Flight> flights = new LinkedHashMap<>();
         private final Map<ByteBuffer, Inquiry> inquiries = new LinkedHashMap<>();
         private final Pieces pieces = new Pieces();
         private int inFlightBytes;
+        /** The share of each kind of traffic in the flights and their bytes. */
+        private final int[] flightsOf = new int[Traffic.COUNT];
+        private final int[] bytesOf = new int[Traffic.COUNT];
         private int windowBytes;
         /** A decaying maximum of the size of a read's reply; 0 while it is unknown. */
         private int replyBytes;
@@ -3353,11 +3897,8 @@ public final class Violet implements AutoCloseable {
             if (request.datagram == null) {
                 request.datagram = Wire.envelope(request.id.array(), request.command.payload());
             }
-            request.lane = lanes.get(request.server().address);
-            if (request.lane == null) {
-                request.lane = new ArrayDeque<>();
-                lanes.put(request.server().address, request.lane);
-            }
+            router.skipForbidden(request);
+            request.lane = lanes.computeIfAbsent(new Lane(request.server(), request.traffic), key -> new ArrayDeque<>());
             return request.lane;
         }
 
@@ -3371,32 +3912,67 @@ public final class Violet implements AutoCloseable {
             request.flight = null;
             if (flight != null && --flight.unanswered == 0) {
                 flights.remove(flight.id);
-                inFlightBytes -= flight.cost;
+                account(flight, -1);
             }
+        }
+
+        private void account(Flight flight, int sign) {
+            int traffic = flight.requests.get(0).traffic.ordinal();
+            inFlightBytes += sign * flight.cost;
+            bytesOf[traffic] += sign * flight.cost;
+            flightsOf[traffic] += sign;
+        }
+
+        private boolean hasRoom(Traffic traffic) {
+            return flights.size() < FLIGHTS_MAX && inFlightBytes < windowBytes
+                || flightsOf[traffic.ordinal()] < FLIGHTS_RESERVED && bytesOf[traffic.ordinal()] < WINDOW_BYTES_MIN;
+        }
+
+        /** The first lane that may send, which then becomes the last; or null. */
+        private Deque<Request> nextLane() {
+            for (var entries = lanes.entrySet().iterator(); entries.hasNext();) {
+                Map.Entry<Lane, Deque<Request>> entry = entries.next();
+                Lane key = entry.getKey();
+                Deque<Request> lane = entry.getValue();
+                if (lane.isEmpty()) {
+                    entries.remove();
+                } else if (hasRoom(key.traffic)) {
+                    entries.remove();
+                    lanes.put(key, lane);
+                    return lane;
+                }
+            }
+            return null;
         }
 
         /** Sends from the lanes in turn while the window has room. */
         void transmit() {
-            while (!lanes.isEmpty() && flights.size() < FLIGHTS_MAX && inFlightBytes < windowBytes) {
-                SocketAddress address = first(lanes.keySet());
-                Deque<Request> lane = lanes.remove(address);
-                if (lane.isEmpty()) {
-                    continue;
-                }
-                lanes.put(address, lane);
+            for (Deque<Request> lane = nextLane(); lane != null; lane = nextLane()) {
                 long now = nowMs();
                 Request first = lane.peek();
                 if (isExhausted(first, now)) {
                     engine.timeOut(first);
-                } else if (first.needsPieces && now < piecesFromMs) {
+                } else if (first.sent == 0 && first.streamFailure == null
+                        && transports.needsFragments(first.command, now)) {
+                    // Nodes deduplicate by a request's bytes, so only an unsent write may move to a stream.
                     detach(first);
-                    engine.chooseTransport(first);
+                    engine.chooseTransport(first, now);
                     // The streams have had their turn to transmit.
                     engine.wakeAt(0);
                 } else {
                     launch(select(lane, now), now);
                 }
             }
+        }
+
+        /** Whether a lone write travels as a batch in pieces. */
+        private boolean needsPieces(Request request, long now) {
+            Command command = request.command;
+            if (!command.isBatchable() || !transports.isOversized(command, now) || now < piecesFromMs
+                    || Math.min(PIECES_MAX * room(), BATCH_BYTES_MAX) < 2 + request.datagram.length) {
+                return false;
+            }
+            return command.code == ITEM && command.valueBytes() <= PIECED_VALUE_BYTES_MAX || transports.isNarrow(now);
         }
 
         private boolean isExhausted(Request request, long now) {
@@ -3416,8 +3992,8 @@ public final class Violet implements AutoCloseable {
 
         /** The longest value of a batch. A lost piece delays all requests, so after a timeout it fits a datagram. */
         private int batchBytesMax(Request first, long now) {
-            boolean usesPieces = engine.isLimited && first.timeouts == 0 && piecesFromMs <= now
-                && lossyUntilMs.getOrDefault(first.server().address, 0L) <= now;
+            boolean usesPieces =
+                engine.isLimited && first.timeouts == 0 && piecesFromMs <= now && !transports.isNarrow(now);
             return usesPieces ? Math.max(room(), Math.min(PIECES_MAX * room(), PIECED_BATCH_BYTES_MAX)) : room();
         }
 
@@ -3465,9 +4041,13 @@ public final class Violet implements AutoCloseable {
         private void launch(List<Request> selected, long now) {
             Request first = selected.get(0);
             Flight flight = new Flight(selected);
-            if (flight.isBatch() || first.needsPieces) {
+            if (flight.isBatch() || needsPieces(first, now)) {
                 pack(flight, Wire.batch(selected), first.batchId);
                 first.batchId = null;
+                if (!flight.isBatch() && first.command.code == PUT && !isViolet()) {
+                    // A course server may ignore pieces.
+                    flight.datagrams.add(first.datagram);
+                }
             } else if (engine.isLimited && !first.command.isWrite && first.command.code != GET_SIBLINGS
                     && first.streamFailure == null) {
                 byte[] id = engine.limitedId(READ_MAGIC, first.id.array());
@@ -3477,13 +4057,19 @@ public final class Violet implements AutoCloseable {
             }
             flight.cost = cost(flight.datagrams, selected);
             flights.put(flight.id, flight);
-            inFlightBytes += flight.cost;
+            account(flight, 1);
             for (Request request : selected) {
                 request.flight = flight;
                 request.scheduleStartMs = Math.min(request.scheduleStartMs, now);
                 if (++request.sent == 1 && request.command.isWrite) {
                     request.sendByMs = now + resendAgeMsMax;
                 }
+            }
+            if (first.sent == 1 && timeouts.takeProbe(now)) {
+                // Its reply comes before that of the request, so the call is still there to time it.
+                Inquiry probe = new Inquiry(flight.server, IS_ALIVE, null);
+                probe.measuresFloor = true;
+                send(probe);
             }
             send(flight, flight.server);
             if (first.servers.size() == 1) {
@@ -3507,7 +4093,7 @@ public final class Violet implements AutoCloseable {
             }
             long now = nowMs();
             flight.sentAtMs = now;
-            flight.repairAtMs = NEVER;
+            flight.wasHeard = false;
             flight.dueMs = timeouts.dueMs(flight, now, router.distances.waitMsMin(flight.hasWrite()));
             engine.wakeAt(flight.dueMs);
             for (Request request : flight.requests) {
@@ -3515,44 +4101,49 @@ public final class Violet implements AutoCloseable {
                     return;
                 }
             }
+            byte[] header = router.header(server, false);
+            if (header == null) {
+                return;
+            }
             flight.sentTo = channel.needsHello(server, now) ? null : server;
-            try {
-                if (flight.sentTo == null) {
-                    sendHello(flight, server, now);
-                    return;
-                }
+            if (flight.sentTo != null) {
                 for (Request request : flight.requests) {
                     request.onSent(server);
                 }
-                for (byte[] datagram : flight.datagrams) {
-                    channel.send(datagram, server, now);
-                }
-            } catch (IOException error) {
-                // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
-                if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
-                    // Treat it as packet loss: the next attempt may succeed.
-                    engine.sendError = error;
-                } else if (flight.isBatch()) {
-                    requeue(flight.remaining(), true);
-                } else {
-                    String what = "cannot send " + flight.datagrams.get(0).length + " bytes to " + server.name;
-                    engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
+            }
+            for (byte[] datagram : flight.sentTo == null ? List.of(hello(flight, server)) : flight.datagrams) {
+                try {
+                    channel.send(header, datagram, server, now);
+                } catch (IOException error) {
+                    onSendError(flight, server, error);
                 }
             }
         }
 
-        private void sendHello(Flight flight, Server server, long now) throws IOException {
+        private void onSendError(Flight flight, Server server, IOException error) {
+            // Java shows EMSGSIZE only as text: that of Unix, musl or Windows.
+            if (!String.valueOf(error.getMessage()).matches("(?is).*message (too l|is larger).*")) {
+                // Treat it as packet loss: the next attempt may succeed.
+                engine.sendError = error;
+            } else if (flight.isBatch()) {
+                requeue(flight.remaining(), true);
+            } else if (0 < flight.unanswered) {
+                String what = "cannot send " + flight.datagrams.get(0).length + " bytes to " + server.name;
+                engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
+            }
+        }
+
+        private byte[] hello(Flight flight, Server server) {
             if (secret != null) {
                 // The channel replaces it.
-                channel.send(flight.datagrams.get(0), server, now);
-                return;
+                return flight.datagrams.get(0);
             }
             // With an ID of its own, no answer to it can pass for the request's result.
             byte[] id = engine.newId();
             Inquiry inquiry = new Inquiry(server, HELLO, null);
             inquiry.flightId = flight.id;
             putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
-            channel.send(Wire.envelope(id, hello), server, now);
+            return Wire.envelope(id, hello);
         }
 
         void sendInquiries(long now) {
@@ -3562,20 +4153,26 @@ public final class Violet implements AutoCloseable {
         }
 
         private void send(Inquiry inquiry) {
+            byte[] header = router.header(inquiry.server, inquiry.code == IS_ALIVE);
+            if (header == null) {
+                return;
+            }
             byte[] id = inquiry.code == GET_PLACEMENT ? engine.limitedId(SPLIT_MAGIC, engine.newId()) : engine.newId();
             inquiry.sentAtMs = nowMs();
             putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
             try {
-                channel.send(Wire.envelope(id, Wire.payload(inquiry.code, inquiry.key, null)), inquiry.server, nowMs());
+                byte[] datagram = Wire.envelope(id, Wire.payload(inquiry.code, inquiry.key, null));
+                channel.send(header, datagram, inquiry.server, inquiry.sentAtMs);
             } catch (IOException unreachable) {
                 // This has the same effect as no reply.
             }
         }
 
         /** Handles the datagrams that have arrived. */
-        void receive() {
+        void receive(DatagramChannel socket) {
+            channel.sockets.onHeard(nowMs());
             for (int count = 0; count < DRAIN_MAX && (count == 0 || !engine.calls.isEmpty()); count++) {
-                InetSocketAddress sender = channel.receive();
+                InetSocketAddress sender = channel.receive(socket);
                 if (sender == null) {
                     return;
                 }
@@ -3586,11 +4183,33 @@ public final class Violet implements AutoCloseable {
                     channel.grants.remove(sender);
                     continue;
                 }
+                if (TAG_HEADER_BYTES <= length && startsWith(bytes, TAG_MAGIC)) {
+                    onTagRefusal(bytes, sender);
+                    continue;
+                }
                 String server = Servers.joined(sender.getAddress(), sender.getPort());
                 Reply reply = secret == null ? Wire.reply(bytes, length, server)
                     : channel.encryption.receive(Arrays.copyOf(bytes, length), server);
                 if (reply != null) {
                     onReply(reply, sender);
+                }
+            }
+        }
+
+        private void onTagRefusal(byte[] refusal, SocketAddress sender) {
+            if (router.isRefusedBy(refusal) && !listedAddresses.contains(sender)) {
+                router.expel(sender);
+                failOver(sender);
+            }
+        }
+
+        /** Treats the attempts at this address as lost. */
+        private void failOver(SocketAddress address) {
+            for (Flight flight : flights.values()) {
+                if (flight.server.address.equals(address)) {
+                    flight.wasHeard = true;
+                    flight.dueMs = 0;
+                    engine.wakeAt(0);
                 }
             }
         }
@@ -3625,15 +4244,13 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onReadPiece(Request read, Reply piece) {
+            if (read.flight != null && !read.flight.wasHeard && read.command.isGet()) {
+                read.flight.wasHeard = true;
+                hasBatchReply = true;
+                transports.onRead(read.command, Pieces.entryBytes(piece.value), nowMs());
+            }
             for (byte[] entry : pieces.entries(piece.value, read.id).values()) {
                 onEntry(Wire.reply(entry, entry.length, piece.server));
-            }
-            Flight flight = read.flight;
-            if (flight != null && !flight.isBatch()) {
-                // The pieces leave together. The time so far allows for a slow link.
-                long now = nowMs();
-                flight.repairAtMs = now + Math.max(PIECE_GAP_MS_MIN, now - flight.sentAtMs);
-                engine.wakeAt(flight.repairAtMs);
             }
         }
 
@@ -3657,6 +4274,9 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onInquiryReply(Inquiry inquiry, Reply reply) {
+            if (inquiry.measuresFloor && engine.resumedAtMs <= inquiry.sentAtMs) {
+                timeouts.onProbeReply(nowMs() - inquiry.sentAtMs);
+            }
             if (inquiry.code == IS_ALIVE && inquiry.challenges == 0) {
                 router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, nowMs());
             }
@@ -3703,6 +4323,13 @@ public final class Violet implements AutoCloseable {
          * no reply is authentic, so a write must be refused twice: if it executed, the resend gets its result.
          */
         private void onFinalRefusal(Flight flight, Reply refusal, Server server) {
+            if (!isListed(server) && refusal.status != READ_ONLY_KEY) {
+                // The address may belong to another cluster by now.
+                flight.remaining().forEach(request -> request.call.obstacle = answered(server.name, refusal.status));
+                channel.onRefused(server, refusal.status);
+                failOver(server.address);
+                return;
+            }
             boolean needsConfirmation = false;
             for (Request request : flight.remaining()) {
                 int previous = request.swapRefusal(server, refusal.status);
@@ -3756,7 +4383,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        /** Repeats a lone request within its timeout: its reply lost a piece, or missed the 1 s limit of a batch. */
+        /** Repeats a lone request within its timeout: its reply missed the 1 s limit of a batch. */
         private void askAgain(Flight flight) {
             if (flight.challenges < CHALLENGES_MAX) {
                 long dueMs = flight.dueMs;
@@ -3772,7 +4399,7 @@ public final class Violet implements AutoCloseable {
             if (flight.pieced != null && whole.status != Status.SUCCESS && whole.status != Status.OVERLOAD) {
                 piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
                 for (Request request : remaining) {
-                    if (request.sent == 1) {
+                    if (request.sent == 1 && !flight.datagrams.contains(request.datagram)) {
                         // Its only attempt was not executed.
                         request.sent = 0;
                         request.sendByMs = NEVER;
@@ -3826,25 +4453,24 @@ public final class Violet implements AutoCloseable {
         }
 
         private void measure(Flight flight, Request last) {
-            router.distances.onAnswer(flight.server, last.scheduleStartMs, nowMs(), flight.hasWrite(), last.sent == 1);
+            long now = nowMs();
             RoundTrip roundTrip = timeouts.roundTrips.get(flight.workload());
+            // The wait for a lost or filtered reply is no sign of distance.
+            long sentAtMs = roundTrip.isPrompt(now - flight.sentAtMs) ? flight.sentAtMs : last.scheduleStartMs;
+            router.distances.onAnswer(flight.server, sentAtMs, now, flight.hasWrite(), last.sent == 1);
             if (last.sent == 1) {
-                roundTrip.onSample(nowMs() - flight.sentAtMs);
+                timeouts.onSample(flight.workload(), now - flight.sentAtMs);
                 router.trust(flight.server);
             } else if (0 < last.timeouts && (flight.isBatch() || !last.wasInLostBatch)) {
-                roundTrip.onAmbiguousSample(nowMs() - last.scheduleStartMs, nowMs() - flight.sentAtMs);
+                roundTrip.onAmbiguousSample(now - last.scheduleStartMs, now - flight.sentAtMs);
             }
         }
 
         void onTimer(long now) {
             Deque<Flight> expired = new ArrayDeque<>();
-            for (Flight flight : new ArrayList<>(flights.values())) {
+            for (Flight flight : flights.values()) {
                 if (now < flight.dueMs) {
-                    if (flight.repairAtMs <= now) {
-                        flight.repairAtMs = NEVER;
-                        askAgain(flight);
-                    }
-                    engine.wakeAt(Math.min(flight.dueMs, flight.repairAtMs));
+                    engine.wakeAt(flight.dueMs);
                 } else {
                     expired.push(flight);
                 }
@@ -3856,6 +4482,23 @@ public final class Violet implements AutoCloseable {
             engine.isStalled = hasNames;
             for (Flight flight : expired) {
                 onFlightTimeout(flight, now);
+            }
+        }
+
+        /** Attempts that a deadline cuts short count too, or short calls would never change the path. */
+        void onDeadline(Call call, long now) {
+            for (Request request : call.requests) {
+                if (request.flight != null) {
+                    onSilence(request.flight, now);
+                }
+            }
+        }
+
+        private void onSilence(Flight flight, long now) {
+            timeouts.needsProbe = true;
+            if (!flight.wasHeard) {
+                channel.sockets.onSilence(flight.sentAtMs, now);
+                transports.onSilence(Math.max(channel.sockets.silentAttempts, flight.remaining().get(0).timeouts), now);
             }
         }
 
@@ -3873,9 +4516,8 @@ public final class Violet implements AutoCloseable {
                 request.silentBatchServer = isUncutBatch ? flight.server.address : request.silentBatchServer;
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
             }
+            onSilence(flight, now);
             if (flight.pieced != null) {
-                lossyUntilMs.values().removeIf(untilMs -> untilMs <= now);
-                lossyUntilMs.put(flight.server.address, now + LOSSY_FOR_MS);
                 first.batchId = flight.isBatch() ? null : flight.id;
             }
             if (first.streamFailure != null && 1 < first.timeouts) {
@@ -3888,7 +4530,9 @@ public final class Violet implements AutoCloseable {
                     divert(flight.server);
                 }
             }
-            if (flight.isBatch() && isSilent && first.timeouts == 1) {
+            if (remaining.removeIf(request -> !isExhausted(request, now) && engine.tryStream(request, now))) {
+                requeue(remaining, false);
+            } else if (flight.isBatch() && isSilent && first.timeouts == 1) {
                 if (isUncutBatch) {
                     repeatBatch(flight);
                 } else {
@@ -3905,6 +4549,7 @@ public final class Violet implements AutoCloseable {
         private void repeatBatch(Flight flight) {
             Server previous = flight.server;
             Request first = flight.requests.get(0);
+            router.skipForbidden(first);
             flight.server = first.server();
             for (Request request : flight.requests) {
                 request.sent++;
@@ -3919,7 +4564,11 @@ public final class Violet implements AutoCloseable {
 
         /** Moves the requests that are queued for a silent server to their next one, unless that is silent too. */
         private void divert(Server silent) {
-            for (Request request : new ArrayList<>(lanes.getOrDefault(silent.address, new ArrayDeque<>()))) {
+            List<Request> queued = new ArrayList<>();
+            for (Traffic traffic : Traffic.values()) {
+                queued.addAll(lanes.getOrDefault(new Lane(silent, traffic), new ArrayDeque<>()));
+            }
+            for (Request request : queued) {
                 if (!router.isSuspect(request.servers.get((request.turn + 1) % request.servers.size()))) {
                     request.turn++;
                     add(request);
@@ -3967,6 +4616,12 @@ public final class Violet implements AutoCloseable {
             return entries;
         }
 
+        /** The length of the entry whose piece starts this value; 0 if it starts otherwise. */
+        static int entryBytes(byte[] value) {
+            boolean isPiece = 3 + HEAD_BYTES <= value.length && (value[0] & IS_PIECE) != 0;
+            return isPiece ? littleEndian(value).getChar(3 + Integer.BYTES) : 0;
+        }
+
         /** Returns the entry that this piece completes, or null. The entry's own checksum detects a wrong join. */
         private byte[] add(ByteBuffer piece, ByteBuffer readId) {
             if (piece.remaining() < HEAD_BYTES) {
@@ -3993,10 +4648,16 @@ public final class Violet implements AutoCloseable {
 
     /** The state of a request that travels over TCP. */
     private static final class Transfer {
-        final Set<SocketAddress> tried = new HashSet<>();
+        /** Datagrams can carry the request too, without IP fragments. */
+        final boolean isOptional;
+        final boolean isLarge;
+        final Traffic traffic;
+        final List<SocketAddress> tried = new ArrayList<>(1);
         /** Those of the tried servers that were sent the request. */
-        final Set<SocketAddress> asked = new HashSet<>();
+        final List<SocketAddress> asked = new ArrayList<>(1);
         Stream stream;
+        long firstSentAtMs = NEVER;
+        long sentAtMs;
         /** When to use a datagram instead, if no stream has opened. */
         long fallBackAtMs = NEVER;
         /** Attempts that a node refused as too late, and so did not execute. */
@@ -4008,24 +4669,40 @@ public final class Violet implements AutoCloseable {
         /** It has used its one immediate reconnect, which covers a node that closes an idle stream. */
         boolean hasReconnected;
         String failure = "no greeting arrived in time";
+
+        Transfer(Request request, boolean isOptional, boolean isLarge) {
+            this.isOptional = isOptional;
+            this.isLarge = isLarge;
+            traffic = Traffic.of(request, true, isLarge);
+        }
     }
 
     /**
-     * Sends an engine's large values over TCP, with one stream per server. The requests of a stalled stream move to
+     * Sends an engine's long values over TCP, with one stream per lane. The requests of a stalled stream move to
      * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
      */
     private final class Streams {
         private final Engine engine;
-        private final Map<SocketAddress, Stream> open = new LinkedHashMap<>();
+        private final Map<Lane, Stream> open = new LinkedHashMap<>();
+        /** All reads and writes pass through it. Null until the first stream opens. */
+        private ByteBuffer scratch;
+        /** A stream has made progress recently, so until then TCP is not thought to be blocked. */
+        private long workingUntilMs;
+        /** For each kind of traffic, how long the request that last made progress had waited. */
+        private final long[] lagsMs = new long[Traffic.COUNT];
 
         Streams(Engine engine) {
             this.engine = engine;
         }
 
-        void add(Request request) {
-            request.transfer = new Transfer();
+        void add(Request request, boolean isOptional) {
+            boolean isLarge = !isOptional || ITEM_VALUE_BYTES_MAX < transports.valueBytes(request.command);
+            request.transfer = new Transfer(request, isOptional, isLarge);
             request.streamFailure = null;
-            if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX
+            if (isOptional) {
+                long now = nowMs();
+                request.transfer.fallBackAtMs = now + transports.openingWaitMs(now < workingUntilMs, now);
+            } else if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX
                     : engine.isLimited && !request.canReturnToStreams) {
                 // If TCP was blocked last time, it probably still is. A late greeting corrects that.
                 long waitMs = streamsFromMs == 0 ? NEVER : timeouts.streamWaitMs(false);
@@ -4053,9 +4730,14 @@ public final class Violet implements AutoCloseable {
             if (moveOn(request)) {
                 return;
             }
+            if (canLeave(request)) {
+                fallBack(request);
+                return;
+            }
             for (Server server : request.servers) {
-                if (open.containsKey(server.address)) {
-                    attach(request, open.get(server.address));
+                Stream stream = open.get(new Lane(server, request.transfer.traffic));
+                if (stream != null && router.permits(server)) {
+                    attach(request, stream);
                     return;
                 }
             }
@@ -4073,53 +4755,95 @@ public final class Violet implements AutoCloseable {
             }
         }
 
+        /** Whether datagrams are as safe for a request, and need no IP fragments. */
+        private boolean canLeave(Request request) {
+            return request.transfer.isOptional && (request.sent == 0 || !request.command.isWrite);
+        }
+
         /** Moves a request to the next server that is worth trying. Returns false if there is none. */
         private boolean moveOn(Request request) {
+            Transfer transfer = request.transfer;
             for (int turn = request.turn; turn < request.turn + request.servers.size(); turn++) {
                 Server server = request.servers.get(turn % request.servers.size());
-                Stream stream = open.get(server.address);
-                if (stream != null && stream.isIdle() && expiryMs(stream) <= nowMs()) {
+                Stream stream = open.get(new Lane(server, transfer.traffic));
+                if (stream != null && stream.isIdle() && isStale(stream, request)) {
                     close(stream);
                     stream = null;
                 }
+                boolean isNew = !transfer.tried.contains(server.address);
                 boolean hasOpened = stream != null && stream.phase == Phase.READY
-                    && !request.transfer.asked.contains(server.address);
-                if ((stream == null || !stream.isStalled) && (request.transfer.tried.add(server.address) || hasOpened)) {
-                    try {
-                        stream = stream == null ? new Stream(server, engine.selector) : stream;
-                        open.put(server.address, stream);
-                        request.turn = turn;
-                        attach(request, stream);
-                        return true;
-                    } catch (IOException error) {
-                        request.transfer.failure = server.name + ": " + error.getMessage();
-                    }
+                    && !transfer.asked.contains(server.address);
+                if (stream != null && stream.isStalled || !isNew && !hasOpened || !router.permits(server)) {
+                    continue;
+                }
+                if (isNew) {
+                    transfer.tried.add(server.address);
+                }
+                try {
+                    attach(request, stream == null ? connect(server, transfer.traffic) : stream);
+                    request.turn = turn;
+                    return true;
+                } catch (IOException error) {
+                    transfer.failure = server.name + ": " + error.getMessage();
                 }
             }
             return false;
         }
 
+        private boolean isStale(Stream idle, Request next) {
+            long now = nowMs();
+            return expiryMs(idle) <= now || next.command.isWrite && canLeave(next) && !idle.awaitsInput()
+                && idle.waitingSinceMs + STREAM_TRUSTED_FOR_MS <= now;
+        }
+
+        private Stream connect(Server server, Traffic traffic) throws IOException {
+            scratch = scratch == null ? ByteBuffer.allocateDirect(Stream.CHUNK_BYTES) : scratch;
+            Stream stream = new Stream(server, traffic, engine.selector);
+            open.put(stream.lane, stream);
+            return stream;
+        }
+
         private void attach(Request request, Stream stream) {
             detach(request);
-            if (stream.isIdle()) {
+            boolean wasIdle = stream.isIdle();
+            request.transfer.stream = stream;
+            stream.unsent.add(request);
+            if (wasIdle) {
                 stream.waitingSinceMs = stream.awaitsInput() ? stream.waitingSinceMs : nowMs();
                 watch(stream);
             }
-            request.transfer.stream = stream;
-            stream.unsent.add(request);
             if (stream.phase != Phase.READY) {
                 engine.wakeAt(request.transfer.fallBackAtMs);
             }
         }
 
         private void watch(Stream stream) {
-            stream.dueMs = nowMs() + timeouts.streamWaitMs(stream.phase == Phase.READY);
+            boolean isReady = stream.phase == Phase.READY;
+            boolean isShort = isReady && !stream.isIdle()
+                && !first(stream.sent.isEmpty() ? stream.unsent : stream.sent).transfer.isLarge;
+            stream.dueMs = nowMs() + (isShort ? timeouts.stallMs(stream.workload()) : timeouts.streamWaitMs(isReady));
             engine.wakeAt(stream.dueMs);
         }
 
-        /** Sends a request that no stream has carried as one datagram, if it fits. */
+        /** Hands a read or an unsent write to the datagrams. */
         private void fallBack(Request request) {
             detach(request);
+            if (!request.transfer.isOptional) {
+                fallBackToFragments(request);
+                return;
+            }
+            long now = nowMs();
+            Traffic traffic = request.transfer.traffic;
+            if (workingUntilMs <= now || open.keySet().stream().noneMatch(lane -> lane.traffic == traffic)) {
+                streamsFromMs = now + FEATURE_RETRY_INTERVAL_MS;
+            }
+            request.transfer = null;
+            request.turn = 0;
+            request.sent = 0;
+            engine.datagrams.add(request);
+        }
+
+        private void fallBackToFragments(Request request) {
             request.streamFailure = "no TCP stream could be opened (" + request.transfer.failure + ")";
             request.canReturnToStreams =
                 (request.transfer.isWorthRetrying || 0 < request.pauses) && request.transfer.fallBackAtMs != NEVER;
@@ -4159,29 +4883,37 @@ public final class Violet implements AutoCloseable {
             return stream.waitingSinceMs + Math.max(timeouts.outageMs, Timeouts.PATIENCE_MS);
         }
 
+        /** Sends the waiting requests, as many as possible with each system call. */
         private void write(Stream stream) throws IOException {
-            while (true) {
+            if (stream.canSend() && !router.permits(stream.server, stream.greeting)) {
+                throw new ProtocolException("it is no longer known to be a member");
+            }
+            do {
+                while (stream.canSend()) {
+                    begin(stream, first(stream.unsent));
+                }
                 // Room in the socket buffer says nothing about the server, unless the buffer was full before.
                 boolean wasBlocked = stream.isBlocked;
-                if (0 < stream.flush() && wasBlocked) {
+                if (0 < stream.flush(scratch) && wasBlocked) {
                     onProgress(stream);
                 }
-                if (stream.isBlocked || stream.phase != Phase.READY || stream.unsent.isEmpty() || stream.isFull()) {
-                    return;
-                }
-                begin(stream, first(stream.unsent));
-            }
+            } while (stream.canSend());
         }
 
         private void begin(Stream stream, Request request) {
             long now = nowMs();
-            if (stream.valueBytesMax < request.command.valueBytes()) {
+            if (stream.valueBytesMax < request.command.valueBytes() && canLeave(request)) {
+                fallBack(request);
+            } else if (stream.valueBytesMax < request.command.valueBytes()) {
                 engine.fail(request, new LengthException("the value has " + request.command.valueBytes()
                     + " bytes; at most " + stream.valueBytesMax + " are allowed by " + stream.server.name));
             } else if (request == request.call.sizeCheck) {
                 engine.onSizeChecked(request.call);
             } else if (request.sendByMs < now) {
                 engine.timeOut(request);
+            } else if (0 < stream.unanswered && deadlineMs < now - request.call.startMs + timeouts.distanceMs()) {
+                // Its reply would be too late, and would delay the others. The deadline ends it.
+                detach(request);
             } else {
                 long startByMs = now + SLOW_START_WITHIN_MS;
                 if (request.transfer.isSlow) {
@@ -4193,6 +4925,8 @@ public final class Violet implements AutoCloseable {
                 request.sent++;
                 request.onSent(stream.server);
                 request.transfer.asked.add(stream.server.address);
+                request.transfer.sentAtMs = now;
+                request.transfer.firstSentAtMs = Math.min(request.transfer.firstSentAtMs, now);
                 stream.send(request, startByMs);
             }
         }
@@ -4209,10 +4943,14 @@ public final class Violet implements AutoCloseable {
             }
         }
 
+        /** Reads once, so that a busy stream cannot delay the other sockets. */
         private void read(Stream stream) throws IOException {
-            for (int count = 0; count < DRAIN_MAX && stream.key.isValid() && 0 < stream.fill(); count++) {
-                onProgress(stream);
-                ByteBuffer message = stream.nextMessage();
+            if (stream.fill(scratch) == 0) {
+                return;
+            }
+            onProgress(stream);
+            while (scratch.hasRemaining() && stream.key.isValid()) {
+                ByteBuffer message = stream.nextMessage(scratch);
                 if (message != null && stream.phase == Phase.GREETING) {
                     onGreeting(stream, stream.acceptGreeting(message));
                 } else if (message != null) {
@@ -4222,6 +4960,8 @@ public final class Violet implements AutoCloseable {
                     onReply(stream, reply);
                 }
             }
+            // The next request may deserve another wait.
+            watch(stream);
         }
 
         private void onProgress(Stream stream) {
@@ -4229,6 +4969,13 @@ public final class Violet implements AutoCloseable {
             stream.isStalled = false;
             if (stream.phase == Phase.READY) {
                 engine.progressAtMs = stream.waitingSinceMs;
+                workingUntilMs = stream.waitingSinceMs + Timeouts.STREAM_WAIT_MS;
+                if (!stream.sent.isEmpty()) {
+                    lagsMs[stream.lane.traffic.ordinal()] = stream.waitingSinceMs - first(stream.sent).transfer.sentAtMs;
+                }
+                if (streamsFromMs != 0 && streamsFromMs <= stream.waitingSinceMs) {
+                    streamsFromMs = 0;
+                }
             }
             watch(stream);
         }
@@ -4236,6 +4983,11 @@ public final class Violet implements AutoCloseable {
         private void onGreeting(Stream stream, int status) throws IOException {
             if (status == Status.OVERLOAD) {
                 throw new ProtocolException("it has too many streams, or is stopping");
+            } else if (!router.permits(stream.server, stream.greeting)) {
+                if (router.permits(stream.server)) {
+                    router.expel(stream.server.address);
+                }
+                throw new ProtocolException("it is not known to be a member");
             } else if (status == CLIENT_KEY_REQUIRED && secret != null) {
                 stream.encrypt(secret);
             } else if (status == Status.SUCCESS && secret != null) {
@@ -4252,15 +5004,19 @@ public final class Violet implements AutoCloseable {
                 throw new ProtocolException("it sent a plaintext result");
             }
             if (status != Status.SUCCESS) {
+                router.suspect(stream.server);
                 for (Request request : stream.requests()) {
-                    if (clientKey == null || !request.hasLeft) {
+                    if (isListed(stream.server) && !canLeave(request) && (clientKey == null || !request.hasLeft)) {
                         engine.fail(request, new RefusedException(stream.server.name, status));
                     }
                 }
-                // The remaining writes may have executed on another stream.
+                // The other requests have an alternative, or may have executed on another stream.
                 throw new ProtocolException(answered("it", status));
             }
             stream.phase = Phase.READY;
+            transports.openingMs = nowMs() - stream.openedAtMs;
+            // The greeting takes two round trips.
+            timeouts.onPathSample((stream.greetedAtMs - stream.openedAtMs) / 2);
             streamsFromMs = 0;
             watch(stream);
             for (Stream other : open.values()) {
@@ -4286,6 +5042,9 @@ public final class Violet implements AutoCloseable {
             } else if (clientKey != null && request.hasLeft && REFUSALS.containsKey(reply.status)) {
                 onRefusedWrite(stream, request, reply);
             } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
+                if (!request.transfer.isLarge && request.transfer.asked.lastIndexOf(stream.server.address) == 0) {
+                    timeouts.onSample(stream.workload(), stream.waitingSinceMs - request.transfer.firstSentAtMs);
+                }
                 engine.onAnswer(request, reply);
             }
         }
@@ -4342,6 +5101,11 @@ public final class Violet implements AutoCloseable {
         void onTimer(long now) {
             for (Stream stream : new ArrayList<>(open.values())) {
                 boolean isExpired = expiryMs(stream) <= now;
+                if (stream.phase == Phase.READY && now < workingUntilMs) {
+                    // Slow replies elsewhere show a full link rather than a dead node, and copies would add to it.
+                    long graceMs = Math.min(2 * lagsMs[stream.lane.traffic.ordinal()], timeouts.outageMs / 2);
+                    stream.dueMs = Math.max(stream.dueMs, stream.waitingSinceMs + graceMs);
+                }
                 if (!stream.isIdle() && (stream.dueMs <= now || isExpired)) {
                     onStall(stream, now);
                 }
@@ -4363,6 +5127,8 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onStall(Stream stream, long now) {
+            // No other stream has made progress meanwhile, or this one has stalled before.
+            boolean isSilent = workingUntilMs <= stream.waitingSinceMs + Timeouts.STREAM_WAIT_MS || stream.isStalled;
             stream.isStalled = true;
             engine.isStalled = hasNames;
             router.suspect(stream.server);
@@ -4370,14 +5136,20 @@ public final class Violet implements AutoCloseable {
             for (Request request : stream.requests()) {
                 if (Math.max(stream.waitingSinceMs, request.call.startMs) + timeouts.outageMs <= now) {
                     engine.fail(request, new TimedOutException("no reply on the stream to " + stream.server.name, null));
-                } else if (now < request.sendByMs) {
-                    moveOn(request);
+                } else if (now < request.sendByMs && !moveOn(request) && canLeave(request)
+                        && (request.sent == 0 ? stream.phase == Phase.READY : isSilent)) {
+                    fallBack(request);
                 }
+            }
+            // These writes have nowhere else to go, and a NAT or load balancer may have lost the connection.
+            if (isSilent && !stream.sent.isEmpty() && stream.sent.stream().allMatch(
+                    one -> one.transfer.isOptional && !one.transfer.hasReconnected && now < one.sendByMs)) {
+                onBroken(stream, new IOException(Stream.CLOSED));
             }
         }
 
         private void close(Stream stream) {
-            open.remove(stream.server.address, stream);
+            open.remove(stream.lane, stream);
             closeQuietly(stream.socket);
         }
     }
@@ -4439,7 +5211,7 @@ public final class Violet implements AutoCloseable {
         private static final int MAC_BYTES = 16;
         private static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
         private static final int REPLY_BYTES_MAX = ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
-        /** The JDK copies through a direct buffer of the size of each read or write, and keeps it per thread. */
+        /** The most that one system call reads or writes. */
         private static final int CHUNK_BYTES = 128 << 10;
         private static final String CLOSED = "the connection was closed";
         /** Far below the 49 days after which a request's start limit would overflow. */
@@ -4447,6 +5219,8 @@ public final class Violet implements AutoCloseable {
 
         final Server server;
         final SocketChannel socket = SocketChannel.open();
+        final Lane lane;
+        final long openedAtMs = nowMs();
         final SelectionKey key;
         final Set<Request> unsent = new LinkedHashSet<>();
         final Set<Request> sent = new LinkedHashSet<>();
@@ -4462,17 +5236,23 @@ public final class Violet implements AutoCloseable {
         boolean isStalled;
         /** The socket buffer is full. */
         boolean isBlocked;
-        private ByteBuffer output = ByteBuffer.wrap(MAGIC);
-        /** Has the exact size of what comes next: the greeting, a length or a reply. */
-        private ByteBuffer input = littleEndian(new byte[GREETING_BYTES]);
+        private final Deque<ByteBuffer> output = new ArrayDeque<>();
+        private int outputBytes;
+        /** The size of what comes next: the greeting, a length or a reply. */
+        private int inputBytes = GREETING_BYTES;
+        /** Collects it if it spans reads; otherwise null. */
+        private ByteBuffer input;
         private byte[] greeting;
         private Mac mac;
         private long signed;
         /** Null unless the client encrypts. */
         private StreamCipher cipher;
 
-        Stream(Server server, Selector selector) throws IOException {
+        /** Java cannot set TCP_MAXSEG. The limit that a node announces holds in both directions. */
+        Stream(Server server, Traffic traffic, Selector selector) throws IOException {
             this.server = server;
+            lane = new Lane(server, traffic);
+            queue(ByteBuffer.wrap(MAGIC));
             try {
                 socket.setOption(StandardSocketOptions.TCP_NODELAY, true).configureBlocking(false);
                 boolean isConnected = socket.connect(server.address);
@@ -4491,8 +5271,14 @@ public final class Violet implements AutoCloseable {
             return phase != Phase.READY || 0 < unanswered;
         }
 
-        boolean isFull() {
-            return STREAM_REQUESTS_MAX <= unanswered || STREAM_ABANDONED_MAX <= unanswered - sent.size();
+        boolean canSend() {
+            return phase == Phase.READY && !unsent.isEmpty() && !isBlocked && outputBytes < CHUNK_BYTES
+                && unanswered < (first(unsent).transfer.isLarge ? STREAM_LARGE_REQUESTS_MAX : STREAM_REQUESTS_MAX)
+                && unanswered - sent.size() < STREAM_ABANDONED_MAX;
+        }
+
+        Workload workload() {
+            return lane.traffic.isWrite() ? Workload.STREAM_WRITE : Workload.STREAM_READ;
         }
 
         List<Request> requests() {
@@ -4509,49 +5295,69 @@ public final class Violet implements AutoCloseable {
             return phase != Phase.CONNECTING;
         }
 
+        private void queue(ByteBuffer frame) {
+            output.add(frame);
+            outputBytes += frame.remaining();
+        }
+
         /** Writes as much as the socket takes, and returns the number of bytes. */
-        int flush() throws IOException {
-            int start = output.position();
+        int flush(ByteBuffer scratch) throws IOException {
+            int before = outputBytes;
             isBlocked = false;
-            while (output.hasRemaining() && !isBlocked) {
-                socket.write(nextChunk(output));
-                isBlocked = output.hasRemaining();
-                output.limit(output.capacity());
+            while (0 < outputBytes && !isBlocked) {
+                scratch.clear();
+                for (ByteBuffer frame : output) {
+                    scratch.put(frame.array(), frame.position(), Math.min(frame.remaining(), scratch.remaining()));
+                }
+                discard(socket.write(scratch.flip()));
+                isBlocked = scratch.hasRemaining();
             }
             key.interestOps(SelectionKey.OP_READ | (isBlocked ? SelectionKey.OP_WRITE : 0));
-            return output.position() - start;
+            return before - outputBytes;
         }
 
-        /** Reads towards the next message, and returns the number of bytes. */
-        int fill() throws IOException {
-            int bytes = socket.read(nextChunk(input));
-            if (bytes < 0) {
+        private void discard(int bytes) {
+            outputBytes -= bytes;
+            while (0 < bytes && output.peek().remaining() <= bytes) {
+                bytes -= output.remove().remaining();
+            }
+            if (0 < bytes) {
+                output.peek().position(output.peek().position() + bytes);
+            }
+        }
+
+        /** Reads what has arrived, and returns the number of bytes. */
+        int fill(ByteBuffer scratch) throws IOException {
+            if (socket.read(scratch.clear()) < 0) {
                 throw new IOException(CLOSED);
             }
-            return bytes;
+            return scratch.flip().remaining();
         }
 
-        private static ByteBuffer nextChunk(ByteBuffer buffer) {
-            return buffer.limit(Math.min(buffer.capacity(), buffer.position() + CHUNK_BYTES));
-        }
-
-        /** The greeting or a reply without its length; null while it is incomplete. */
-        ByteBuffer nextMessage() throws IOException {
-            if (input.position() < input.capacity()) {
-                return null;
+        /** Consumes some of these bytes. Returns the greeting or a reply without its length; null while incomplete. */
+        ByteBuffer nextMessage(ByteBuffer arrived) throws IOException {
+            int bytes = Math.min(arrived.remaining(), input == null ? inputBytes : input.remaining());
+            ByteBuffer message = arrived.slice().limit(bytes).order(ByteOrder.LITTLE_ENDIAN);
+            arrived.position(arrived.position() + bytes);
+            if (bytes < inputBytes) {
+                input = input == null ? littleEndian(new byte[inputBytes]) : input;
+                if (input.put(message).hasRemaining()) {
+                    return null;
+                }
+                message = input.flip();
+                input = null;
             }
-            ByteBuffer message = input.flip();
             // The reply to the opening is the last plaintext.
             boolean isEncrypted = cipher != null && phase == Phase.READY;
-            if (message.capacity() != Integer.BYTES) {
-                input = littleEndian(new byte[Integer.BYTES]);
-                return isEncrypted ? cipher.decrypt(message.array()) : message;
+            if (inputBytes != Integer.BYTES) {
+                inputBytes = Integer.BYTES;
+                return isEncrypted ? cipher.decrypt(take(message, message.remaining())) : message;
             }
             int length = message.getInt();
             if (length <= ID_BYTES || REPLY_BYTES_MAX < length) {
                 throw new ProtocolException("it sent a malformed reply");
             }
-            input = littleEndian(new byte[(isEncrypted ? Gcm.TAG_BYTES : 0) + length]);
+            inputBytes = (isEncrypted ? Gcm.TAG_BYTES : 0) + length;
             return null;
         }
 
@@ -4562,7 +5368,7 @@ public final class Violet implements AutoCloseable {
             }
             int status = message.get() & 0xff;
             valueBytesMax = Integer.toUnsignedLong(message.getInt());
-            greeting = message.array();
+            greeting = take(message.rewind(), GREETING_BYTES);
             greetedAtMs = nowMs();
             return status;
         }
@@ -4570,16 +5376,16 @@ public final class Violet implements AutoCloseable {
         void prove(Mac clientKey) {
             mac = clientKey;
             phase = Phase.PROVING;
-            output = sign(new byte[HEAD_BYTES]);
+            queue(sign(new byte[HEAD_BYTES]));
         }
 
         void encrypt(Secret secret) {
             cipher = new StreamCipher(secret, greeting, randomBytes(NONCE_BYTES));
             phase = Phase.PROVING;
-            output = ByteBuffer.wrap(cipher.opening);
+            queue(ByteBuffer.wrap(cipher.opening));
         }
 
-        /** Makes a request the output, which must be empty. */
+        /** Appends a request to the output. */
         void send(Request request, long startByMs) {
             unsent.remove(request);
             sent.add(request);
@@ -4587,7 +5393,7 @@ public final class Violet implements AutoCloseable {
             int length = ID_BYTES + Integer.BYTES + request.command.field.length;
             ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
             frame.put(request.id.array()).putInt((int) (startByMs - greetedAtMs)).put(request.command.field);
-            output = cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array());
+            queue(cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array()));
         }
 
         private ByteBuffer sign(byte[] frame) {
@@ -4610,9 +5416,7 @@ public final class Violet implements AutoCloseable {
         /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
         private static final long IDLE_MS_MAX = 5_000;
 
-        /** The blocking calls that wait for it. */
-        final AtomicInteger callers = new AtomicInteger();
-        // This object's monitor guards the rest.
+        // This object's monitor guards all fields.
         private final List<Call> submitted = new ArrayList<>();
         private final List<Call> cancelled = new ArrayList<>();
         /** Null while no thread runs. */
@@ -4627,6 +5431,7 @@ public final class Violet implements AutoCloseable {
             }
             long bytes = call.requests.stream().mapToLong(request -> request.command.bytes()).sum();
             CompletableFuture<T> future = new CompletableFuture<>();
+            call.hasFuture = true;
             call.onDone = () -> Completions.POOL.execute(() -> {
                 dequeue(call, bytes);
                 try {
@@ -4638,47 +5443,55 @@ public final class Violet implements AutoCloseable {
             // This covers cancel, orTimeout and any other completion from outside.
             future.whenComplete((result, error) -> cancel(call));
             try {
-                enqueue(call, bytes);
+                enqueue(call, bytes).wakeup();
             } catch (VioletException | IllegalStateException error) {
                 return CompletableFuture.failedFuture(error);
             }
             return future;
         }
 
-        /** Runs the deferred requests of a blocking call, within what is left of its deadline. */
-        void finish(Call call) {
-            Call rest = call.takeDeferred();
+        /** Runs a blocking call, within what is left of the deadline that began at this time. */
+        void finish(Call call, long startMs) {
             CountDownLatch done = new CountDownLatch(1);
-            rest.onDone = done::countDown;
-            callers.incrementAndGet();
+            call.onDone = done::countDown;
+            call.keys = new HashMap<>();
             try {
-                post(rest);
-                if (!done.await(deadlineMs - (nowMs() - call.startMs), TimeUnit.MILLISECONDS)) {
-                    cancel(rest);
-                    done.await();
+                post(call).wakeup();
+                if (deadlineMs != NEVER && !done.await(deadlineMs - (nowMs() - startMs), TimeUnit.MILLISECONDS)) {
+                    cancel(call);
                 }
-                call.failure = rest.failure;
+                done.await();
             } catch (InterruptedException interrupted) {
-                cancel(rest);
+                cancel(call);
                 Thread.currentThread().interrupt();
                 throw new InterruptedCallException();
-            } finally {
-                callers.decrementAndGet();
             }
         }
 
-        private synchronized void enqueue(Call call, long bytes) {
-            boolean isFull = Async.QUEUED_OPERATIONS_MAX - queuedOperations < call.requests.size()
-                || Async.QUEUED_BYTES_MAX - queuedBytes < bytes;
-            if (!isClosed && 0 < queuedOperations && isFull) {
+        private boolean hasRoom(Call call, long bytes) {
+            long excess = (long) queuedOperations + call.requests.size() - Async.QUEUED_OPERATIONS_MAX;
+            long excessBytes = queuedBytes + bytes - Async.QUEUED_BYTES_MAX;
+            if (queuedOperations == 0 || excess <= 0 && excessBytes <= 0) {
+                return true;
+            }
+            // The backlog of a hot key must not lock out the other keys.
+            return engine != null && excess <= Math.min(engine.blocked, Async.QUEUED_OPERATIONS_MAX)
+                && excessBytes <= Math.min(engine.blockedBytes, Async.QUEUED_BYTES_MAX)
+                && call.requests.stream().noneMatch(request -> engine.keys.containsKey(request.command.key));
+        }
+
+        private synchronized Selector enqueue(Call call, long bytes) {
+            if (!isClosed && !hasRoom(call, bytes)) {
                 throw new QueueFullException(queuedOperations, queuedBytes);
             }
-            post(call);
+            Selector selector = post(call);
             queuedOperations += call.requests.size();
             queuedBytes += bytes;
+            return selector;
         }
 
-        private synchronized void post(Call call) {
+        /** Returns the selector, which the caller must wake. Under the monitor, that would stall all other callers. */
+        private synchronized Selector post(Call call) {
             if (isClosed) {
                 throw closed();
             }
@@ -4687,7 +5500,7 @@ public final class Violet implements AutoCloseable {
             }
             call.startMs = nowMs();
             submitted.add(call);
-            engine.selector.wakeup();
+            return engine.selector;
         }
 
         /** Fetches the placement and probes its members in the background. */
@@ -4794,8 +5607,8 @@ public final class Violet implements AutoCloseable {
             new ForkJoinPool(THREADS, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, true);
     }
 
-    /** Kinds of datagrams whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
-    enum Workload { READ, WRITE, BATCH, SCAN }
+    /** Kinds of requests whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
+    enum Workload { READ, WRITE, READ_BATCH, WRITE_BATCH, SCAN, STREAM_READ, STREAM_WRITE }
 
     /** Estimates a retransmission timeout as TCP does (RFC 6298). */
     static final class RoundTrip {
@@ -4805,6 +5618,7 @@ public final class Violet implements AutoCloseable {
 
         private double smoothedMs = -1;
         private double deviationMs;
+        private boolean wasRaised;
         volatile long timeoutMs;
 
         RoundTrip(long timeoutMs) {
@@ -4819,12 +5633,18 @@ public final class Violet implements AutoCloseable {
             timeoutMs = Math.min(Math.max(TIMEOUT_MS_MIN, estimateMs), TIMEOUT_MS_MAX);
         }
 
+        /** Whether a reply so soon after a retry answers the retry. Without a sample, a longer wait must confirm it. */
+        synchronized boolean isPrompt(long sinceRetryMs) {
+            return sinceRetryMs <= timeoutMs / 8 && (smoothedMs < 0 ? wasRaised : sinceRetryMs <= 2 * (smoothedMs + 1));
+        }
+
         /** The reply may belong to any attempt. Waiting a little longer next time yields a true sample. */
         synchronized void onAmbiguousSample(long elapsedMs, long sinceRetryMs) {
-            if (0 <= smoothedMs && sinceRetryMs <= Math.min(2 * (smoothedMs + 1), timeoutMs / 8)) {
+            if (isPrompt(sinceRetryMs)) {
                 // The retry was answered promptly, which suggests loss. Longer waits would leave fewer attempts.
                 return;
             }
+            wasRaised = sinceRetryMs <= timeoutMs / 8;
             long raisedMs = Math.min(elapsedMs + elapsedMs / 8, 2 * timeoutMs);
             timeoutMs = Math.min(Math.max(timeoutMs, raisedMs), TIMEOUT_MS_MAX);
         }
@@ -4844,6 +5664,9 @@ public final class Violet implements AutoCloseable {
         private static final long STREAM_WAIT_MS = 2_000;
         /** Leaves time for TCP to resend a lost SYN. */
         private static final long FALL_BACK_MS_MAX = 2_000;
+        /** Leaves time for TCP to resend a lost segment. */
+        private static final long STALL_MS_MIN = 300;
+        private static final long PROBE_INTERVAL_MS = 1_000;
 
         /** Empty for the adaptive schedule. */
         final long[] waitsMs;
@@ -4854,6 +5677,12 @@ public final class Violet implements AutoCloseable {
         /** How long a value that fits a datagram waits for a stream. */
         final long fallBackMs;
         final Map<Workload, RoundTrip> roundTrips = new EnumMap<>(Workload.class);
+        /** The least RTT since the last probe. */
+        private volatile long pathMs = NEVER;
+        private volatile long leastMs = NEVER;
+        /** An attempt has timed out. If the deadline forces a retry within each RTT, only a probe can measure that. */
+        volatile boolean needsProbe;
+        private volatile long probeFromMs;
 
         Timeouts(long[] waitsMs, long deadlineMs) {
             this.waitsMs = waitsMs;
@@ -4869,20 +5698,65 @@ public final class Violet implements AutoCloseable {
             return waitsMs.length == 0;
         }
 
+        void onSample(Workload workload, long sampleMs) {
+            roundTrips.get(workload).onSample(sampleMs);
+            onPathSample(sampleMs);
+        }
+
+        void onPathSample(long sampleMs) {
+            if (sampleMs < pathMs) {
+                pathMs = sampleMs;
+                leastMs = Math.min(leastMs, sampleMs);
+            }
+        }
+
+        void onProbeReply(long sampleMs) {
+            pathMs = sampleMs;
+            leastMs = Math.min(leastMs, sampleMs);
+        }
+
+        /** The RTT without queues; 0 while it is unknown. */
+        long distanceMs() {
+            return leastMs == NEVER ? 0 : leastMs;
+        }
+
+        /** No reply can arrive much sooner, so not even a deadline shortens a wait below this. */
+        long floorMs() {
+            long rttMs = pathMs;
+            return rttMs == NEVER ? 0 : Math.min(rttMs + rttMs / 4, WAIT_MS_MAX);
+        }
+
+        /** Whether the caller is to probe the path now. */
+        boolean takeProbe(long now) {
+            if (!needsProbe || now < probeFromMs || !isAdaptive() || WAIT_MS_MAX <= shareMs) {
+                return false;
+            }
+            needsProbe = false;
+            probeFromMs = now + PROBE_INTERVAL_MS;
+            return true;
+        }
+
         /** The wait after this many timeouts. Backoff begins once the third server has been asked. */
         long waitMs(Workload workload, int timeouts) {
             if (!isAdaptive()) {
                 return waitsMs[Math.min(timeouts, waitsMs.length - 1)];
             }
             double waitMs = roundTrips.get(workload).timeoutMs * Math.pow(BACKOFF_FACTOR, Math.max(0, timeouts - 1));
-            return Math.min((long) waitMs, Math.min(WAIT_MS_MAX, shareMs));
+            return Math.max(floorMs(), Math.min((long) waitMs, Math.min(WAIT_MS_MAX, shareMs)));
         }
 
         /** How long a stream may make no progress before its requests try another server. */
         long streamWaitMs(boolean isReady) {
             long waitMs = Math.max(WAIT_MS_MIN, waitMs(Workload.READ, 0));
             // Opening takes two round trips.
-            return isReady ? Math.min(Math.max(STREAM_WAIT_MS, waitMs), shareMs) : Math.min(2 * waitMs, shareMs / 2);
+            waitMs = isReady ? Math.min(Math.max(STREAM_WAIT_MS, waitMs), shareMs) : Math.min(2 * waitMs, shareMs / 2);
+            return Math.max(floorMs(), waitMs);
+        }
+
+        /** The same for an open stream without large values. It follows the latency, which grows on a full link. */
+        long stallMs(Workload workload) {
+            long waitMs = isAdaptive() ? Math.max(STALL_MS_MIN, 2 * roundTrips.get(workload).timeoutMs) : waitsMs[0];
+            return Math.max(Math.max(WAIT_MS_MIN, floorMs()), Math.min(waitMs, shareMs));
         }
 
         private long dueMs(Flight flight, long now, long waitMsMin) {
@@ -5077,6 +5951,7 @@ public final class Violet implements AutoCloseable {
     private static final class Suspect {
         final Server server;
         volatile int missedProbes;
+        volatile int timeouts;
         long probeAtMs;
 
         Suspect(Server server, long probeAtMs) {
@@ -5088,8 +5963,11 @@ public final class Violet implements AutoCloseable {
     /**
      * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
      * the datagrams of calls, and their replies are read by whichever call next uses that socket.
+     *
+     * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
+     * are too old for tags, such an address is used only soon after a listed server has named it, or while none answers.
      */
-    private final class Router {
+    final class Router {
         /** A short-lived client would not recover the cost of fetching the placement. */
         private static final int ANSWERS_BEFORE_ROUTING = 64;
         private static final long TICK_MS = 100;
@@ -5100,6 +5978,12 @@ public final class Violet implements AutoCloseable {
         private static final long INTERVAL_MS_MIN = 1_000;
         /** Between refreshes of the placement, and between probes of a member that never answers. */
         private static final long INTERVAL_MS_MAX = 30_000;
+        /** How long a table without a tag is trusted. It is refreshed after half that time. */
+        private static final long CONFIRMED_FOR_MS = 10_000;
+        /** A listed server counts as gone after so many timeouts or probes. One could be packet loss. */
+        private static final int GONE_AFTER_MISSES = 2;
+        /** The bytes of the tag that end a stream's greeting. */
+        private static final int GREETING_TAG_BYTES = 4;
 
         final Distances distances = new Distances();
         private final boolean isRouting;
@@ -5110,6 +5994,10 @@ public final class Violet implements AutoCloseable {
         private volatile Set<SocketAddress> usable = Set.of();
         /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
         private volatile List<Server> learned = List.of();
+        /** The header with the cluster's tag; empty without one. */
+        private volatile byte[] tagHeader = NO_BYTES;
+        /** Tests lower it. */
+        volatile long confirmedUntilMs;
         /** Until then only I/O threads send inquiries, and they do so even without calls. */
         volatile long discoveryEndMs;
         private volatile long tickAtMs;
@@ -5117,6 +6005,8 @@ public final class Violet implements AutoCloseable {
         private final Placement.Download download = new Placement.Download();
         private long fetchAtMs;
         private int missedFetches;
+        /** The answered question for the tag, whose server then supplies the table; null between downloads. */
+        private Inquiry source;
 
         Router(boolean isRouting) {
             this.isRouting = isRouting;
@@ -5149,6 +6039,56 @@ public final class Violet implements AutoCloseable {
             return turns;
         }
 
+        /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
+        byte[] header(Server server, boolean isProbe) {
+            if (isListed(server)) {
+                return NO_BYTES;
+            }
+            // A new tag is published after the old routes are dropped, so it must be read before them.
+            byte[] header = tagHeader;
+            boolean isSafe = 0 < header.length || isProbe || nowMs() < confirmedUntilMs
+                || servers.stream().allMatch(this::isGone);
+            return isSafe && usable.contains(server.address) ? header : null;
+        }
+
+        private boolean isGone(Server server) {
+            Suspect suspect = suspects.get(server.address);
+            return suspect != null && GONE_AFTER_MISSES <= Math.max(suspect.timeouts, suspect.missedProbes);
+        }
+
+        boolean permits(Server server) {
+            return header(server, false) != null;
+        }
+
+        /** Whether a stream with this greeting may carry requests. */
+        boolean permits(Server server, byte[] greeting) {
+            byte[] header = header(server, false);
+            return header != null && (header.length == 0 || ByteBuffer.wrap(header, TAG_MAGIC.length, GREETING_TAG_BYTES)
+                .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
+        }
+
+        /** Advances a request to its next server that may be contacted. */
+        void skipForbidden(Request request) {
+            for (int left = request.servers.size(); !permits(request.server()); request.turn++) {
+                if (--left == 0) {
+                    request.servers = servers;
+                    return;
+                }
+            }
+        }
+
+        /** Whether a datagram has the current header with another last byte. */
+        boolean isRefusedBy(byte[] datagram) {
+            return Arrays.mismatch(tagHeader, datagram) == TAG_HEADER_BYTES - 1;
+        }
+
+        /** Stops using an address that refused the tag, until a new table names it and it answers a probe. */
+        synchronized void expel(SocketAddress address) {
+            usable = usable.stream().filter(one -> !one.equals(address)).collect(Collectors.toSet());
+            learned = learned.stream().filter(one -> !one.address.equals(address)).collect(Collectors.toList());
+            fetchAtMs = Math.min(fetchAtMs, nowMs() + INTERVAL_MS_MIN);
+        }
+
         /** Puts the key's best reachable replica in front. */
         List<Server> route(Command command, List<Server> turns) {
             Placement table = placement;
@@ -5157,7 +6097,7 @@ public final class Violet implements AutoCloseable {
                 return turns;
             }
             List<Server> replicas = table.liveReplicas(key);
-            replicas.removeIf(replica -> !usable.contains(replica.address) || isSuspect(replica));
+            replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
             if (!timeouts.isAdaptive()) {
                 // Explicit waits might all be spent on an unlisted member.
                 replicas.removeIf(this::isLearned);
@@ -5194,9 +6134,11 @@ public final class Violet implements AutoCloseable {
 
         synchronized void suspect(Server server) {
             long now = nowMs();
-            if (suspects.putIfAbsent(server.address, new Suspect(server, now + TICK_MS)) == null && placement != null) {
+            Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
+            if (suspect.timeouts == 0 && placement != null) {
                 fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
             }
+            suspect.timeouts = Math.min(suspect.timeouts + 1, GONE_AFTER_MISSES);
         }
 
         void trust(Server server) {
@@ -5220,7 +6162,7 @@ public final class Violet implements AutoCloseable {
         private synchronized List<Inquiry> tick(long now) {
             tickAtMs = now + TICK_MS;
             List<Inquiry> due = new ArrayList<>();
-            Set<SocketAddress> listed = addresses(servers);
+            Set<SocketAddress> listed = listedAddresses;
             boolean hasChoice = 1 < listed.size() || !listed.containsAll(usable);
             for (Suspect suspect : suspects.values()) {
                 boolean isListed = listed.contains(suspect.server.address);
@@ -5243,10 +6185,20 @@ public final class Violet implements AutoCloseable {
                 }
             }
             if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {
+                // After a lost page, another server may continue the download if it has the same tag.
+                source = missedFetches == 0 ? source : null;
                 fetchAtMs = now + backoffMs(missedFetches++);
-                due.add(new Inquiry(turns().get(0), GET_PLACEMENT, download.nextOffset()));
+                due.add(source == null ? new Inquiry(authority(), GET_PLACEMENT, TAG_OFFSET)
+                    : new Inquiry(source.server, GET_PLACEMENT, download.nextOffset()));
             }
             return due;
+        }
+
+        /** The server to ask for the tag: a listed one if possible, because its answer is authoritative. */
+        private Server authority() {
+            List<Server> turns = turns();
+            return turns.stream().filter(one -> isListed(one) && !isSuspect(one)).findFirst()
+                .or(() -> turns.stream().filter(this::permits).findFirst()).orElse(turns.get(0));
         }
 
         private long backoffMs(int misses) {
@@ -5259,19 +6211,52 @@ public final class Violet implements AutoCloseable {
                     learn(inquiry.server);
                     trust(inquiry.server);
                 }
-            } else if (download.add(reply.value)) {
-                missedFetches = 0;
-                tickAtMs = 0;
-                fetchAtMs = 0;
+            } else if (inquiry.key == TAG_OFFSET) {
+                onTag(inquiry, reply);
+            } else if (source != null && source.server == inquiry.server && download.add(reply.value)) {
+                fetchNow();
                 if (download.isComplete()) {
-                    fetchAtMs = nowMs() + INTERVAL_MS_MAX;
-                    install(download.finish());
+                    onTable(download.finish());
                 }
             }
         }
 
+        private void fetchNow() {
+            missedFetches = 0;
+            tickAtMs = 0;
+            fetchAtMs = 0;
+        }
+
+        private void onTag(Inquiry inquiry, Reply reply) {
+            boolean hasTag = reply.status == Status.SUCCESS && reply.value.length == Long.BYTES;
+            if (!hasTag && reply.status != Status.MALFORMED) {
+                return;
+            }
+            byte[] header = !hasTag ? NO_BYTES
+                : ByteBuffer.allocate(TAG_HEADER_BYTES).put(TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
+            if (!Arrays.equals(header, tagHeader)) {
+                if (isListed(inquiry.server)) {
+                    install(null);
+                }
+                download.table.reset();
+                confirmedUntilMs = 0;
+                tagHeader = header;
+            }
+            source = inquiry;
+            fetchNow();
+        }
+
+        private void onTable(Placement table) {
+            install(table);
+            // The replies may have waited in a socket, so the time of the question counts.
+            confirmedUntilMs = isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
+            boolean expires = tagHeader.length == 0 && !listedAddresses.containsAll(usable);
+            fetchAtMs = nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
+            source = null;
+        }
+
         private void learn(Server member) {
-            if (usable.contains(member.address) && !isLearned(member) && !addresses(servers).contains(member.address)) {
+            if (usable.contains(member.address) && !isLearned(member) && !isListed(member)) {
                 List<Server> members = new ArrayList<>(learned);
                 members.add(member);
                 learned = members;
@@ -5279,7 +6264,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void install(Placement table) {
-            Set<SocketAddress> listed = addresses(servers);
+            Set<SocketAddress> listed = listedAddresses;
             // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
             if (table == null || Collections.disjoint(addresses(turns()), table.addresses)) {
                 placement = null;
@@ -5501,6 +6486,7 @@ public final class Violet implements AutoCloseable {
             System.arraycopy(IV, 0, state, 8, 4);
             state[14] = length;
             state[15] = flags;
+            int[] previous = new int[block.length];
             for (int round = 0; round < ROUNDS; round++) {
                 mix(state, 0, 4, 8, 12, block[0], block[1]);
                 mix(state, 1, 5, 9, 13, block[2], block[3]);
@@ -5510,7 +6496,7 @@ public final class Violet implements AutoCloseable {
                 mix(state, 1, 6, 11, 12, block[10], block[11]);
                 mix(state, 2, 7, 8, 13, block[12], block[13]);
                 mix(state, 3, 4, 9, 14, block[14], block[15]);
-                int[] previous = block.clone();
+                System.arraycopy(block, 0, previous, 0, block.length);
                 for (int word = 0; word < block.length; word++) {
                     block[word] = previous[PERMUTATION[word]];
                 }
@@ -5535,11 +6521,16 @@ public final class Violet implements AutoCloseable {
 
     /** Datagrams: ../proto/violet.proto describes them. */
     static final class Wire {
+        /** What the key and version fields add to a payload, beyond the key itself. */
+        static final int PUT_OVERHEAD_BYTES = 4;
+        /** The highest field number that this client reads. */
+        private static final int FIELD_MAX = 5;
+
         private Wire() {}
 
         static byte[] payload(int command, byte[] key, byte[] value) {
-            ByteArrayOutputStream out = new ByteArrayOutputStream();
-            out.write(1 << 3);
+            int length = (key == null ? 0 : key.length) + (value == null ? 0 : value.length);
+            ByteBuffer out = ByteBuffer.allocate(length + ENVELOPE_BYTES_MAX).put((byte) (1 << 3));
             varint(out, command);
             if (key != null) {
                 bytes(out, 2, key);
@@ -5549,22 +6540,17 @@ public final class Violet implements AutoCloseable {
             }
             if (command == PUT) {
                 // The version, which this client does not use.
-                out.write(4 << 3);
-                out.write(0);
+                out.put((byte) (4 << 3)).put((byte) 0);
             }
-            return out.toByteArray();
+            return Arrays.copyOf(out.array(), out.position());
         }
 
         static byte[] envelope(byte[] id, byte[] payload) {
-            ByteArrayOutputStream out = new ByteArrayOutputStream(payload.length + 40);
+            ByteBuffer out = littleEndian(new byte[payload.length + ENVELOPE_BYTES_MAX]);
             bytes(out, 1, id);
             bytes(out, 2, payload);
-            out.write(3 << 3 | 1);
-            long checksum = checksum(id, payload);
-            for (int shift = 0; shift < 64; shift += 8) {
-                out.write((int) (checksum >> shift));
-            }
-            return out.toByteArray();
+            out.put((byte) (3 << 3 | 1)).putLong(checksum(id, payload));
+            return Arrays.copyOf(out.array(), out.position());
         }
 
         static byte[] batch(List<Request> requests) {
@@ -5621,35 +6607,35 @@ public final class Violet implements AutoCloseable {
             return checksum.getValue();
         }
 
-        private static void bytes(ByteArrayOutputStream out, int field, byte[] bytes) {
-            out.write(field << 3 | 2);
+        private static void bytes(ByteBuffer out, int field, byte[] bytes) {
+            out.put((byte) (field << 3 | 2));
             varint(out, bytes.length);
-            out.write(bytes, 0, bytes.length);
+            out.put(bytes);
         }
 
         /** A number as protobuf writes it: seven bits a byte, the lowest first. */
-        private static void varint(ByteArrayOutputStream out, int number) {
+        private static void varint(ByteBuffer out, int number) {
             while (0x80 <= number) {
-                out.write(number & 0x7f | 0x80);
+                out.put((byte) (number | 0x80));
                 number >>= 7;
             }
-            out.write(number);
+            out.put((byte) number);
         }
 
         /** Reads a reply; null when the datagram is damaged or something else. */
         static Reply reply(byte[] datagram, int length, String server) {
             try {
-                Map<Long, Object> envelope = fields(ByteBuffer.wrap(datagram, 0, length));
-                byte[] id = (byte[]) envelope.get(1L);
-                byte[] payload = (byte[]) envelope.getOrDefault(2L, new byte[0]);
-                if (id == null || checksum(id, payload) != (Long) envelope.getOrDefault(3L, 0L)) {
+                Object[] envelope = fields(ByteBuffer.wrap(datagram, 0, length));
+                byte[] id = (byte[]) envelope[1];
+                byte[] payload = (byte[]) Objects.requireNonNullElse(envelope[2], NO_BYTES);
+                if (id == null || checksum(id, payload) != (Long) Objects.requireNonNullElse(envelope[3], 0L)) {
                     return null;
                 }
-                Map<Long, Object> fields = fields(ByteBuffer.wrap(payload));
+                Object[] fields = fields(ByteBuffer.wrap(payload));
                 Reply reply = new Reply(id, server);
-                reply.status = ((Long) fields.getOrDefault(1L, 0L)).intValue();
-                reply.value = (byte[]) fields.getOrDefault(2L, reply.value);
-                Long wait = (Long) fields.get(5L);
+                reply.status = ((Long) Objects.requireNonNullElse(fields[1], 0L)).intValue();
+                reply.value = (byte[]) Objects.requireNonNullElse(fields[2], NO_BYTES);
+                Long wait = (Long) fields[5];
                 reply.overloadWaitMs = wait == null ? null : wait.intValue();
                 return reply;
             } catch (BufferUnderflowException | ClassCastException foreign) {
@@ -5658,12 +6644,13 @@ public final class Violet implements AutoCloseable {
         }
 
         /** The fields of a protobuf message by their numbers. The last of a number counts. */
-        private static Map<Long, Object> fields(ByteBuffer message) {
+        private static Object[] fields(ByteBuffer message) {
             message.order(ByteOrder.LITTLE_ENDIAN);
-            Map<Long, Object> fields = new HashMap<>();
+            Object[] fields = new Object[FIELD_MAX + 1];
             while (message.hasRemaining()) {
                 long tag = readVarint(message);
-                fields.put(tag >>> 3, content(message, (int) tag & 7));
+                // No field has the number 0, so unknown ones go there.
+                fields[tag >>> 3 <= FIELD_MAX ? (int) (tag >>> 3) : 0] = content(message, (int) tag & 7);
             }
             return fields;
         }

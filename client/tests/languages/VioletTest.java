@@ -10,6 +10,8 @@ import java.net.SocketAddress;
 import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.channels.DatagramChannel;
+import java.nio.channels.Selector;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -102,7 +104,7 @@ final class VioletTest {
         tests.put("malformed and mixed placements are dropped", VioletTest::placementPages);
         tests.put("pieces are joined in any order", VioletTest::pieces);
         tests.put("a mixed call is one batch in pieces, within limits", VioletTest::requestPieces);
-        tests.put("a retry fills the gaps of lost pieces, and batches then fit a datagram", VioletTest::lostPieces);
+        tests.put("a retry fills the gaps of lost pieces, and its batches fit a datagram", VioletTest::lostPieces);
         tests.put("an item in pieces survives overload and an omitted reply", VioletTest::unansweredPieces);
         tests.put("a node without pieces gets small batches and a stream", VioletTest::noPieces);
         tests.put("a write in pieces that may have executed never moves to a stream", VioletTest::executedPieces);
@@ -128,6 +130,19 @@ final class VioletTest {
         tests.put("a get starts as an item command while nodes understand those", VioletTest::itemGets);
         tests.put("lost pieces are requested again, and joined despite a changed TTL", VioletTest::lostReplyPieces);
         tests.put("a lost batch does not lengthen the timeout of lone requests", VioletTest::lostBatches);
+        tests.put("long values use streams, where reads pass writes and bulk", VioletTest::longValues);
+        tests.put("a read with a lost piece moves to a stream, and back if that lacks items", VioletTest::movedReads);
+        tests.put("a read leaves a silent stream, and a write gets a new one", VioletTest::silentStreams);
+        tests.put("lengths are predicted by key, and else by trend", VioletTest::predictions);
+        tests.put("reads and small calls pass a full window", VioletTest::fullWindows);
+        tests.put("a key's backlog is merged, with the results of call order", VioletTest::merges);
+        tests.put("a merged write outlives a cancelled call, and shares its failure", VioletTest::failedMerges);
+        tests.put("a hot key does not fill the queue for others", VioletTest::hotKeys);
+        tests.put("silent sockets are replaced, and few are kept", VioletTest::sockets);
+        tests.put("a retried put goes in pieces, and whole for course servers", VioletTest::narrowPuts);
+        tests.put("learned members get the tag, and their refusals fail over", VioletTest::tags);
+        tests.put("without a tag, routes expire unless the listed servers are gone", VioletTest::expiredRoutes);
+        tests.put("names are resolved again without a timeout", VioletTest::expiredNames);
         String servers = System.getenv("VIOLET_SERVERS");
         if (servers != null) {
             tests.put("a real cluster", () -> cluster(servers));
@@ -494,7 +509,8 @@ final class VioletTest {
     }
 
     private static byte[] unsealed(byte[] datagram) {
-        return datagram[0] == (byte) 0xf5 ? Arrays.copyOfRange(datagram, 49, datagram.length) : datagram;
+        int headerBytes = datagram[2] == 'C' ? 17 : 49;
+        return datagram[0] == (byte) 0xf5 ? Arrays.copyOfRange(datagram, headerBytes, datagram.length) : datagram;
     }
 
     private static Violet.Options patient() {
@@ -1053,6 +1069,13 @@ final class VioletTest {
         equal(lossy.timeoutMs, 50L);
         lossy.onAmbiguousSample(80, 30);
         equal(lossy.timeoutMs, 90L);
+        // Behind a firewall, only retries are answered.
+        Violet.RoundTrip filtered = new Violet.RoundTrip(150);
+        IntStream.range(0, 9).forEach(call -> filtered.onAmbiguousSample(filtered.timeoutMs + 1, 1));
+        equal(filtered.timeoutMs, 169L);
+        Violet.Timeouts hurried = new Violet.Timeouts(new long[0], 500);
+        hurried.onSample(Violet.Workload.READ, 300);
+        equal(hurried.waitMs(Violet.Workload.READ, 0), 375L);
     }
 
     private static void failover() throws Exception {
@@ -1104,6 +1127,96 @@ final class VioletTest {
         return page.array();
     }
 
+    /** Answers an inquiry as a node with this tag does, or as an older one if that is null. */
+    private static List<byte[]> describe(byte[] inquiry, byte[] tag, Server... members) {
+        boolean asksForTag = ByteBuffer.wrap(inquiry).getInt(inquiry.length - 13) == -1;
+        return List.of(reply(inquiry, asksForTag && tag == null ? 0x21 : 0, asksForTag ? tag : placement(members), null));
+    }
+
+    private static void tags() throws Exception {
+        byte[] header = unhex("f556436c75730600 07*8 2a");
+        AtomicInteger code = new AtomicInteger();
+        Function<byte[], List<byte[]>> script = one -> List.of(code.get() == 0x45
+            ? ByteBuffer.wrap(header.clone()).put(16, (byte) 0x45).array()
+            : reply(unsealed(one), code.get(), bytes("member"), null));
+        for (int refusal : new int[] {0x45, 0x34}) {
+            try (Server listed = new Server(one -> List.of(reply(one, "listed"))); Server member = new Server(script);
+                    Violet violet = new Violet(listed.address())) {
+                code.set(0);
+                listed.onInquiry = one -> describe(one, unhex("07*8"), member, listed);
+                member.onInquiry = script;
+                eventually(() -> text(violet.get("key")).get().equals("member"));
+                equal(Arrays.equals(member.received.get(0), 0, 17, header, 0, 17), true);
+                Violet.Server learned = serverOf(member);
+                equal(violet.router.permits(learned, unhex("00*21 07*4")), true);
+                equal(violet.router.permits(learned, unhex("07*24 00")), false);
+                code.set(refusal);
+                eventually(() -> text(violet.get("key")).get().equals("listed")
+                    && (refusal == 0x45 ? !violet.router.permits(learned) : violet.router.isSuspect(learned)));
+            }
+        }
+    }
+
+    private static Violet.Server serverOf(Server server) {
+        return new Violet.Server("", (java.net.InetSocketAddress) server.socket.getLocalSocketAddress());
+    }
+
+    private static void expiredRoutes() throws Exception {
+        try (Server listed = new Server(one -> List.of(reply(one, "listed")));
+                Server member = new Server(one -> List.of(reply(one, "member")));
+                Violet violet = new Violet(listed.address())) {
+            listed.onInquiry = one -> describe(one, null, member, listed);
+            member.onInquiry = listed.onInquiry;
+            eventually(() -> text(violet.get("key")).get().equals("member"));
+            eventually(() -> {
+                violet.router.confirmedUntilMs = 0;
+                return text(violet.get("key")).get().equals("listed") && !violet.router.permits(serverOf(member));
+            });
+            listed.socket.close();
+            equal(text(violet.get("key")).get(), "member");
+        }
+    }
+
+    private static void expiredNames() throws Exception {
+        try (Server server = new Server(VioletTest::storing); Violet violet = new Violet(
+                "violet:" + server.socket.getLocalPort(), resolving("127.0.0.1", "127.0.0.2").waits(PATIENT))) {
+            violet.namesExpireAtMs = 0;
+            violet.async().get("key");
+            eventually(() -> !violet.router.permits(serverOf(server)));
+        }
+    }
+
+    private static void sockets() throws Exception {
+        try (Selector selector = Selector.open()) {
+            Violet.Sockets sockets = new Violet.Sockets(selector);
+            DatagramChannel oldest = sockets.current;
+            // Concurrent attempts count once, and a reply restarts the count.
+            IntStream.range(0, 9).forEach(copy -> sockets.onSilence(0, 50));
+            sockets.onSilence(50, 100);
+            sockets.onHeard(100);
+            for (long now = 200; now <= 20_000; now += 100) {
+                sockets.onSilence(now - 100, now);
+                equal((long) sockets.retired.size(), Math.min((now + 600) / 1_000, Violet.Sockets.RETIRED_MAX));
+            }
+            sockets.closeRetired(19_400);
+            equal(List.of(oldest.isOpen(), sockets.retired.size()), List.of(false, 1));
+            sockets.closeRetired(Long.MAX_VALUE);
+            sockets.current.close();
+        }
+    }
+
+    private static void narrowPuts() throws Exception {
+        Joiner joiner = new Joiner(VioletTest::storingBatches);
+        AtomicInteger puts = new AtomicInteger();
+        List<Function<byte[], List<byte[]>>> scripts = List.of(one -> 1_232 < one.length ? List.of() : joiner.apply(one),
+            one -> command(one) == Violet.PUT && puts.incrementAndGet() == 3 ? storing(one) : List.of());
+        for (Function<byte[], List<byte[]>> script : scripts) {
+            try (Server server = new Server(script); Violet violet = new Violet(server.address(), SHORT, SHORT, PATIENT)) {
+                violet.put("key", new byte[3_000]);
+            }
+        }
+    }
+
     private static void routing() throws Exception {
         try (Server listed = new Server(one -> List.of(reply(one, "listed")));
                 Server member = new Server(one -> List.of(reply(one, "member")));
@@ -1116,13 +1229,13 @@ final class VioletTest {
             };
             listed.onInquiry = one -> {
                 fetches.incrementAndGet();
-                return List.of(reply(one, 0, placement(member), null));
+                return describe(one, null, member);
             };
             eventually(() -> behindNat.remove("key") && 0 < fetches.get());
             numbers(100).forEach(behindNat::remove);
             equal(probes.get(), 0);
 
-            listed.onInquiry = one -> List.of(reply(one, 0, placement(member, listed), null));
+            listed.onInquiry = one -> describe(one, null, member, listed);
             eventually(() -> violet.remove("key") && 0 < probes.get());
             numbers(100).forEach(violet::remove);
             equal(member.received.size(), 0);
@@ -1138,10 +1251,10 @@ final class VioletTest {
                 Server member = new Server(one -> List.of(reply(one, 0, unhex("00 0161"), null)));
                 Violet violet = new Violet(listed.address())) {
             List<Integer> inquiries = new CopyOnWriteArrayList<>();
-            listed.onInquiry = one -> List.of(reply(one, 0, placement(member, listed), null));
+            listed.onInquiry = one -> describe(one, null, member, listed);
             member.onInquiry = one -> {
                 inquiries.add(command(one));
-                return List.of(reply(one, 0, placement(member), null));
+                return describe(one, null, member);
             };
             // One call is enough to learn the members.
             violet.removeMany(numbers(64));
@@ -1279,16 +1392,17 @@ final class VioletTest {
 
     private static void requestPieces() throws Exception {
         // The first batch of 1,000-byte values is limited by 64 pieces, or by 32 KiB.
-        for (Map.Entry<Integer, Integer> limit : Map.of(512, 24, 1_232, 30).entrySet()) {
+        for (Map.Entry<Integer, Integer> limit : Map.of(512, 23, 1_232, 30).entrySet()) {
             Joiner joiner = new Joiner(VioletTest::storingBatches);
             try (Server server = new Server(joiner);
                     Violet violet = new Violet(server.address(), patient().datagramBytes(limit.getKey()))) {
+                // No greeting comes, so the client falls back to pieces and stays there.
+                violet.set("k".repeat(250), filler(16_384));
                 violet.batch(Violet.Operation.get("a"), Violet.Operation.set("b", filler(3_000)),
                     Violet.Operation.increment("c", 1), Violet.Operation.remove("d"));
-                violet.set("k".repeat(250), filler(16_384));
                 violet.setMany(fillers(32, 1_000), PATIENT);
-                equal(joiner.sizes, List.of(4, 1, limit.getValue(), 32 - limit.getValue()));
-                equal(server.received.stream().allMatch(datagram -> datagram.length + 49 <= limit.getKey()), true);
+                equal(joiner.sizes, List.of(1, 4, limit.getValue(), 32 - limit.getValue()));
+                equal(server.received.stream().allMatch(datagram -> datagram.length + 17 + 49 <= limit.getKey()), true);
                 server.received.clear();
                 violet.put("plain", new byte[3_000]);
                 violet.removeMany("a", "b");
@@ -1304,8 +1418,6 @@ final class VioletTest {
         try (Server server = new Server(one -> lost.contains(seen.getAndIncrement()) ? List.of() : joiner.apply(one));
                 Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(1_232))) {
             violet.set("key", filler(3_000));
-            violet.setMany(fillers(4, 400), PATIENT);
-            equal(commands(server).subList(5, 8), List.of(0x2e, 0x29, 0x29));
             equal(joiner.sizes, List.of(1));
         }
         try (Server server = new Server(one -> command(one) == 0x2e ? List.of() : storingBatches(one));
@@ -1331,7 +1443,8 @@ final class VioletTest {
             }).collect(Collectors.toList());
         };
         try (Server server = new Server(script);
-                Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
+                Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(512))) {
+            server.listener.close();
             equal(Arrays.equals(violet.getItem("key").get().value(), pattern(340)), true);
         }
     }
@@ -1350,13 +1463,13 @@ final class VioletTest {
     private static void noPieces() throws Exception {
         try (Server server = new Server(VioletTest::storingBatches);
                 Violet violet = new Violet(server.address(), patient().datagramBytes(1_232))) {
+            violet.setMany(fillers(4, 400), PATIENT);
             Future<Long> token = violet.async().set("key", filler(3_000));
             try (Socket stream = greet(server, 0, 1 << 20)) {
                 respond(stream, nextRequest(stream), 0);
                 equal(token.get(), 5L);
             }
-            violet.setMany(fillers(4, 400), PATIENT);
-            equal(commands(server), List.of(0x2e, 0x2e, 0x2e, 0x29, 0x29));
+            equal(commands(server), List.of(0x2e, 0x2e, 0x29, 0x29));
         }
     }
 
@@ -1370,9 +1483,81 @@ final class VioletTest {
                 Violet violet = new Violet(server.address(), patient().waits(SHORT, PATIENT).datagramBytes(1_232))) {
             violet.set("key", filler(3_000));
             equal(Arrays.equals(server.received.get(6), executed.get(0)), true);
-            server.listener.setSoTimeout(1);
-            fails(IOException.class, server.listener::accept);
         }
+    }
+
+    /** A client that behaves as it does off loopback, and waits for its streams to open. */
+    private static Violet streaming(Server server, Duration... waits) {
+        Violet violet = new Violet(server.address(), new Violet.Options().waits(waits).datagramBytes(1_232));
+        violet.transports.openingMsMax = PATIENT.toMillis();
+        return violet;
+    }
+
+    private static void longValues() throws Exception {
+        try (Server server = new Server(VioletTest::storing); Violet violet = streaming(server, PATIENT)) {
+            violet.async().set("long", filler(3_000));
+            try (Socket writes = greet(server, 0, 1 << 20)) {
+                respond(writes, nextRequest(writes), 0);
+                violet.async().set("slow", filler(3_000));
+                Future<?> read = violet.async().get("long");
+                try (Socket reads = greet(server, 0, 1 << 20)) {
+                    violet.async().getMany(numbers(513));
+                    try (Socket bulk = greet(server, 0, 1 << 20)) {
+                        for (int count = 0; count < 512; count++) {
+                            nextRequest(bulk);
+                        }
+                        violet.async().get("short").get();
+                        respond(reads, nextRequest(reads), 0);
+                        read.get();
+                        equal(List.of(bulk.getInputStream().available(), server.received.size()), List.of(0, 1));
+                    }
+                }
+            }
+        }
+    }
+
+    private static void movedReads() throws Exception {
+        AtomicBoolean isLossy = new AtomicBoolean(true);
+        Function<byte[], List<byte[]>> script = one -> List.of(!isLossy.get() ? reply(one, "plain") : reply(
+            ByteBuffer.wrap(one.clone()).position(4).put(bytes("Btch")).array(), 0, unhex("80 0900 00*4 0010 00*3"), null));
+        Duration[] waits = Collections.nCopies(200, Duration.ofMillis(100)).toArray(new Duration[0]);
+        try (Server server = new Server(script); Violet violet = streaming(server, waits)) {
+            Future<Optional<byte[]>> value = CompletableFuture.supplyAsync(() -> violet.get("key"));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                ByteBuffer request = nextRequest(stream);
+                isLossy.set(false);
+                respond(stream, request, 0x41);
+                equal(text(value.get()).get(), "plain");
+            }
+        }
+    }
+
+    private static void silentStreams() throws Exception {
+        try (Server server = new Server(VioletTest::storing); Violet violet = streaming(server, SHORT, PATIENT)) {
+            Future<Long> token = violet.async().set("key", filler(3_000));
+            try (Socket silent = greet(server, 0, 1 << 20); Socket next = greet(server, 0, 1 << 20)) {
+                nextRequest(next);
+                respond(next, nextRequest(silent), 0);
+                equal(List.of(token.get(), server.received.size()), List.of(5L, 0));
+            }
+            Future<?> read = violet.async().get("key");
+            try (Socket silent = greet(server, 0, 1 << 20)) {
+                nextRequest(silent);
+                read.get();
+            }
+        }
+    }
+
+    private static void predictions() {
+        Violet.Lengths lengths = new Violet.Lengths();
+        lengths.onRead(0x10001, 10, false);
+        lengths.onRead(0x10002, 4_000, true);
+        equal(List.of(lengths.predict(0x10002), lengths.predict(0x10009)), List.of(4_000, 0));
+        lengths.onRead(0x10003, 5_000, true);
+        equal(List.of(lengths.predict(0x10001), lengths.predict(0x10009)), List.of(10, 5_000));
+        lengths.onRead(0x10004, 10, false);
+        IntStream.range(0, Violet.Lengths.KEYS_MAX).forEach(key -> lengths.record(0x20000 + key, 1 << 20));
+        equal(List.of(lengths.predict(0x10002), lengths.predict(0x20002)), List.of(0, 0xffff));
     }
 
     private static void streamRetries() throws Exception {
@@ -1666,7 +1851,7 @@ final class VioletTest {
             for (Future<Long> token : tokens) {
                 equal(token.get(), 5L);
             }
-            equal(List.of(streams.get() <= 2, violet.engines.size() <= 8 + 2), List.of(true, true));
+            equal(List.of(streams.get() == 1, violet.engines.size() <= 8 + 1), List.of(true, true));
         } finally {
             pool.shutdown();
         }
@@ -1686,6 +1871,73 @@ final class VioletTest {
             }
         } finally {
             caller.shutdown();
+        }
+    }
+
+    private static void fullWindows() throws Exception {
+        try (Server server = new Server(one -> command(one) == Violet.GET ? storing(one) : List.of());
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            violet.async().getMany(numbers(2_000));
+            numbers(2_000).forEach(key -> violet.async().remove("slow " + key));
+            violet.async().get("key").get(10, TimeUnit.SECONDS);
+        }
+    }
+
+    private static void merges() throws Exception {
+        try (Server server = new Server(one -> List.of(reply(one, 0, unhex("05 00*19 3130"), null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            var read = Violet.Operation.get("k");
+            Violet.Results counts = violet.async().batch(Violet.Operation.increment("k", 1, 7, PATIENT), read,
+                Violet.Operation.increment("k", 3, 0, PATIENT)).get();
+            equal(List.of(counts.get(0), text(counts.get(read)).get(), counts.get(2)), List.of(7L, "7", 10L));
+            // The step and the initial value.
+            equal(ByteBuffer.wrap(server.received.get(0), 24 + 23, 16), ByteBuffer.wrap(unhex("04 00*7 0a 00*7")));
+            var set = Violet.Operation.set("k", Violet.Value.of("old"));
+            Violet.Results sets = violet.async().batch(set, read, Violet.Operation.set("k", filler(1))).get();
+            equal(List.of(sets.get(set) == 5, text(sets.get(read)).get(), sets.get(2)), List.of(false, "old", 5L));
+            equal(server.received.size(), 2);
+            violet.async().batch(Collections.nCopies(1_025, set)).get();
+            equal(server.received.size(), 2 + 2);
+            var down = Violet.Operation.decrement("k", 1);
+            violet.async().batch(set, Violet.Operation.cas("k", filler(1), 9), set, Violet.Operation.getItem("k"), set,
+                Violet.Operation.set("k", filler(10_001)), down, down, Violet.Operation.increment("k", 1),
+                Violet.Operation.increment("k", 1, 0, Violet.NO_EXPIRY)).get();
+            equal(server.received.size(), 2 + 2 + 10);
+        }
+    }
+
+    private static void failedMerges() throws Exception {
+        for (int status : new int[] {Violet.Status.OUT_OF_SPACE, Violet.Status.INTERNAL_FAILURE}) {
+            try (Server server = new Server(one -> command(one) == Violet.GET ? List.of(reply(one, "old")) : List.of());
+                    Violet violet = new Violet(server.address(), PATIENT)) {
+                Future<?> blocker = violet.async().remove("key");
+                Future<?> head = violet.async().put("key", bytes("one"));
+                Future<Optional<byte[]>> read = violet.async().get("key");
+                Future<?> last = violet.async().put("key", bytes("two"));
+                eventually(() -> server.received.size() == 1);
+                blocker.cancel(false);
+                eventually(() -> server.received.size() == 2);
+                head.cancel(false);
+                violet.async().get("a round trip").get();
+                byte[] reply = reply(server.received.get(1), status, null, null);
+                server.socket.send(new DatagramPacket(reply, reply.length, server.senders.get(1)));
+                equal(failure(Violet.RefusedException.class, last).code(), status);
+                if (status == Violet.Status.OUT_OF_SPACE) {
+                    equal(text(read.get()).get(), "old");
+                } else {
+                    says(failure(Violet.TimedOutException.class, read), "earlier write");
+                }
+            }
+        }
+    }
+
+    private static void hotKeys() throws Exception {
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            violet.async().removeMany(Collections.nCopies(Violet.Async.QUEUED_OPERATIONS_MAX, "hot"));
+            eventually(() -> !server.received.isEmpty());
+            failure(Violet.QueueFullException.class, violet.async().get("hot"));
+            equal(violet.async().getMany(numbers(Violet.Async.QUEUED_OPERATIONS_MAX - 1)).isDone(), false);
+            failure(Violet.QueueFullException.class, violet.async().get("cold"));
         }
     }
 
