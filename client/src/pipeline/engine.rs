@@ -115,6 +115,8 @@ pub struct Engine {
     in_flight_bytes_max: usize,
     /// A decaying maximum of the size of GET replies.
     reply_bytes: usize,
+    /// Their moving average.
+    mean_reply_bytes: usize,
     /// A GET has been answered, so `reply_bytes` is more than a guess.
     has_read: bool,
     receive_buffer: ReceiveBuffer,
@@ -139,6 +141,7 @@ pub struct Engine {
     uncut_until: Duration,
     /// The batch that is being cut.
     long_batch: Batch,
+    trickles: Vec<cutting::Trickle>,
     /// A value was too long for a plain GET.
     has_long_values: bool,
     has_streams: bool,
@@ -322,6 +325,7 @@ impl Engine {
             in_flight_bytes: [0; 2],
             in_flight_bytes_max: options.in_flight_bytes,
             reply_bytes: FIRST_REPLY_BYTES,
+            mean_reply_bytes: FIRST_REPLY_BYTES,
             has_read: false,
             receive_buffer: ReceiveBuffer::new(),
             latency: Latency::new(servers),
@@ -336,6 +340,7 @@ impl Engine {
             items_alone_until: Duration::ZERO,
             uncut_until: Duration::ZERO,
             long_batch: Batch::default(),
+            trickles: Vec::new(),
             has_long_values: false,
             has_streams: false,
             stream_commands: BTreeMap::new(),

@@ -33,8 +33,12 @@ const ABANDONED_MAX: usize = 16;
 const CLOSED_STALLS_MAX: u32 = 2;
 /// How long a failed server is remembered.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
-/// The longest [`Timeouts::stall`].
+/// The longest [`Timeouts::stall`] on a fast path.
 const STALL_MAX: Duration = Duration::from_secs(1);
+/// The same on a slow one. A write must still have time to start elsewhere.
+const SLOW_STALL_MAX: Duration = Duration::from_secs(2);
+/// On a lossy path a stream may be silent for this many retry schedules, because TCP backs off exponentially.
+const LOSSY_SILENCES: u32 = 3;
 /// A stall may take this part of a deadline, which leaves the rest for failover.
 const STALLS_PER_DEADLINE: u32 = 3;
 /// [`Timeouts::offer`] in steps, which covers one TCP retransmission.
@@ -52,7 +56,7 @@ pub(super) struct Job {
     /// Best first; never empty.
     pub(super) servers: Vec<SocketAddr>,
     pub(super) expires_at: Duration,
-    /// Datagrams can do the job too, so it must not wait for a stream.
+    /// Datagrams can do the job too, so it waits for a stream only briefly.
     pub(super) is_offer: bool,
     /// The expected length of the reply.
     pub(super) reply_bytes: usize,
@@ -76,22 +80,56 @@ pub(super) struct Timeouts {
     offer: Duration,
     /// After this much silence, a command also goes to the next server, or falls back to a datagram.
     stall: Duration,
-    /// After this much, it fails.
+    /// The limit of `stall` while replies are slow.
+    stall_max: Duration,
+    /// How long an offer waits for a working stream.
+    patience: Duration,
+    /// After this much silence, a stream is closed.
+    silence: Duration,
+    /// A command without an attempt under way fails after this long.
     total: Duration,
 }
 
 impl Timeouts {
     pub(super) fn new(policy: &RetryPolicy, deadline: Option<Duration>) -> Self {
         let total = policy.total();
-        let stall = STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
+        let stall_max =
+            SLOW_STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
+        let stall = STALL_MAX.min(stall_max);
         let step = policy.waits.first().map_or(STEP_MIN, |&wait| wait.min(stall / 2).max(STEP_MIN));
-        Self { step, offer: stall.min(OFFER_STEPS * step), stall, total }
+        Self {
+            step,
+            offer: stall.min(OFFER_STEPS * step),
+            stall,
+            stall_max,
+            patience: Duration::ZERO,
+            silence: total,
+            total,
+        }
     }
 
     /// Allows for the measured RTT. On a lossy path, datagrams would do no better than a stream.
     pub(super) fn on_path(self, rtt: Duration, is_lossy: bool) -> Self {
         let [offer, stall] = [self.offer, self.stall].map(|time| time.max(rtt * 5 / 4));
-        Self { offer: if is_lossy { stall } else { offer }, stall, ..self }
+        match is_lossy {
+            true => Self {
+                offer: stall.max(self.stall_max * 3 / 2),
+                stall: stall.max(self.stall_max),
+                patience: self.stall,
+                silence: self.total.saturating_mul(LOSSY_SILENCES),
+                ..self
+            },
+            false => Self { offer, stall, ..self },
+        }
+    }
+
+    /// Where replies take this long, silence is congestion, which a second attempt would add to.
+    fn after(self, latency: Duration) -> Self {
+        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(self.stall_max.min(latency * 4)));
+        let silence = self
+            .silence
+            .max(self.total.saturating_mul(LOSSY_SILENCES).min(self.total.saturating_add(latency * 8)));
+        Self { offer, stall, silence, ..self }
     }
 }
 
@@ -105,6 +143,8 @@ pub(super) struct Streams<S> {
     clock: Clock,
     /// When a part of a reply last arrived.
     progress_at: Duration,
+    /// A decaying maximum of the time from a first attempt to its reply.
+    latency: Duration,
     /// Servers outside `listed` must greet with this tag.
     tag: Option<ClusterTag>,
     listed: Vec<SocketAddr>,
@@ -168,6 +208,7 @@ impl<S: Read + Write> Streams<S> {
             transfers: BTreeMap::new(),
             clock: Clock { now: Duration::ZERO, wake_at: Duration::MAX },
             progress_at: Duration::ZERO,
+            latency: Duration::ZERO,
             tag: None,
             listed: Vec::new(),
             notices: Vec::new(),
@@ -208,6 +249,7 @@ impl<S: Read + Write> Streams<S> {
         now: Duration,
         timeouts: Timeouts,
     ) -> impl Iterator<Item = SocketAddr> {
+        let timeouts = timeouts.after(self.latency);
         let own = self.connections.iter().filter(move |(_, connection)| {
             connection.is_idle() || (connection.is_open() && now < connection.progress_at + timeouts.offer)
         });
@@ -272,7 +314,7 @@ impl<S: Read + Write> Streams<S> {
         connect: &mut Connect<'_, S>,
     ) -> Vec<(Job, End)> {
         self.clock = Clock { now, wake_at: Duration::MAX };
-        let mut ended = Vec::new();
+        let (mut ended, timeouts) = (Vec::new(), timeouts.after(self.latency));
         for server in Vec::from_iter(self.connections.keys().copied()) {
             if let Err(fault) = self.advance(server, timeouts, &mut ended) {
                 self.close(server, fault, timeouts);
@@ -306,10 +348,11 @@ impl<S: Read + Write> Streams<S> {
         let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
         let (progress_at, ended_before) = (connection.progress_at, ended.len());
         connection.advance(now, |ticket, reply| {
-            let end = self
-                .transfers
-                .get_mut(&ticket)
-                .and_then(|transfer| transfer.on_reply(now, server, reply, timeouts));
+            let Some(transfer) = self.transfers.get_mut(&ticket) else { return };
+            if transfer.attempts == 1 {
+                self.latency = (self.latency * 7 / 8).max(now - transfer.waiting_since);
+            }
+            let end = transfer.on_reply(now, server, reply, timeouts);
             ended.extend(end.and_then(|end| Some((self.transfers.remove(&ticket)?.job, end))));
         })?;
         if ended_before < ended.len()
@@ -320,7 +363,7 @@ impl<S: Read + Write> Streams<S> {
         if connection.is_open() {
             self.failures.remove(&server);
         }
-        let silence_max = if connection.awaited.is_empty() { REUSE_MAX } else { timeouts.total };
+        let silence_max = if connection.awaited.is_empty() { REUSE_MAX } else { timeouts.silence };
         match is_overdue || self.clock.has_reached(connection.progress_at.saturating_add(silence_max)) {
             true => Err(Fault::Io(ErrorKind::TimedOut)),
             false => Ok(()),
@@ -390,14 +433,17 @@ impl<S: Read + Write> Streams<S> {
             return transfer.holders.is_empty().then(|| transfer.give_up());
         }
         let choice = self.choose(transfer, timeouts, connect);
-        if !matches!(choice, Choice::Working(_)) {
+        if transfer.job.is_offer
+            && transfer.attempts == 0
+            && self.is_out_of_patience(transfer, &choice, timeouts)
+        {
+            if transfer.can_fall_back() {
+                return Some(End::NoStream(self.cause(transfer)));
+            }
             self.report_silence(transfer);
         }
         match choice {
             Choice::Working(server) => return self.send(transfer, server, timeouts),
-            _ if transfer.job.is_offer && transfer.can_fall_back() => {
-                return Some(End::NoStream(self.cause(transfer)));
-            }
             Choice::Opening(since)
                 if transfer.can_fall_back() && self.clock.has_reached(since + timeouts.stall) =>
             {
@@ -420,6 +466,17 @@ impl<S: Read + Write> Streams<S> {
         }
         let gives_up_at = transfer.waiting_since.saturating_add(timeouts.total);
         (transfer.attempts == 0 && self.clock.has_reached(gives_up_at)).then(|| self.time_out(transfer))
+    }
+
+    fn is_out_of_patience(&mut self, transfer: &Transfer, choice: &Choice, timeouts: Timeouts) -> bool {
+        match *choice {
+            Choice::Working(_) => false,
+            Choice::Wait => self.clock.has_reached(transfer.waiting_since + timeouts.patience),
+            Choice::Opening(since) => {
+                self.clock.has_reached(since.min(transfer.waiting_since) + timeouts.patience)
+            }
+            Choice::AllFailed => true,
+        }
     }
 
     fn report_silence(&mut self, transfer: &mut Transfer) {
@@ -482,7 +539,8 @@ impl<S: Read + Write> Streams<S> {
             job.command
                 .prepared()
                 .with_item(self.format, |command| connection.push(now, job, start_by, command));
-            let silence = if transfer.reports_silence { timeouts.offer } else { timeouts.stall };
+            let silence =
+                if transfer.reports_silence { timeouts.offer.min(timeouts.stall) } else { timeouts.stall };
             self.clock.wake_at = self.clock.wake_at.min(connection.progress_at + silence);
         }
         None

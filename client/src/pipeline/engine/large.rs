@@ -59,7 +59,7 @@ impl Engine {
         let is_offer = transport == Transport::Datagram;
         let first = match self.slots[index].server {
             server if is_offer && self.router.is_usable(server) => server,
-            _ => self.router.route(hash, kind, 0, 0),
+            _ => self.stream_server(hash, kind),
         };
         self.note_asked(first);
         let reply_bytes = match kind.is_read() {
@@ -144,7 +144,7 @@ impl Engine {
         let old = SessionId::of(id).expect("the window issued it");
         (slot.id, slot.attempts) =
             (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
-        let has_stream = matches!(slot.offer, Offer::Racing | Offer::Last);
+        let has_stream = matches!(slot.offer, Offer::First | Offer::Racing | Offer::Last);
         if has_stream {
             slot.offer = if kind == Kind::Get { Offer::Racing } else { Offer::Last };
         }

@@ -1,8 +1,10 @@
 //! Offers a stream the operations that datagrams could carry, but slowly: long reads, long writes after loss, and what exceeds the
 //! window to a distant node.
 //!
-//! No operation waits for such a stream to open, so blocked TCP costs nothing. A read can use both transports at once, and the first
-//! result counts. Invariant: a write is offered only before its first datagram, and returns only if no stream has sent it.
+//! Unless datagrams have been lost, no operation waits for such a stream to open, so blocked TCP costs nothing. A read can use both
+//! transports at once, and the first result counts.
+//!
+//! Invariant: a write is offered only before its first datagram, and returns only if no stream has sent it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,6 +25,8 @@ const LOSSY_FOR: Duration = Duration::from_secs(30);
 const OPEN_INTERVAL: Duration = Duration::from_secs(2);
 /// From this RTT on, a full window means that the path has room for more. Below it, the node is the limit.
 const DISTANT_RTT: Duration = Duration::from_millis(10);
+/// The replicas among which a single call looks for an open stream.
+const REPLICA_CHOICES: usize = 3;
 /// The keys whose value lengths are remembered.
 const LENGTHS_MAX: usize = 4_096;
 
@@ -30,7 +34,7 @@ const LENGTHS_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Offer {
     None,
-    /// Only a stream has it so far.
+    /// A stream has it, and no datagram is due.
     First,
     /// A stream and datagrams both have this read.
     Racing,
@@ -140,7 +144,25 @@ impl Engine {
         if is_large {
             self.offers.last_large = Some(sequence);
         }
-        self.offer_first(index, self.router.route(hash, kind, 0, 0))
+        self.offer_first(index, self.stream_server(hash, kind))
+    }
+
+    /// The server for an operation on a stream. A node admits few streams, so a single read prefers a replica that has one. On a
+    /// full link, where more streams would lose more, any node with one will do.
+    pub(super) fn stream_server(&self, hash: u64, kind: Kind) -> usize {
+        let open = &self.offers.open[Lane::of(kind) as usize];
+        let route = |spread| self.router.route(hash, kind, spread, 0);
+        if self.single_call.is_none() || open.is_empty() {
+            return route(0);
+        }
+        let replica =
+            (0..REPLICA_CHOICES).map(route).find(|&server| open.contains(&self.router.address(server)));
+        let any = || {
+            open.iter().filter_map(|&address| self.router.index(address)).find(|&server| {
+                self.offers.is_lossy() && self.router.is_listed(server) && self.router.is_healthy(server)
+            })
+        };
+        replica.or_else(any).unwrap_or_else(|| route(0))
     }
 
     fn has_bulk(&self, kind: Kind) -> bool {
@@ -149,32 +171,37 @@ impl Engine {
                 && self.offers.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
     }
 
-    /// Offers the operations that wait for the window, if their server is distant.
+    /// Offers the operations that wait for the window: all if their server is distant, and long ones after loss.
     pub(super) fn offer_excess(&mut self, server: usize, lane: Lane) {
-        if !self.offers.may_exceed_window
-            || self.links[server].distance < Some(DISTANT_RTT)
-            || self.router.address(server).ip().is_loopback()
-        {
-            return;
-        }
-        while let Some(&sequence) = self.links[server].queues[lane as usize].sequences.back()
-            && self
-                .window
-                .slot(sequence)
-                .is_none_or(|index| !self.has_bulk(self.slots[index].kind) && self.offer_first(index, server))
-        {
+        let is_distant = self.offers.may_exceed_window
+            && Some(DISTANT_RTT) <= self.links[server].distance
+            && !self.router.address(server).ip().is_loopback();
+        while let Some(&sequence) = self.links[server].queues[lane as usize].sequences.back() {
+            if let Some(index) = self.window.slot(sequence) {
+                let Slot { kind, ref datagram, .. } = self.slots[index];
+                let is_long =
+                    PIECES_BYTES_MAX < if kind.is_read() { self.reply_bytes } else { datagram.len() };
+                if !(is_distant || (is_long && self.offers.is_lossy()))
+                    || self.has_bulk(kind)
+                    || !self.offer_first(index, server)
+                {
+                    return;
+                }
+            }
             self.links[server].queues[lane as usize].sequences.pop_back();
         }
     }
 
-    /// Offers an unsent operation if the server has a working stream, and otherwise asks for one. Returns whether it did the former.
+    /// Offers a read or an unsent write if the server has a working stream or the path is lossy. Otherwise it asks for a stream, and
+    /// returns `false`.
     fn offer_first(&mut self, index: usize, server: usize) -> bool {
-        if !self.may_offer(index) || 0 < self.slots[index].attempts.sent || !self.router.is_healthy(server) {
+        let may_move = self.slots[index].kind.is_read() || self.slots[index].attempts.sent == 0;
+        if !may_move || !self.may_offer(index) || !self.router.is_healthy(server) {
             return false;
         }
         let (lane, address, now) =
             (Lane::of(self.slots[index].kind), self.router.address(server), self.offers.now);
-        if self.offers.open[lane as usize].contains(&address) {
+        if self.offers.is_lossy() || self.offers.open[lane as usize].contains(&address) {
             self.slots[index].server = server;
             self.offer(index, Offer::First);
             return true;
@@ -210,15 +237,22 @@ impl Engine {
         self.stream_queue.push_back(slot.sequence);
     }
 
-    /// Adds a stream to the retries of a read whose reply was incomplete, or has vanished twice.
+    /// Retries a read. It moves to a stream if its reply was incomplete, and adds one if that has vanished twice.
     pub(super) fn on_read_timeout(&mut self, now: Duration, index: usize) {
         let Slot { sequence, attempts, .. } = &mut self.slots[index];
         attempts.is_long |= self.pieces.has_part_of(*sequence);
-        if attempts.is_long || WIDE_ATTEMPTS <= attempts.batch_timeouts + attempts.single_timeouts {
+        let (is_long, has_vanished) =
+            (attempts.is_long, WIDE_ATTEMPTS <= attempts.batch_timeouts + attempts.single_timeouts);
+        if is_long {
             self.offers.on_loss(now);
-            if self.may_offer(index) {
-                self.offer(index, Offer::Racing);
-            }
+        }
+        if is_long && self.pace.is_some() && self.may_offer(index) {
+            self.detach(index);
+            return self.offer(index, Offer::First);
+        }
+        self.requeue(index);
+        if (is_long || has_vanished) && self.may_offer(index) {
+            self.offer(index, Offer::Racing);
         }
     }
 
@@ -234,7 +268,10 @@ impl Engine {
         if let Some(index) =
             self.window.slot(sequence).filter(|&index| self.slots[index].offer == Offer::First)
         {
-            self.slots[index].offer = Offer::Racing;
+            let slot = &mut self.slots[index];
+            slot.offer = Offer::Racing;
+            slot.attempts.is_long |=
+                self.offers.is_lossy() && self.offers.length_of(slot.hash) > Some(NETWORK_DATAGRAM_BYTES);
             self.enqueue(index);
         }
     }
@@ -266,7 +303,13 @@ impl Engine {
         let slot = &mut self.slots[index];
         let offer = std::mem::replace(&mut slot.offer, Offer::Spent);
         match end {
-            End::Answered(Ok(_)) => return Some(end),
+            End::Answered(Ok(_)) => {
+                // A stream has done what datagrams could not.
+                if 0 < slot.attempts.retries {
+                    self.offers.on_loss(self.offers.now);
+                }
+                return Some(end);
+            }
             End::Answered(_) | End::Failed(_) if !slot.kind.is_read() => return Some(end),
             End::Answered(Err(_)) => self.offers.refuses_plain |= slot.kind == Kind::Get,
             End::NoStream(_) | End::Failed(_) => {}

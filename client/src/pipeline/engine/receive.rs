@@ -220,7 +220,10 @@ impl Engine {
         // Some servers omit an empty value.
         let value = response.value.unwrap_or_default();
         if slot.kind.is_read() {
-            self.has_read = true;
+            let bytes = super::REPLY_OVERHEAD_BYTES + value.bytes.len();
+            let mean =
+                if std::mem::replace(&mut self.has_read, true) { self.mean_reply_bytes } else { bytes };
+            self.mean_reply_bytes = (mean * (DECAY_DIVISOR - 1) + bytes) / DECAY_DIVISOR;
             if !slot.kind.is_scan() {
                 self.offers.on_read(
                     slot.hash,
@@ -232,7 +235,7 @@ impl Engine {
                 );
             }
             let decayed = self.reply_bytes - self.reply_bytes / DECAY_DIVISOR;
-            self.reply_bytes = decayed.max(super::REPLY_OVERHEAD_BYTES + value.bytes.len());
+            self.reply_bytes = decayed.max(bytes);
         }
         let growth = (slot.datagram.len() + value.bytes.len()) / GROWTH_DIVISOR;
         self.in_flight_bytes_max = (self.in_flight_bytes_max + growth).min(self.options.in_flight_bytes);

@@ -134,9 +134,10 @@ impl Engine {
                 self.time_out(index);
                 continue;
             }
-            self.requeue(index);
             if self.slots[index].kind.is_read() {
                 self.on_read_timeout(now, index);
+            } else {
+                self.requeue(index);
             }
             self.plan_repeat(number, index);
         }

@@ -63,7 +63,8 @@ impl Engine {
         if 0 < self.pending() {
             self.router.plan_probes(now);
         }
-        if let Some(server) = self.transmit_repeat(now, out).or_else(|| self.router.transmit(now, out)) {
+        let repeat = self.transmit_repeat(now, out).or_else(|| self.transmit_trickle(now, out));
+        if let Some(server) = repeat.or_else(|| self.router.transmit(now, out)) {
             return Some(self.seal(now, server, out));
         }
         // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
@@ -122,7 +123,8 @@ impl Engine {
             let datagram_bytes = self.request_bytes_max(now, server);
             match batch_id {
                 Some(id) if selection.is_cut => {
-                    self.encode_pieces(datagram_bytes, id, &selection.slots[..selection.count], out)
+                    self.encode_pieces(datagram_bytes, id, &selection.slots[..selection.count], out);
+                    self.plan_trickle(datagram_bytes, id, selection.slots[0]);
                 }
                 Some(id) => out.push(|out| self.encode_batch(datagram_bytes, id, &selection, out)),
                 None => out.push(|out| self.encode_single(selection.slots[0], out)),
@@ -156,6 +158,7 @@ impl Engine {
         let reply_bytes_max = if link.ignores_reply_limit { uncut_bytes_max } else { batch::BYTES_MAX };
         let reply_bytes_max = reply_bytes_max.min(self.receive_buffer.batch_bytes_max());
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
+        let read_bytes = self.expected_read_bytes(server);
         let mut slots = [0; REQUESTS_MAX];
         let (mut count, mut entries, mut request_bytes, mut reply_bytes) = (0, 0, 0, 0);
         let (mut is_full, mut attempt) = (false, 0);
@@ -172,7 +175,7 @@ impl Engine {
                     Kind::Scan { .. } => true,
                 };
             let request = request_bytes + LENGTH_BYTES + slot.datagram.len();
-            let expected = if slot.kind.is_read() { self.reply_bytes } else { REPLY_OVERHEAD_BYTES };
+            let expected = if slot.kind.is_read() { read_bytes } else { REPLY_OVERHEAD_BYTES };
             let reply = reply_bytes + REPLY_HEAD_BYTES + expected;
             is_full = is_single || request_bytes_max < request || reply_bytes_max < reply;
             // A batch has one timer, so its operations must be on the same attempt.
@@ -197,14 +200,25 @@ impl Engine {
         Selection { lane, slots, count, entries, request_bytes, reply_bytes, is_full, is_cut }
     }
 
+    /// The reply size by which reads fill batches and the window. With mixed sizes, the maximum would leave both mostly empty.
+    fn expected_read_bytes(&self, server: usize) -> usize {
+        if self.links[server].ignores_reply_limit {
+            return self.reply_bytes;
+        }
+        (self.mean_reply_bytes * 5 / 4).clamp(self.reply_bytes / 3, self.reply_bytes)
+    }
+
     /// The receive buffer space that the replies may need. Until a GET is answered, it assumes large values.
     fn reply_charge(&self, server: usize, selection: &Selection) -> usize {
-        let mut bytes = selection.reply_bytes;
-        if !self.has_read {
-            let slots = selection.slots[..selection.count].iter();
-            let reads = slots.filter(|&&index| self.slots[index].kind.is_read()).count();
-            bytes = batch::BYTES_MAX.min(bytes + reads * self.options.format.value_bytes_max());
-        }
+        let reads = selection.slots[..selection.count]
+            .iter()
+            .filter(|&&index| self.slots[index].kind.is_read())
+            .count();
+        let margin = match self.has_read {
+            true => self.reply_bytes - self.expected_read_bytes(server),
+            false => self.options.format.value_bytes_max(),
+        };
+        let bytes = batch::BYTES_MAX.min(selection.reply_bytes + reads * margin);
         receive_buffer::charge(selection.count, bytes, self.router.datagram_bytes(server))
     }
 

@@ -43,11 +43,14 @@ fn a_slow_stream_outlasts_the_retries_of_its_read() {
     engine.adapt_timeouts();
     engine.submit(Command::GetItem(b"long")).unwrap();
     answer(&mut engine, 1, Some(3));
+    engine.on_timeout(FIRST_TIMEOUT);
+    let ([], job) = (sent(&mut engine), engine.next_stream_job().unwrap());
+    engine.on_stream_silent(job.sequence);
+    let [_] = sent(&mut engine);
     while let Some(now) = engine.deadline() {
         engine.on_timeout(now);
         engine.transmit(now, Flush::All, &mut Datagrams::default());
     }
-    let job = engine.next_stream_job().unwrap();
     engine.on_stream_end(&job, End::Answered(Ok(Output::NoSuchKey)));
     assert_eq!(results(&mut engine), "[Ok(NoSuchKey)]");
 }

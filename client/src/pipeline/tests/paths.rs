@@ -77,3 +77,12 @@ fn a_local_firewall_costs_a_retry_and_is_named_in_the_timeout() {
     assert!(RetryPolicy::default().waits.len() <= attempts);
     assert!(items::results(&mut engine).contains("EPERM"));
 }
+
+#[test]
+fn a_write_gets_through_a_queue_that_drops_the_end_of_every_burst() {
+    let mut world = routed(1);
+    world.engine.adapt_timeouts();
+    world.burst_max = 2;
+    world.submit(put(b"key", &[1; 10_000]));
+    world.check();
+}

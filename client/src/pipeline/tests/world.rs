@@ -36,6 +36,8 @@ pub(super) struct World {
     pub(super) socket: u32,
     /// Longer requests vanish.
     pub(super) mtu: usize,
+    /// Further datagrams of one burst vanish.
+    pub(super) burst_max: usize,
     pub(super) unroutable: Vec<SocketAddr>,
     /// Sending a larger datagram fails with `EMSGSIZE`.
     pub(super) datagram_bytes_max: usize,
@@ -72,6 +74,7 @@ impl World {
             seen: BTreeSet::new(),
             socket: 0,
             mtu: usize::MAX,
+            burst_max: usize::MAX,
             unroutable: Vec::new(),
             guard: Guard::default(),
             datagram_bytes_max: usize::MAX,
@@ -160,7 +163,7 @@ impl World {
                 self.engine.on_send_error(self.now, to, &std::io::ErrorKind::NetworkUnreachable.into());
                 continue;
             }
-            for datagram in datagrams.iter() {
+            for datagram in datagrams.iter().take(self.burst_max) {
                 if self.datagram_bytes_max < datagram.len() {
                     self.engine.on_send_error(
                         self.now,
