@@ -11,7 +11,7 @@
 
 A request without a reply is retried under the same ID, so that the cluster executes it once: first at the same
 server, which gets through NAT, and then at the others. A client is safe to share between threads and across a fork.
-`AsyncClient` has the same methods for asyncio.
+Small calls use UDP, and longer ones share a few TCP streams. `AsyncClient` has the same methods for asyncio.
 
 As a program:  python3 violet.py --servers LIST get KEY
 """
@@ -30,7 +30,7 @@ import math
 import os
 import random
 import re
-import selectors
+import select
 import socket
 import struct
 import sys
@@ -112,17 +112,21 @@ _UNNAMED_WAIT_MS = 500
 _OVERLOAD_ROUNDS_MAX = 10
 # For so many seconds a server that did not reply is asked after the others, unless it is heard again.
 _SILENT_FOR = 10.0
+# Seconds of delay in its own process, such as a blocked event loop, that a call without a deadline makes up for.
+_EXCUSED_MAX = 30.0
 # A write is never resent more than so many seconds after its first attempt. Nodes deduplicate for 10 s, and a request
 # can spend 2 s in their queues.
 _RESEND_AGE_MAX = 7.6
 # The shortest time between two rounds of host name lookups, in seconds. A long list gets 0.05 s per entry.
 _REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST = 1.0, 0.05
-# How often a waiting call checks for new addresses and for `close`.
-_POLL_INTERVAL = 0.05
+# Seconds after which names are looked up again without a timeout, because their addresses may have new owners.
+_LOOKUP_INTERVAL = 30.0
+# How often a waiting call checks for new addresses and for `close`; less often once it has waited for long.
+_POLL_INTERVAL, _POLL_INTERVAL_MAX = 0.05, 0.5
 # How often a thread that waits for sockets checks what other threads have done with its streams.
 _SHARED_POLL_INTERVAL = 0.005
 
-# The shortest first timeout. A node relays its reply only to a second copy that comes at least 80 ms after the first.
+# The shortest first timeout. An older node relays its reply only to a second copy that comes at least 80 ms later.
 _FIRST_WAIT_MIN = 0.09
 # The bounds of later timeouts, and the most that measured round trips can ask for.
 _WAIT_MIN, _WAIT_MAX, _RTT_TIMEOUT_MAX = 0.05, 2.0, 1.0
@@ -133,8 +137,18 @@ _ATTEMPT_SHARE, _SLOW_ATTEMPT_SHARE = 0.18, 0.4
 _BATCH_ATTEMPTS_MAX, _PROVEN_BATCH_ATTEMPTS_MAX = 3, 8
 # Seconds between rounds of probes to silent servers, and the probes in a round.
 _PROBE_INTERVAL, _PROBES_MAX = 1.0, 16
-# Running calls of an AsyncClient in one event loop. Each needs a timer and a client session; further ones wait.
+# Silent attempts after which datagrams fit any path, and after which they leave from a new socket.
+_NARROW_AFTER, _NEW_SOCKET_AFTER = 2, 3
+# Seconds for which datagrams then stay small, and for which a path counts as lossy or crowded.
+_NARROW_FOR, _LOSSY_FOR = 30.0, 10.0
+# The replaced sockets that a channel still reads, and the seconds for which it does if it is never idle.
+_OLD_SOCKETS_MAX, _OLD_SOCKET_READ_FOR = 4, 10.0
+# The calls of one lane and event loop that send datagrams or retry. Each needs a client session; further ones wait.
 _ASYNC_CALLS_MAX = 128
+# Beside so many calls of their lane, awaited reads share packets on a stream.
+_CROWD_CALLS = 4
+# Beside so many unfinished writes of its key, an awaited write takes the lane of hot keys.
+_HOT_KEY_WRITES = 4
 # The UDP sockets that a client keeps between calls, and the further channels that keep only their cookies and sessions.
 _IDLE_SOCKETS_MAX, _PARKED_CHANNELS_MAX = 8, 256
 
@@ -151,10 +165,15 @@ _DISTANCE_WAIT_MAX = 0.6
 # Failover leaves the nearest site after so many servers, because all of it may be down.
 _NEAR_ATTEMPTS = 2
 
+# Seconds after a quick reply in which small calls stay with one server, for its warm caches, and reads are not timed.
+_ROUTINE_FOR = 0.005
+
 # A short-lived client does not fetch the placement.
 _ROUTE_AFTER_REQUESTS = 64
 # Seconds until the placement is fetched again, after a success and otherwise.
 _PLACEMENT_INTERVAL, _PLACEMENT_RETRY_INTERVAL = 30.0, 5.0
+# Seconds for which a listed server's placement vouches for the other members, in a cluster without a tag.
+_UNTAGGED_TRUST = 10.0
 # 4,096 members, and 65,536 partitions with 16 replicas.
 _PLACEMENT_BYTES_MAX = 8 + 4_096 * 19 + (32 << 16)
 # BLAKE3 in Python costs as much as several hops, so a long key is hashed only after so many single calls.
@@ -167,6 +186,11 @@ _LONG_KEYS_MAX = 8_192
 _STREAM_MAGIC = b"VltS"
 # Magic, code, longest value and nonce.
 _GREETING = struct.Struct("<4sBI16s")
+# Length, an unused MAC, ID and `start_by_ms` of a request; and length, ID and code of a reply.
+_REQUEST_HEAD, _REPLY_HEAD = struct.Struct("<I16x16sI"), struct.Struct("<I16sB")
+_REPLY_HEAD_BYTES = _REPLY_HEAD.size
+# Replies come in order, and nodes do not deduplicate reads. So they all have this ID, and no deadline.
+_STREAM_READ_ID, _NO_START_BY = b"\xff" * 16, 0xFFFF_FFFF
 _STREAM_REPLY_BYTES_MAX = LARGE_VALUE_BYTES_MAX + 320
 # The code for an attempt that could not start in time, and was not executed.
 _TOO_LATE = 0x44
@@ -176,18 +200,39 @@ _START_WITHIN, _SLOW_START_WITHIN = 5.0, 120.0
 _STREAM_IDLE_MAX, _STREAM_AGE_MAX = 60.0, 86_400.0
 # Seconds without progress after which a stream is replaced. A node answers a request within 3 s.
 _STREAM_SILENCE_MAX = 3.5
-# A stream is also replaced if it owes more replies than this that no call waits for.
-_ABANDONED_REPLIES_MAX = 16
-# Once every stream has so many calls, a client opens another, up to the limits per node and in all.
-_CALLS_PER_STREAM, _NODE_STREAMS_MAX, _POOL_STREAMS_MAX = 4, 4, 8
+# It is also replaced if it owes more replies than this that no call waits for, the oldest for so many seconds.
+_ABANDONED_REPLIES_MAX, _ABANDONED_AGE_MAX = 16, 2.5
+# Once every stream of a lane has so many calls, a client opens another, up to the limits per lane and in all.
+_CALLS_PER_STREAM, _LANE_STREAMS_MAX, _POOL_STREAMS_MAX = 4, 2, 8
 # Seconds without a greeting before values fall back to datagrams, which covers one lost SYN; and for how long they do.
 _STREAM_OPEN_WAIT, _STREAM_RETRY_INTERVAL = 1.5, 10.0
-# A stream takes no further request while so many, or so many bytes for each of its first calls, are unanswered.
-_STREAM_REQUESTS_MAX, _STREAM_WINDOW_BYTES = 64, 256 << 10
+# The seconds, and the share of a deadline, for which requests that need no IP fragments wait for a first greeting.
+_STREAM_GRACE, _STREAM_GRACE_SHARE = 0.1, 0.1
+# Seconds for which a call without a deadline keeps asking nodes that have no room for its stream.
+_STREAM_FULL_WAIT_MAX = 30.0
+# A stream sends no further request while so many, or so many bytes, are unanswered.
+_STREAM_REQUESTS_MAX, _STREAM_WINDOW_BYTES = 1_024, 4 << 20
+# It allows fewer bytes while replies take longer than so many seconds, or half the deadline, but not in its first RTTs.
+_STREAM_DELAY_MAX, _SLOW_START_ROUND_TRIPS = 1.0, 16
+# The RTTs that a cold stream needs for what one burst of datagrams carries.
+_COLD_STREAM_ROUND_TRIPS = 4
+# What one call sends on a stream before the next has its turn. A longer call is bulk.
+_TURN_BYTES = 64 << 10
+# The most of one read from a stream. From 128 KiB on, the allocator would map new pages for each.
+_RECEIVE_BYTES = 120 << 10
+# The TCP segment that fits the smallest IPv6 MTU, so that streams do not depend on path MTU discovery.
+_SEGMENT_BYTES_MAX = 1_220
+# The keys whose value lengths are remembered; and the short values of other keys after which those use UDP again.
+_KNOWN_LENGTHS_MAX, _GUESSES_MAX = 8_192, 32
 # The streams of one call, and the attempts of one request on them.
 _STREAMS_MAX, _STREAM_ATTEMPTS_MAX = 8, 10
 # A stream's timeout allows for sending and replicating its values at this rate.
 _STREAM_BYTES_PER_SECOND = 1 << 20
+# The least that it allows for them, in seconds, which covers one TCP retransmission.
+_STREAM_TRANSFER_WAIT_MIN = 0.25
+
+# Lanes. Calls of different lanes share no stream, window or queue, so they never wait for each other.
+_SMALL_READS, _GUESSED_READS, _READS, _BULK_READS, _SMALL_WRITES, _HOT_WRITES, _WRITES, _BULK_WRITES = range(8)
 
 _PUT, _GET, _REMOVE, _BATCH, _BATCH_PIECE = 1, 2, 3, 0x29, 0x2E
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
@@ -228,10 +273,10 @@ _PIECE_GAP_MIN = 0.01
 _BATCH_RETRY_INTERVAL = 10.0
 # Checksum and length of the whole batch, index and count.
 _REQUEST_PIECE = struct.Struct("<IHBB")
-# The limits of a batch in pieces, and of an item's value that uses pieces instead of a stream.
+# The limits of a batch in pieces, and of an item's value that uses pieces while there is no stream.
 _PIECES_MAX, _PIECED_BATCH_BYTES_MAX, _PIECED_VALUE_BYTES_MAX = 64, 32 << 10, 16 << 10
-# Seconds without pieces after a server rejected them, and of one-datagram batches for a server where they timed out.
-_PIECES_RETRY_INTERVAL, _LOSSY_FOR = 30.0, 10.0
+# Seconds without pieces after a server rejected them.
+_PIECES_RETRY_INTERVAL = 30.0
 
 # Socket buffer sizes to ask for. Some systems refuse a size that Linux would cap.
 _SOCKET_BUFFER_BYTES = (1 << 20, 1 << 16)
@@ -253,6 +298,15 @@ _DRAIN_MAX = 1_024
 _SESSION_MAGIC = b"\xf5VS"
 _SPLIT_MAGIC = b"\xf5VBtch"
 _READ_MAGIC = b"\xf5VRead"
+# Magic, datagram limit and a unique number.
+_READ_ID = struct.Struct(">6sHQ")
+# It asks for nothing but what all these do: that a node relays the reply to any retry.
+_PLAIN_MAGIC = b"\xf5VP"
+_CLUSTER_MAGIC = b"\xf5VClus\x06\x00"
+# The length of a cluster tag, of its header, and of its part that ends the nonce of a greeting.
+_CLUSTER_TAG_BYTES, _CLUSTER_HEADER_BYTES, _CLUSTER_MARK_BYTES = 8, 17, 4
+# The offset in the placement that stands for the tag, and the code with which another cluster refuses it.
+_CLUSTER_TAG_OFFSET, _WRONG_CLUSTER = 0xFFFF_FFFF, 0x45
 _SEAL_MAGIC = b"\xf5VAuth\x06"
 _SEAL_BYTES = 49
 # What encryption adds to a request, in place of a seal.
@@ -315,7 +369,10 @@ Address = Tuple[str, int]
 Ttl = Union[None, float, datetime.timedelta]
 Answer = TypeVar("Answer")
 Pairs = Union[Mapping[Any, Text], Iterable[Tuple[Text, Text]]]
-_AnyCall = TypeVar("_AnyCall", bound="_Call")
+# The results and errors of a multi-key call, as in SomeFailed.
+_Outcome = Tuple[List[Any], Dict[int, "VioletError"]]
+# The pieces of incomplete replies, by what identifies each, and by offset.
+_Partials = Dict[Tuple[object, int], Dict[int, bytes]]
 # The default of an argument for which None means something else.
 _OMITTED: Any = object()
 
@@ -336,6 +393,8 @@ class Status(enum.IntEnum):
 
 _STATUSES = {int(status): status for status in Status}
 _HIT_OR_MISS = (Status.SUCCESS, Status.NO_SUCH_KEY)
+# The codes that end a request whatever came before.
+_FINAL = frozenset((0, 1, 2, CONFLICT))
 
 
 class _Verb(enum.IntEnum):
@@ -485,19 +544,23 @@ class SomeFailed(VioletError):
 class Op(Generic[Answer]):
     """An entry of `batch`. Each static method checks the arguments of the `Client` method that has its name."""
 
-    __slots__ = ("_command", "_key", "_value", "_conclude")
+    __slots__ = ("_command", "_key", "_value", "_conclude", "_is_write")
 
     def __init__(
         self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[["_Reply"], Answer]
     ) -> None:
         self._command, self._key, self._value, self._conclude = command, key, value, conclude
+        if command == _ITEM and value:
+            self._is_write = value[0] != _GET_VERB
+        else:
+            self._is_write = command not in (_GET, _GET_SIBLINGS, _SCAN)
 
     @staticmethod
     def get(key: Text) -> "Op[Optional[bytes]]":
         key = _key(key, ITEM_KEY_BYTES_MAX)
         if len(key) <= KEY_BYTES_MAX:
             return Op(_GET, key, None, _value)
-        return Op(_ITEM, key, _item_get_head(len(key)) + key, _item_value)
+        return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
 
     @staticmethod
     def get_item(key: Text) -> "Op[Optional[Item]]":
@@ -554,7 +617,7 @@ class Op(Generic[Answer]):
         return _item_op(_Verb.SET, _succeed, key, value)
 
     def _request(self) -> "_Request":
-        return _Request(self._command, self._key, self._value, self._conclude)
+        return _Request(self)
 
 
 class _BaseClient:
@@ -588,24 +651,29 @@ class _BaseClient:
         # The addresses that answered a hello without asking for a key.
         self._open_nodes: Set[Any] = set()
         self._hosts = _find_hosts(servers)
-        # A lookup replaces this list, and never changes it in place.
-        self._servers = _in_one_family(_servers_of(self._hosts))
+        self._list(_in_one_family(_servers_of(self._hosts)))
         self._has_names = any(host.is_name() for host in self._hosts)
+        # When the next round of lookups may begin, and when it should.
         self._refresh_from = -math.inf
+        self._refresh_at = time.monotonic() + _LOOKUP_INTERVAL if self._has_names else math.inf
         self._lookup: Optional[threading.Thread] = None
         # When batches may be tried next; never if the servers reject them.
         self._batches_from = -math.inf
-        # The same for item commands in batches, for pieces, and for streams where a datagram would do.
+        # The same for item commands in batches, for pieces, and for streams where IP fragments would do.
         self._item_batches_from = self._pieces_from = self._streams_from = -math.inf
         # The cluster has answered an item command, so `get` starts with one, which can return a longer value.
         self._has_items = False
-        # It has answered a batch, if only late.
+        # It has answered a batch, if only late, or replied in pieces.
         self._has_batches = False
-        # Until when an address gets one-datagram batches. A timeout replaces this table, and never changes it in place.
-        self._lossy: Dict[Any, float] = {}
-        self._round_trips = _RoundTrips(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
+        self._link = _Link(min(WAITS[0], self._deadline * _ATTEMPT_SHARE))
+        self._lengths = _Lengths()
+        # No timeout is shorter than this, so a first attempt need not compute one before.
+        self._short_wait = max(min(_POLL_INTERVAL, self._waits[0], self._deadline * _ATTEMPT_SHARE), 0.001)
         self._distances = _Distances()
         self._router = _Router() if routing and self._is_adaptive else None
+        # The most that is added to a datagram. A retry may need a seal or a tag that the first attempt did not.
+        self._overhead_bytes = _ENCRYPTION_BYTES if encrypt else _SEAL_BYTES
+        self._overhead_bytes += _CLUSTER_HEADER_BYTES if self._router else 0
         self._probe_from = self._answered_at = -math.inf
         self._per_thread = threading.local()
         # Addresses of servers that did not reply, and until when they are asked after the others.
@@ -621,6 +689,14 @@ class _BaseClient:
     def servers(self) -> List[str]:
         """The servers that have an address, as HOST:PORT."""
         return [str(server) for server in self._servers]
+
+    def _list(self, servers: List["_Server"]) -> None:
+        """Replaces the listed servers. Running calls notice that, because the list never changes in place."""
+        self._listed = {server.address for server in servers}
+        self._is_loopback = all(server.is_loopback for server in servers)
+        self._servers = servers
+        # Until then, small calls without a route try the servers in this order.
+        self._routine_turns, self._routine_until = servers, -math.inf
 
     def _close(self) -> None:
         self._is_closed = True
@@ -657,6 +733,8 @@ class _BaseClient:
         return _Channel(family, self._client_key, self._open_nodes)
 
     def _put_channel(self, channel: "_Channel") -> None:
+        if channel.old_sockets:
+            channel.close_old_sockets(math.inf)
         self._idle.append(channel)
         if self._is_closed:
             self._close()
@@ -702,34 +780,193 @@ class _BaseClient:
             return list(dict.fromkeys(answering + servers))
         return servers
 
+    def _turns_from(self, route: Optional["_Server"]) -> List["_Server"]:
+        """The servers to try. All listed ones follow a replica, so an unreachable replica fails no request."""
+        turns = self._turns()
+        if route is None or route.address in self._silent or not self._may_use(route):
+            return turns
+        return [route] + [server for server in turns if server.address != route.address]
+
+    def _is_preferred(self, server: "_Server", now: float) -> bool:
+        """Whether a server is still known and answering, and none is much nearer."""
+        distances = self._distances
+        if now < self._silent.get(server.address, 0.0):
+            return False
+        if server.address in distances.far and server not in distances.nearest([server, self._turns()[0]]):
+            return False
+        return self._may_use(server)
+
     def _members(self) -> List["_Server"]:
         return self._router.members if self._router else []
 
+    def _may_use(self, server: "_Server") -> bool:
+        """Whether requests may go to an address. Another cluster may have taken over one that is not listed."""
+        address, router = server.address, self._router
+        if address in self._listed:
+            return True
+        if router is None or address not in router.addresses or address in router.unproven:
+            return False
+        if router.tag or (address in router.confirmed and time.monotonic() < router.confirmed_at + _UNTAGGED_TRUST):
+            return True
+        return all(listed in self._silent for listed in self._listed)
+
+    def _tag_for(self, server: "_Server") -> bytes:
+        """The cluster tag that a server must have; empty if any will do."""
+        return b"" if self._router is None or server.address in self._listed else self._router.tag
+
     def _with_learned(self, servers: Sequence["_Server"]) -> List["_Server"]:
-        """These servers, and then the other members that have ever answered this client, with the silent ones last."""
-        excluded = {server.address for server in servers}.union(self._router.unproven if self._router else ())
-        learned = [member for member in self._members() if member.address not in excluded]
+        """These servers, and then the other members that may be used, with the silent ones last."""
+        excluded = {server.address for server in servers}
+        learned = [member for member in self._members() if member.address not in excluded and self._may_use(member)]
         return [*servers, *sorted(learned, key=lambda member: (member.address in self._silent, random.random()))]
 
     def _is_refusal_final(self, server: "_Server") -> bool:
-        """Whether a server's refusal stands. That of an unlisted member does only if no listed server answers."""
-        if self._router is None or server in self._servers:
+        """Whether a server's refusal stands. That of an unlisted member does only if no other server answers."""
+        if self._router is None or server.address in self._listed:
             return True
-        return all(listed.address in self._silent for listed in self._servers)
+        others = [other for other in self._with_learned(self._servers) if other.address != server.address]
+        return all(other.address in self._silent for other in others)
 
     def _nearer_member(self, listed: List["_Server"]) -> List["_Server"]:
         """One of the nearest members, if all these servers are far."""
         if not all(map(self._distances.of, listed)):
             return []
-        nearest = self._distances.nearest([one for one in self._members() if one.address not in self._silent])
+        members = [one for one in self._members() if one.address not in self._silent and self._may_use(one)]
+        nearest = self._distances.nearest(members)
         return [random.choice(nearest)] if nearest else []
 
     def _current_waits(self, has_write: bool) -> Tuple[float, ...]:
         if self._is_adaptive:
             wait_min = self._distances.write_wait_min if has_write else self._distances.read_wait_min
-            timeout = self._round_trips.timeout
-            return _schedule(round((timeout if wait_min < timeout else wait_min) * 100), self._deadline)
+            timeout = max(self._link.timeout, wait_min)
+            return _schedule(round(timeout * 100), round(self._link.wait_min() * 1000), self._deadline)
         return self._waits
+
+    def _patience(self) -> float:
+        """The time for one batch and one retry schedule."""
+        return self._waits[0] + sum(self._waits)
+
+    def _stall_wait_max(self) -> float:
+        """The longest silence of a stream that leaves time for another attempt."""
+        return min(self._deadline, self._patience()) * _SLOW_ATTEMPT_SHARE
+
+    def _packet_bytes(self, now: float) -> int:
+        """The longest datagram that needs no IP fragments; 0 on loopback, where any will do until some vanish."""
+        if now < self._link.narrow_until:
+            return min(self._datagram_bytes or _NETWORK_DATAGRAM_BYTES, _NETWORK_DATAGRAM_BYTES)
+        return self._datagram_bytes or (0 if self._is_loopback else _NETWORK_DATAGRAM_BYTES)
+
+    def _small_bytes(self, now: float) -> int:
+        """The longest command or value of a small call."""
+        return (self._packet_bytes(now) or _LOOPBACK_DATAGRAM_BYTES) - self._overhead_bytes - _ITEM_OVERHEAD_BYTES
+
+    def _is_violet(self) -> bool:
+        """Whether the servers have shown that they know more than the course's protocol."""
+        return self._has_items or self._has_batches
+
+    def _classify(self, operation: Op[Any], now: float) -> Tuple[int, int]:
+        """The lane of a single call, and the bytes that it is expected to move."""
+        if operation._is_write:
+            length = len(operation._value or b"")
+            if length <= self._small_bytes(now):
+                return _SMALL_WRITES, length
+            return _WRITES if length <= _TURN_BYTES else _BULK_WRITES, length
+        return self._lengths.classify(operation._key)
+
+    def _plan(self, operation: Op[Any], lane: int, length: int, now: float, is_crowded: bool) -> Optional["_Run"]:
+        """The first attempt of a single call, if that should use a stream."""
+        if operation._command != _ITEM and not (operation._command == _GET and self._is_violet()):
+            return None
+        is_write = operation._is_write
+        needs_stream = (_PIECED_VALUE_BYTES_MAX if is_write else ITEM_VALUE_BYTES_MAX) < length
+        is_long = lane != _SMALL_READS and lane != _SMALL_WRITES
+        if not needs_stream and not self._prefers_stream(is_write, is_long, length, now, is_crowded):
+            return None
+        run = _Run([_item_command(operation._key, operation._value)], lane, length, now + self._deadline)
+        if is_write:
+            run.value_bytes = length - _ITEM_REQUEST.size - len(operation._key)
+        elif operation._conclude is not _found_item:
+            run.skipped_bytes = _ITEM_REPLY.size
+        return run
+
+    def _prefers_stream(self, has_write: bool, is_long: bool, total_bytes: int, now: float, is_crowded: bool) -> bool:
+        """Whether a stream is better for requests that datagrams could carry too. Long values exceed a datagram."""
+        link = self._link
+        if now < link.streams_from:
+            return False
+        has_time = _COLD_STREAM_ROUND_TRIPS * link.least_rtt < self._deadline
+        if is_long and has_time and now < link.lossy_until:
+            return True
+        if self._distances.far and (has_write or not is_long):
+            # Requests that wait for another site would fill the node's window for the stream, and hold up the others.
+            return False
+        if link.least_rtt <= _LOCAL_RTT_MAX or now < link.local_until or (has_time and not link.is_steady()):
+            return True
+        # After each pause, TCP's slow start costs round trips that one burst of datagrams does not.
+        return is_crowded or now < link.crowded_until or _WINDOW_BYTES_MAX < total_bytes
+
+    def _conclude(self, operation: Op[Answer], reply: "_Reply", lane: int, expected_bytes: int) -> Answer:
+        """Notes the length of a value that was read, unless that was known, and returns the result."""
+        length = len(reply.value or b"")
+        if lane == _GUESSED_READS or _BATCH_BYTES_MIN // 2 < abs(length - expected_bytes):
+            if not operation._is_write and operation._command in (_GET, _ITEM):
+                self._lengths.record(operation._key, length if self._small_bytes(time.monotonic()) < length else 0)
+        return operation._conclude(reply)
+
+    def _tend(self, channel: "_Channel", now: float, requests: int) -> None:
+        """Counts new requests, and starts the background work that is due. No call waits for that."""
+        router = self._router
+        if self._refresh_at <= now:
+            self._refresh(now)
+        if router is not None:
+            router.requests += requests
+            if router.fetch_from <= now and requests and _ROUTE_AFTER_REQUESTS < router.requests:
+                router.fetch(self, channel, now)
+        if self._silent and self._is_adaptive and self._probe_from <= now:
+            self._probe(channel, now)
+        if self._distances.round_at <= now:
+            for server in self._distances.start_round(now, self._servers + self._members()):
+                self._send_background(channel, self._distances.new_probe(time.monotonic(), server), server)
+        if self._link.is_rtt_unclear and requests and self._is_adaptive and self._link.timed_at + _PROBE_INTERVAL < now:
+            self._send_background(channel, self._link.new_probe(now), self._turns()[0])
+
+    def _probe(self, channel: "_Channel", now: float) -> None:
+        """Asks silent servers whether they are alive."""
+        self._probe_from = now + _PROBE_INTERVAL
+        silent = [server for server in {*self._servers, *self._members()} if server.address in self._silent]
+        # Late replies to the previous round still count, so a server keeps its ID.
+        ids = {server: id for id, server in channel.probes.items()}
+        chosen = random.sample(silent, min(len(silent), _PROBES_MAX))
+        channel.probes = {ids.get(server) or os.urandom(_ID_BYTES): server for server in chosen}
+        for id, server in channel.probes.items():
+            self._send_background(channel, id, server)
+
+    def _send_background(self, channel: "_Channel", id: bytes, server: "_Server", payload: bytes = b"") -> None:
+        """Sends a request that is not retried; by default a probe."""
+        try:
+            channel.send(_envelope(id, payload or _payload(_IS_ALIVE)), server, time.monotonic(), self._tag_for(server))
+        except OSError as error:
+            if _is_interrupt(error):
+                raise
+
+    def _on_background_reply(self, channel: "_Channel", reply: "_Reply", sender: Any) -> bool:
+        """Handles the reply to a probe or a download, or the refusal of a tag. Returns False for any other."""
+        router, download = self._router, channel.download
+        if reply.id.startswith(_CLUSTER_MAGIC):
+            if router is not None and reply.id == _CLUSTER_MAGIC + router.tag:
+                router.on_wrong_cluster(self, sender)
+            return True
+        if router is not None and download is not None and reply.id in download.offsets:
+            router.on_reply(self, channel, download, reply)
+            return True
+        if self._distances.on_reply(reply.id, channel.resumed_at) or self._link.on_reply(reply.id, channel.resumed_at):
+            return True
+        server = channel.probes.pop(reply.id, None)
+        if server is not None and reply.status != Status.OVERLOAD:
+            self._silent.pop(server.address, None)
+            if router is not None:
+                router.unproven.discard(server.address)
+        return server is not None
 
     def _suspect(self, server: "_Server", now: float) -> None:
         """Asks a server last: until it answers a probe or, with explicit waits, for a while."""
@@ -743,6 +980,7 @@ class _BaseClient:
         if not self._has_names or now < self._refresh_from or (self._lookup is not None and self._lookup.is_alive()):
             return
         self._refresh_from = now + max(_REFRESH_INTERVAL, _REFRESH_INTERVAL_PER_HOST * len(self._hosts))
+        self._refresh_at = now + _LOOKUP_INTERVAL
         self._lookup = lookup = threading.Thread(target=self._resolve_again, name="violet-lookup", daemon=True)
         # If no thread can start, the next round tries again.
         with contextlib.suppress(RuntimeError):
@@ -756,7 +994,9 @@ class _BaseClient:
                     host.look_up()
         servers = _in_one_family(_servers_of(self._hosts))
         if servers != self._servers:
-            self._servers = servers
+            self._list(servers)
+            if self._router is not None:
+                self._router.fetch_from = -math.inf
 
 
 class Client(_BaseClient):
@@ -767,11 +1007,11 @@ class Client(_BaseClient):
     warning. `waits` are the seconds for which a reply is awaited after each attempt. Without them, timeouts
     follow the measured RTT and the deadline, and requests go to their key's replicas unless `routing` is false.
 
-    A host name stands for all of its addresses. After a timeout, names are resolved again on a background thread.
+    A host name stands for all of its addresses. A background thread resolves it again every 30 s and after a timeout.
 
     Nodes with a client-key-file need its path as `client_key_file`, or its contents as `client_key`. `deadline` is a
     hard limit on each call, in seconds. `datagram_bytes` limits datagrams, replies included (512 to 59,000); the
-    default is 1,232, which needs no IP fragments, and 8,192 on loopback.
+    default is 1,232, which needs no IP fragments, and 8,192 on loopback. Longer calls use TCP where they can.
 
     `encrypt=True` encrypts all requests and replies under the client key, and never falls back to plaintext.
 
@@ -803,7 +1043,7 @@ class Client(_BaseClient):
         This and the next three methods send many requests in one batch. Each is executed by itself, and those
         for the same key in the order given. They raise SomeFailed when some have no result.
         """
-        return self._run(_ReadCall, _keys(keys)).results()
+        return _results(self._run_many(_ManyReads(self, _keys(keys))))
 
     def set_many(self, values: Pairs, *, ttl: Ttl = None, flags: int = 0) -> List[int]:
         """Stores many items: a dict, or pairs of a key and its value. Returns their tokens."""
@@ -822,7 +1062,7 @@ class Client(_BaseClient):
 
         It is not atomic. Operations on the same key run in the order given.
         """
-        return self._run(_Call, _requests(operations)).results_or_errors()
+        return _results_or_errors(self._run_many(_ManyOperations(self, operations)))
 
     def scan(self, prefix: Text = b"") -> Iterator[bytes]:
         """Yields every key with this prefix that exists throughout the scan, in no order and possibly twice.
@@ -919,31 +1159,64 @@ class Client(_BaseClient):
         self.close()
 
     def _ask(self, operation: Op[Answer]) -> Answer:
-        request = operation._request()
-        self._run(_Call, [request])
-        answer: Answer = request.conclude(request.result())
-        return answer
+        now, channel = time.monotonic(), self._take_channel()
+        try:
+            channel.resume(now)
+            self._tend(channel, now, 1)
+            lane, length = self._classify(operation, now)
+            first: Union[None, _Shot, _Run] = None
+            if lane != _SMALL_READS and lane != _SMALL_WRITES:
+                first = self._plan(operation, lane, length, now, False)
+            if isinstance(first, _Run):
+                _BlockingTransfer(self, channel, first).complete()
+            elif lane <= _SMALL_WRITES:
+                first = _Shot.fire(self, channel, channel.session, operation, now)
+                if first is not None:
+                    first.block(self, channel)
+            reply = first.final_reply(self, operation) if first else None
+            if reply is None:
+                call = _Call(self, channel, [operation._request()], lane, now)
+                self._finish(call, first)
+                operation, reply = call.requests[0].operation(), call.requests[0].result()
+        finally:
+            channel.paused_at = time.monotonic()
+            self._put_channel(channel)
+        return self._conclude(operation, reply, lane, length)
 
     def _ask_many(self, operations: Iterable[Op[Answer]]) -> List[Answer]:
-        return self._run(_Call, _requests(operations)).results()
+        return _results(self._run_many(_ManyOperations(self, operations)))
 
-    def _run(self, kind: Callable[..., _AnyCall], work: List[Any]) -> _AnyCall:
-        """Runs a call until each request has its reply or an error."""
-        call = kind(self, self._take_channel(), work)
+    def _run_many(self, many: "_Many") -> _Outcome:
+        channel = self._take_channel()
         try:
+            channel.resume(many.started_at)
+            self._tend(channel, many.started_at, many.count)
+            if many.run is not None and many.run.commands:
+                _BlockingTransfer(self, channel, many.run).complete()
+            call = None if many.is_settled() else many.remainder(channel)
+            if call is not None:
+                self._finish(call, many.run)
+        finally:
+            channel.paused_at = time.monotonic()
+            self._put_channel(channel)
+        return many.outcome(call)
+
+    def _finish(self, call: "_Call", first: Union[None, "_Shot", "_Run"]) -> None:
+        """Runs a call until each request has its reply or an error."""
+        try:
+            if first is not None:
+                first.hand_over(call)
             while call.unfinished:
                 timeout = call.advance()
                 if not call.unfinished:
                     break
-                if call.streams is None:
+                if call.streams is None or not call.streams.open:
                     call.receive(timeout)
                 else:
                     call.streams.block(timeout)
                     call.poll()
         finally:
             call.end()
-            self._put_channel(call.channel)
-        return call
 
 
 class AsyncClient(_BaseClient):
@@ -962,7 +1235,7 @@ class AsyncClient(_BaseClient):
         return await self._ask(Op.remove(key))
 
     async def get_many(self, keys: Iterable[Text]) -> List[Optional[bytes]]:
-        return (await self._run(_ReadCall, _keys(keys))).results()
+        return _results(await self._run_many(_ManyReads(self, _keys(keys))))
 
     async def set_many(self, values: Pairs, *, ttl: Ttl = None, flags: int = 0) -> List[int]:
         return await self._ask_many(Op.set(key, value, ttl=ttl, flags=flags) for key, value in _pairs(values))
@@ -974,7 +1247,7 @@ class AsyncClient(_BaseClient):
         return await self._ask_many(map(Op.remove, _keys(keys)))
 
     async def batch(self, operations: Iterable[Op[Any]]) -> List[Any]:
-        return (await self._run(_Call, _requests(operations))).results_or_errors()
+        return _results_or_errors(await self._run_many(_ManyOperations(self, operations)))
 
     async def scan(self, prefix: Text = b"") -> AsyncIterator[bytes]:
         async for page in self.scan_pages(prefix):
@@ -1043,44 +1316,103 @@ class AsyncClient(_BaseClient):
         await self.close()
 
     async def _ask(self, operation: Op[Answer]) -> Answer:
-        request = operation._request()
-        await self._run(_Call, [request])
-        answer: Answer = request.conclude(request.result())
-        return answer
+        now, key, is_write = time.monotonic(), operation._key, operation._is_write
+        lane, length = self._classify(operation, now)
+        engines, is_small = self._engines(), lane == _SMALL_READS or lane == _SMALL_WRITES
+        writes = engines.writes.get(key, 0) if is_write else 0
+        if _HOT_KEY_WRITES <= writes and lane != _BULK_WRITES:
+            lane = _HOT_WRITES
+        engine = engines.enter(self, lane, now)
+        try:
+            if is_write:
+                engines.writes[key] = writes + 1
+            self._tend(engine.channel, now, 1)
+            run = reply = None
+            if not is_small or (_CROWD_CALLS < engine.users and not is_write):
+                run = self._plan(operation, lane, length, now, engine.is_crowded(length))
+            elif lane == _SMALL_WRITES and engine.is_full(length):
+                run = self._plan(operation, lane, length, now, True)
+            if run is not None and await engine.transfer(run):
+                reply = run.final_reply(self, operation)
+            if reply is None:
+                operation, reply = await engine.ask(operation, run, is_small or not is_write, now)
+        finally:
+            if is_write:
+                writes = engines.writes.pop(key, 1) - 1
+                if writes:
+                    engines.writes[key] = writes
+            engine.leave()
+        return self._conclude(operation, reply, lane, length)
 
     async def _ask_many(self, operations: Iterable[Op[Answer]]) -> List[Answer]:
-        return (await self._run(_Call, _requests(operations))).results()
+        return _results(await self._run_many(_ManyOperations(self, operations)))
 
-    async def _run(self, kind: Callable[..., _AnyCall], work: List[Any]) -> _AnyCall:
+    async def _run_many(self, many: "_Many") -> _Outcome:
+        engine = self._engines().enter(self, many.lane, many.started_at)
+        try:
+            self._tend(engine.channel, many.started_at, many.count)
+            if many.run is not None and many.run.commands:
+                await engine.transfer(many.run)
+            return many.outcome(None if many.is_settled() else await engine.ask_many(many))
+        finally:
+            engine.leave()
+
+    def _engines(self) -> "_Engines":
         # Importing it takes longer than all the rest of this module, which blocking programs should not pay for.
         import asyncio
 
         loop = asyncio.get_running_loop()
-        engine: Optional[_Engine] = getattr(self._per_thread, "engine", None)
-        if engine is None or engine.loop is not loop or not engine.channel.is_usable(self._servers[0].family):
-            engine = self._per_thread.engine = _Engine(self._take_channel(), loop)
+        engines: Optional[_Engines] = getattr(self._per_thread, "engines", None)
+        if engines is None or engines.loop is not loop or engines.forks != len(_FORKS):
+            engines = self._per_thread.engines = _Engines(loop)
+        return engines
+
+
+class _Engines:
+    """The engines of a client in one event loop, by lane. It lets go of the loop when the last one stops."""
+
+    def __init__(self, loop: Any) -> None:
+        self.loop, self.forks = loop, len(_FORKS)
+        self.running: Dict[int, _Engine] = {}
+        # The number of unfinished single writes of each key.
+        self.writes: Dict[bytes, int] = {}
+
+    def enter(self, client: _BaseClient, lane: int, now: float) -> "_Engine":
+        """The engine for a new call, which must `leave` it."""
+        if client._is_closed:
+            raise Closed("the client is closed")
+        engine = self.running.get(lane)
+        if engine is None or engine.channel.family != client._servers[0].family:
+            engine = self.running[lane] = _Engine(client, self, lane)
+        if not engine.users:
+            engine.channel.resume(now)
         engine.users += 1
-        try:
-            return await engine.run(kind, self, work)
-        finally:
-            engine.users -= 1
-            if not engine.users:
-                engine.stop()
-                self._put_channel(engine.channel)
+        return engine
+
+    def remove(self, engine: "_Engine") -> None:
+        if self.running.get(engine.lane) is engine:
+            del self.running[engine.lane]
+        if not self.running:
+            self.loop = None
 
 
 class _Engine:
-    """Runs the concurrent calls of a client in one event loop, on one channel and within one window.
+    """Runs the concurrent calls of one lane in one event loop, on one channel and within one window.
 
-    It reads the socket and passes each reply to the call that sent its ID. It stops with its last call, so an idle
-    client holds nothing of the loop.
+    It reads the socket and passes each reply to the call that sent its ID. It stops one pass of the loop after its last
+    call, so an idle client holds nothing of the loop.
     """
 
-    def __init__(self, channel: "_Channel", loop: Any) -> None:
-        self.channel, self.loop, self.thread = channel, loop, threading.get_ident()
-        # All calls, those that may run, and the futures of the others in the order of their deadlines.
+    def __init__(self, client: _BaseClient, engines: _Engines, lane: int) -> None:
+        self.client, self.engines, self.lane, self.channel = client, engines, lane, client._take_channel()
+        self.loop, self.thread = engines.loop, threading.get_ident()
+        # All calls, those that were admitted, and the futures of those that wait for that.
         self.users = self.running = 0
         self.queue: Deque[Any] = collections.deque()
+        self.is_stopping = False
+        # First attempts: on streams, of which the last takes new ones, and by ID in datagrams, with their futures.
+        self.transfers: List[_AsyncTransfer] = []
+        self.shots: Dict[bytes, Tuple[_Shot, Any]] = {}
         # The IDs that each running call has sent, and the reverse.
         self.calls: Dict[_Call, List[bytes]] = {}
         self.owners: Dict[bytes, _Call] = {}
@@ -1089,68 +1421,215 @@ class _Engine:
         # An ordered set of the calls that wait for the window, and the one whose turn it is.
         self.blocked: Dict[_Call, None] = {}
         self.sender: Optional[_Call] = None
-        loop.add_reader(channel.socket.fileno(), self.on_readable)
+        self.watch()
+        # It runs only while there are first attempts.
+        self.timer: Any = None
 
-    def stop(self) -> None:
-        loop, self.loop = self.loop, None
-        loop.remove_reader(self.channel.socket.fileno())
+    def start_timer(self) -> None:
+        if self.timer is None:
+            self.timer = self.loop.call_later(self.client._short_wait, self.on_timer)
 
-    async def run(self, kind: Callable[..., _AnyCall], client: _BaseClient, work: List[Any]) -> _AnyCall:
-        queued_at = time.monotonic()
-        if self.running < _ASYNC_CALLS_MAX:
-            self.running += 1
-        else:
-            await self.wait_in_queue()
+    def watch(self) -> None:
+        for udp in self.channel.sockets():
+            self.loop.add_reader(udp.fileno(), self.on_readable)
+
+    def unwatch(self) -> None:
+        for udp in self.channel.sockets():
+            self.loop.remove_reader(udp.fileno())
+
+    def is_crowded(self, length: int) -> bool:
+        """Whether its calls can keep a distant stream warm, and have time for its slow start or no better choice."""
+        has_time = _SLOW_START_ROUND_TRIPS * self.client._link.least_rtt < self.client._deadline
+        return (has_time and _CROWD_CALLS < self.users and 0 < length) or self.is_full(length)
+
+    def is_full(self, length: int) -> bool:
+        """Whether its calls would wait for the window of datagrams, if all had this length."""
+        return _ASYNC_CALLS_MAX < self.users or self.channel.buffer_bytes // 2 < self.users * length
+
+    def leave(self) -> None:
+        self.users -= 1
+        if self.users:
+            return
+        self.channel.paused_at = time.monotonic()
+        if self.loop.is_closed():
+            self.stop_if_idle()
+        elif not self.is_stopping:
+            # A task that awaits one call after another keeps the engine.
+            self.is_stopping = True
+            self.loop.call_soon(self.stop_if_idle)
+
+    def stop_if_idle(self) -> None:
+        self.is_stopping = False
+        if self.users:
+            return
+        for transfer in self.transfers[:]:
+            transfer.pool.run(transfer.end)
+        if self.timer is not None:
+            self.timer.cancel()
+        self.unwatch()
+        self.engines.remove(self)
+        self.client._put_channel(self.channel)
+
+    def on_timer(self) -> None:
+        """Ends the first attempts that are overdue. One timer for all is much cheaper than one for each."""
+        client, now = self.client, time.monotonic()
+        due_at = now + client._short_wait
+        if self.channel.old_sockets:
+            self.unwatch()
+            self.channel.close_old_sockets(now)
+            self.watch()
+        wait = client._current_waits(_SMALL_WRITES <= self.lane)[0]
+        for shot, ended in self.shots.values():
+            ends_at = min(shot.sent_at + wait, shot.started_at + client._deadline)
+            if now < ends_at and not client._is_closed:
+                due_at = min(due_at, ends_at)
+            else:
+                _resolve(ended)
+        for transfer in self.transfers[:]:
+            due_at = min(due_at, transfer.pool.run(transfer.on_timer))
+        self.timer = None
+        if self.shots or self.transfers:
+            self.timer = self.loop.call_later(max(due_at - now, 0.001), self.on_timer)
+
+    async def transfer(self, run: "_Run") -> bool:
+        """Makes a first attempt on a stream. Returns False if none is ready."""
+        if not self.transfers or not self.transfers[-1].is_open:
+            transfer = _AsyncTransfer(self)
+            if not transfer.pool.run(transfer.start):
+                return False
+            self.start_timer()
+        transfer = self.transfers[-1]
+        if transfer.stream.value_bytes_max < run.value_bytes:
+            return False
         try:
-            call = kind(client, self.channel, work)
-            self.attach(call)
-            try:
-                call.backdate(queued_at)
-                while call.unfinished:
-                    timeout = call.advance()
-                    self.unblock()
-                    if call.unfinished:
-                        await self.wait(call, timeout)
-                        if call.streams is not None:
-                            call.streams.poll()
-            finally:
-                self.detach(call)
-            return call
+            await transfer.submit(run)
+        except BaseException:
+            transfer.cancel(run)
+            raise
+        return True
+
+    async def ask(
+        self, operation: Op[Answer], run: Optional["_Run"], fits_datagram: bool, started_at: float
+    ) -> Tuple[Op[Answer], "_Reply"]:
+        """Gets the reply to a single call that no stream has settled, and the form in which it was last sent."""
+        client, channel = self.client, self.channel
+        first: Union[None, _Shot, _Run] = run
+        has_to_wait = _ASYNC_CALLS_MAX <= self.running
+        outage = await self.admit(started_at)
+        is_unsent = run is not None and run.stream is None and client._classify(operation, started_at)[0] == run.lane
+        if run is not None and is_unsent and has_to_wait and not outage and client._link.has_stream():
+            # A stream has opened in the meantime, which needs no place in the window.
+            self.admit_next()
+            reply = run.final_reply(client, operation) if await self.transfer(run) else None
+            if reply is not None:
+                return operation, reply
+            outage = await self.admit(started_at)
+        session = channel.spare_sessions.pop() if channel.spare_sessions else _Session()
+        try:
+            if run is None and fits_datagram and not outage and not self.blocked and self.has_room():
+                first = shot = _Shot.fire(client, channel, session, operation, started_at)
+                reply = await self.await_shot(shot, operation) if shot else None
+                if reply is not None:
+                    return operation, reply
+            call = _Call(client, channel, [operation._request()], self.lane, started_at)
+            await self.finish(call, session, first, outage)
+            return call.requests[0].operation(), call.requests[0].result()
         finally:
+            channel.spare_sessions.append(session)
             self.admit_next()
 
-    async def wait_in_queue(self) -> None:
-        admitted = self.loop.create_future()
+    async def ask_many(self, many: "_Many") -> "_Call":
+        outage, sessions = await self.admit(many.started_at), self.channel.spare_sessions
+        session = sessions.pop() if sessions else _Session()
+        try:
+            call = many.remainder(self.channel)
+            await self.finish(call, session, many.run, outage)
+            return call
+        finally:
+            sessions.append(session)
+            self.admit_next()
+
+    async def await_shot(self, shot: "_Shot", operation: Op[Any]) -> Optional["_Reply"]:
+        channel, ended = self.channel, self.loop.create_future()
+        cost = len(operation._value or b"") if operation._is_write else channel.reply_bytes or VALUE_BYTES_MAX
+        self.shots[shot.id] = shot, ended
+        self.start_timer()
+        channel.in_flight_bytes += cost + _DATAGRAM_OVERHEAD_BYTES
+        try:
+            await ended
+        finally:
+            del self.shots[shot.id]
+            channel.in_flight_bytes -= cost + _DATAGRAM_OVERHEAD_BYTES
+            if self.blocked and not self.loop.is_closed():
+                self.loop.call_soon(self.unblock)
+        reply = shot.final_reply(self.client, operation)
+        if reply is not None and not operation._is_write:
+            self.note_reply_bytes(_REPLY_OVERHEAD_BYTES + len(reply.value or b""))
+        return reply
+
+    async def finish(
+        self, call: "_Call", session: "_Session", first: Union[None, "_Shot", "_Run"], outage: Optional[TimedOut]
+    ) -> None:
+        """Runs a call until each request has its reply or an error."""
+        call.engine, call.session, self.calls[call] = self, session, []
+        if len(call.requests) == 1:
+            call.reply_bytes = call.reply_bytes or self.channel.reply_bytes
+        try:
+            if first is not None:
+                first.hand_over(call)
+            if outage is not None:
+                call.abandon(outage)
+            while call.unfinished:
+                timeout = call.advance()
+                self.unblock()
+                if call.unfinished:
+                    await self.wait(call, timeout)
+                    if call.streams is not None:
+                        call.streams.poll()
+        finally:
+            self.detach(call)
+
+    async def admit(self, started_at: float) -> Optional[TimedOut]:
+        """Waits for a place in the window. Returns an error in an outage, so that a long queue fails together."""
+        if self.running < _ASYNC_CALLS_MAX:
+            self.running += 1
+            return None
+        client, queued_at, admitted = self.client, time.monotonic(), self.loop.create_future()
         self.queue.append(admitted)
+        left = started_at + client._deadline - queued_at
+        timer = self.loop.call_later(left, self.admit_now, admitted) if left < math.inf else None
         try:
             await admitted
         except BaseException:
             if admitted.done() and not admitted.cancelled():
                 self.admit_next()
             raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+        if max(queued_at, client._answered_at, client._link.stream_heard_at) + client._patience() < time.monotonic():
+            return TimedOut("no server replied to earlier calls for %g s" % client._patience())
+        return None
+
+    def admit_now(self, admitted: Any) -> None:
+        if not admitted.done():
+            self.running += 1
+            admitted.set_result(None)
 
     def admit_next(self) -> None:
-        while self.queue and not self.loop.is_closed():
-            admitted = self.queue.popleft()
-            if not admitted.done():
-                admitted.set_result(None)
-                return
         self.running -= 1
+        while self.queue and self.running < _ASYNC_CALLS_MAX and not self.loop.is_closed():
+            self.admit_now(self.queue.popleft())
 
-    def attach(self, call: "_Call") -> None:
-        sessions = self.channel.spare_sessions
-        call.engine, call.session = self, sessions.pop() if sessions else _Session()
-        if len(call.requests) == 1:
-            call.reply_bytes = call.reply_bytes or self.channel.reply_bytes
-        self.calls[call] = []
+    def note_reply_bytes(self, reply_bytes: int) -> None:
+        self.channel.reply_bytes = max(reply_bytes, self.channel.reply_bytes * 15 // 16)
 
     def detach(self, call: "_Call") -> None:
         for id in self.calls.pop(call):
             self.owners.pop(id, None)
         self.blocked.pop(call, None)
-        self.channel.spare_sessions.append(call.session)
         if not call.has_write:
-            self.channel.reply_bytes = max(call.reply_bytes, self.channel.reply_bytes * 15 // 16)
+            self.note_reply_bytes(call.reply_bytes)
         call.end()
         if not self.loop.is_closed():
             self.unblock()
@@ -1165,7 +1644,7 @@ class _Engine:
             return True
         self.blocked[call] = None
         # Its retry schedule does not run while it waits.
-        call.patience = call.full_patience()
+        call.patience = self.client._patience()
         return False
 
     def has_room(self) -> bool:
@@ -1189,73 +1668,481 @@ class _Engine:
             if received is None:
                 break
             reply = self.channel.decode(*received)
-            if reply is None or not self.calls:
-                continue
-            # The pieces of a long reply have the other magic number, and any call can take the reply to a probe.
-            call = self.owners.get(reply.id) or self.owners.get(_read_id_of(reply.id)) or next(iter(self.calls))
-            call.on_reply(reply, received[1])
-            self.wake(call)
-            if self.users == 1 and not call.unfinished:
+            if reply is not None and self.on_reply(reply, received[1]) and self.users == 1:
                 break
 
+    def on_reply(self, reply: "_Reply", sender: Any) -> bool:
+        """Passes a reply on. Returns whether that has ended a call or its first attempt."""
+        # The pieces of a long reply have the other magic number.
+        id = reply.id if reply.id in self.shots or reply.id in self.owners else _read_id_of(reply.id)
+        if id in self.shots:
+            shot, ended = self.shots[id]
+            shot.received.append((reply, sender))
+            _resolve(ended)
+            return True
+        call = self.owners.get(id)
+        if call is not None:
+            call.on_reply(reply, sender)
+            self.wake(call)
+            return not call.unfinished
+        if self.client._on_background_reply(self.channel, reply, sender) and reply.status == _WRONG_CLUSTER:
+            for shot, ended in self.shots.values():
+                if shot.servers[0].address == sender:
+                    _resolve(ended)
+            for call in self.sleepers:
+                self.wake(call)
+        return False
+
     async def wait(self, call: "_Call", timeout: float) -> None:
-        loop, interests = self.loop, call.streams.interests() if call.streams else {}
+        loop, (readers, writers) = self.loop, call.streams.interests() if call.streams else ([], [])
         woken = self.sleepers[call] = loop.create_future()
         timer = loop.call_later(timeout, self.wake, call)
         try:
-            for descriptor, events in interests.items():
+            for descriptor in readers:
                 loop.add_reader(descriptor, self.wake, call)
-                if events & selectors.EVENT_WRITE:
-                    loop.add_writer(descriptor, self.wake, call)
+            for descriptor in writers:
+                loop.add_writer(descriptor, self.wake, call)
             await woken
         finally:
             del self.sleepers[call]
             timer.cancel()
-            for descriptor, events in interests.items():
+            for descriptor in readers:
                 loop.remove_reader(descriptor)
-                if events & selectors.EVENT_WRITE:
-                    loop.remove_writer(descriptor)
+            for descriptor in writers:
+                loop.remove_writer(descriptor)
 
     def wake(self, call: "_Call") -> None:
-        woken = self.sleepers.get(call)
-        if woken is not None and not woken.done():
-            woken.set_result(None)
+        if call in self.sleepers:
+            _resolve(self.sleepers[call])
 
-    def wake_from_any_thread(self, call: "_Call") -> None:
-        # The loop may have been closed with this call pending.
-        with contextlib.suppress(RuntimeError):
+    def from_any_thread(self, callback: Callable[..., None], *arguments: Any) -> None:
+        """Runs a callback in the thread of the loop: at once, if that is this one."""
+        try:
             if self.thread == threading.get_ident():
-                self.wake(call)
+                callback(*arguments)
             else:
-                self.loop.call_soon_threadsafe(self.wake, call)
+                self.loop.call_soon_threadsafe(callback, *arguments)
+        except RuntimeError:
+            # The loop was closed with calls pending.
+            pass
 
 
-class _RoundTrips:
-    """Estimates a timeout from round-trip times, as TCP does. Racing threads may lose a sample."""
+def _resolve(future: Any) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+# First attempts
+#
+# Nearly every call is answered at once, and needs none of the tables and timers of a `_Call`. So it starts as a `_Shot`
+# in one datagram, or as a `_Run` on a stream. After anything but a final reply, `hand_over` lets a `_Call` continue as
+# if that had sent the attempt itself.
+
+
+class _Shot:
+    """The first attempt of a single call in one datagram."""
+
+    __slots__ = ("id", "servers", "started_at", "sent_at", "received")
+
+    def __init__(self, id: bytes, servers: List["_Server"], started_at: float, sent_at: float) -> None:
+        self.id, self.servers, self.started_at, self.sent_at = id, servers, started_at, sent_at
+        # What has arrived since, with the senders.
+        self.received: List[Tuple[_Reply, Any]] = []
+
+    @staticmethod
+    def fire(
+        client: _BaseClient, channel: "_Channel", session: "_Session", operation: Op[Any], started_at: float
+    ) -> Optional["_Shot"]:
+        """Sends the request. Returns None if it has not left."""
+        command, router, now = operation._command, client._router, time.monotonic()
+        if command not in (_ITEM, _GET, _PUT, _REMOVE) or started_at + client._deadline <= now or client._is_closed:
+            return None
+        route = router.replica(client, operation._key, operation._is_write) if router else None
+        servers, tag = client._routine_turns, b""
+        if route is not None or client._routine_until <= now or client._silent:
+            servers = client._turns_from(route)
+            tag = client._tag_for(servers[0])
+        if channel.hello and channel.needs_hello(servers[0].address, now):
+            return None
+        if _NEW_SOCKET_AFTER <= channel.silent_attempts:
+            return None
+        id = session.next_id(0) if operation._is_write else channel.next_read_id(client._packet_bytes(now))
+        if command == _ITEM and operation._value is not None:
+            datagram = _item_datagram(id, operation._value)
+        else:
+            datagram = _envelope(id, _payload(command, operation._key, operation._value))
+        try:
+            channel.send(datagram, servers[0], now, tag)
+        except OSError as error:
+            if _is_interrupt(error):
+                raise
+            return None
+        return _Shot(id, servers, started_at, now)
+
+    def block(self, client: _BaseClient, channel: "_Channel") -> None:
+        """Waits briefly for one datagram."""
+        received = channel.receive(client._short_wait)
+        if received is not None:
+            reply = channel.decode(*received)
+            if reply is not None:
+                self.received.append((reply, received[1]))
+
+    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
+        if not self.received:
+            return None
+        reply, sender = self.received[0]
+        if reply.id != self.id or reply.status not in _FINAL:
+            return None
+        client._answered_at = now = time.monotonic()
+        if operation._command == _ITEM:
+            client._has_items = True
+        if client._routine_until <= now or operation._is_write or client._silent:
+            self.measure(client, operation._is_write, sender, now)
+        return reply
+
+    def measure(self, client: _BaseClient, is_write: bool, sender: Any, now: float) -> None:
+        client._link.add(now - self.sent_at)
+        client._distances.on_answer(self.servers[0], self.sent_at, is_write, True)
+        if sender == self.servers[0].address or not client._is_adaptive:
+            client._silent.pop(sender, None)
+        if client._routine_until <= now < self.sent_at + _PAUSE and not client._silent:
+            turns = client._turns()
+            if turns[0].address in client._listed:
+                client._routine_turns, client._routine_until = turns, now + _ROUTINE_FOR
+
+    def hand_over(self, call: "_Call") -> None:
+        request = call.queue.popleft()
+        request.servers = self.servers
+        call.identify(request, self.id)
+        if request.is_write:
+            call.unacknowledged.append(request)
+        flight = call.new_flight([request], self.sent_at)
+        call.start_timer(flight, self.sent_at)
+        flight.left_to, request.socket = flight.server, call.channel.socket
+        for reply, sender in self.received:
+            call.on_reply(reply, sender)
+
+
+class _Run:
+    """Item commands that one stream sends in order, and their replies: a call's first attempt, or one of a request."""
+
+    stream: Optional["_Stream"] = None
+    # Who is told when it has all replies, or one that is not final.
+    user: Optional["_StreamUser"] = None
+    # The longest value that it writes.
+    value_bytes = 0
+    # What is cut off the start of each reply, for reads that want only the value.
+    skipped_bytes = 0
+    is_troubled = is_abandoned = False
+    # For the attempt of a request: its ID, and the limits on when the node may start it.
+    id = b""
+    start_within, start_by = _START_WITHIN, math.inf
+    # For a hand-over: the places of the commands that are not settled.
+    unsettled: Sequence[int] = (0,)
+
+    def __init__(self, commands: List[bytes], lane: int, weight: int, deadline: float) -> None:
+        """`weight` is the bytes that each command is expected to move."""
+        self.commands, self.lane, self.weight, self.deadline = commands, lane, weight or 1, deadline
+        # How many commands are to be sent. The ID and time of those that were, and the code and rest of each reply.
+        self.count = len(commands)
+        self.ids: List[bytes] = []
+        self.sent_at: List[float] = []
+        self.codes: List[int] = []
+        self.values: List[bytes] = []
+
+    def withdraw(self) -> None:
+        """Sends no more. The stream still collects the replies to what has left."""
+        self.count, self.user = len(self.sent_at), None
+        # An interrupt may have ended the stream while it framed these.
+        del self.ids[self.count :]
+
+    def is_settled(self) -> bool:
+        return len(self.values) == len(self.commands) and not self.is_troubled
+
+    def reply(self, place: int, command: int) -> "_Reply":
+        """A reply, in the form that this command of a datagram would have got."""
+        assert self.stream is not None, "it has a reply"
+        code, value = self.codes[place], self.values[place]
+        if command == _GET and not self.skipped_bytes:
+            value = value[_ITEM_REPLY.size :]
+        kind = _BareValue if self.skipped_bytes else _Reply
+        return _new_tuple(kind, (self.ids[place], _STATUSES.get(code, code), value, None, self.stream.server.name))
+
+    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
+        if not self.values or self.is_troubled:
+            return None
+        self.on_success(client)
+        return self.reply(0, operation._command)
+
+    def on_success(self, client: _BaseClient) -> None:
+        client._has_items = True
+        if _LOCAL_RTT_MAX < client._link.stream_heard_at - self.sent_at[0]:
+            # The duration of a transfer does not show whether its server is near.
+            client._distances.start_probing()
+
+    def part(self, place: int) -> "_Run":
+        """One command that has left, as a run of its own."""
+        part, one = _Run([self.commands[place]], self.lane, self.weight, self.deadline), slice(place, place + 1)
+        part.stream, part.ids, part.sent_at = self.stream, self.ids[one], self.sent_at[one]
+        part.codes, part.values, part.skipped_bytes = self.codes[one], self.values[one], self.skipped_bytes
+        return part
+
+    def hand_over(self, call: "_Call") -> None:
+        if self.lane != _SMALL_READS or call.expects_long_value():
+            if self.ids or call.client._link.streams_from <= time.monotonic():
+                call.prefer_streams(call.requests)
+            if self.ids:
+                streams = call.use_streams()
+                streams.pool.run(functools.partial(streams.adopt, self))
+        elif self.stream is None:
+            # Small reads wait for no stream, but open one for later calls.
+            call.use_streams().want(time.monotonic())
+        else:
+            self.is_abandoned = True
+
+
+class _Many:
+    """A multi-key call: its lane, its first attempt if it should use a stream, and what that leaves to a `_Call`."""
+
+    lane = _SMALL_READS
+    # It has no commands if only a `_Call` can send them.
+    run: Optional[_Run] = None
+
+    def __init__(self, client: _BaseClient, count: int) -> None:
+        self.client, self.count, self.started_at = client, count, time.monotonic()
+
+    def operation(self, place: int) -> Op[Any]:
+        raise NotImplementedError
+
+    def plan(self, has_write: bool, weight: int, is_streamable: bool) -> bool:
+        """Chooses the lane for requests of this mean size. Returns whether they should use a stream."""
+        total_bytes, small_bytes = weight * self.count, self.client._small_bytes(self.started_at)
+        if total_bytes <= small_bytes:
+            self.lane = _SMALL_WRITES if has_write else _SMALL_READS
+        elif total_bytes <= _TURN_BYTES:
+            self.lane = _WRITES if has_write else _READS
+        else:
+            self.lane = _BULK_WRITES if has_write else _BULK_READS
+        if not is_streamable or self.lane == _SMALL_WRITES:
+            return False
+        return self.client._prefers_stream(has_write, small_bytes < weight, total_bytes, self.started_at, False)
+
+    def is_settled(self) -> bool:
+        return not self.count or (self.run is not None and bool(self.run.commands) and self.run.is_settled())
+
+    def remainder(self, channel: "_Channel") -> "_Call":
+        places: Sequence[int] = range(self.count)
+        if self.run is not None:
+            codes = self.run.codes[: len(self.run.values)]
+            places = self.run.unsettled = [at for at in places if len(codes) <= at or codes[at] not in _FINAL]
+        requests = [self.operation(place)._request() for place in places]
+        return _Call(self.client, channel, requests, self.lane, self.started_at)
+
+    def outcome(self, call: Optional["_Call"]) -> _Outcome:
+        run = self.run
+        if run is None or not run.ids:
+            return call.conclude() if call else ([], {})
+        if call is None:
+            run.on_success(self.client)
+        retried = dict(zip(run.unsettled, call.requests)) if call else {}
+
+        def result(place: int) -> Any:
+            if place in retried:
+                return retried[place].conclude(retried[place].result())
+            operation = self.operation(place)
+            return operation._conclude(run.reply(place, operation._command))
+
+        return _outcome(result, self.count)
+
+
+class _ManyOperations(_Many):
+    """Any mix of operations."""
+
+    def __init__(self, client: _BaseClient, operations: Iterable[Op[Any]]) -> None:
+        self.operations = ops = list(operations)
+        for one in ops:
+            if not isinstance(one, Op):
+                raise TypeError("a batch takes operations such as Op.get(key), not %s" % type(one).__name__)
+        super().__init__(client, len(ops))
+        if not ops:
+            return
+        kinds = {one._command for one in ops}
+        written = [len(one._value or b"") - len(one._key) for one in ops if one._is_write]
+        read_bytes = sum([client._lengths.classify(one._key)[1] for one in ops if not one._is_write])
+        weight = (max(sum(written), 0) + read_bytes) // len(ops) + len(ops[0]._key) + _ITEM_OVERHEAD_BYTES
+        if not self.plan(bool(written), weight, _ITEM in kinds or (_GET in kinds and client._is_violet())):
+            return
+        deadline = self.started_at + client._deadline
+        # A retry could reorder the requests of one key, so each must wait for the one before.
+        if kinds <= {_GET, _ITEM} and (not written or len({one._key for one in ops}) == len(ops)):
+            self.run = _Run([_item_command(one._key, one._value) for one in ops], self.lane, weight, deadline)
+            self.run.value_bytes = max(written, default=0) - _ITEM_REQUEST.size
+        elif client._small_bytes(self.started_at) < weight:
+            self.run = _Run([], self.lane, weight, deadline)
+
+    def operation(self, place: int) -> Op[Any]:
+        return self.operations[place]
+
+
+class _ManyReads(_Many):
+    """A `get_many`. It expects values as long as those of the last one that began with the same key."""
+
+    def __init__(self, client: _BaseClient, keys: List[bytes]) -> None:
+        super().__init__(client, len(keys))
+        self.keys = keys
+        if not keys:
+            return
+        weight = client._lengths.mean_of_many(keys[0]) + len(keys[0]) + _ITEM_REQUEST.size + _ITEM_OVERHEAD_BYTES
+        if self.plan(False, weight, client._is_violet() or KEY_BYTES_MAX < len(keys[0])):
+            commands = [_GET_HEADS[len(key)] + key for key in keys]
+            self.run = _Run(commands, self.lane, weight, self.started_at + client._deadline)
+            self.run.skipped_bytes = _ITEM_REPLY.size
+
+    def operation(self, place: int) -> Op[Any]:
+        return Op.get(self.keys[place])
+
+    def remainder(self, channel: "_Channel") -> "_Call":
+        if self.run is not None and self.run.ids:
+            return super().remainder(channel)
+        return _ReadCall(self.client, channel, self.keys, self.lane, self.started_at)
+
+    def outcome(self, call: Optional["_Call"]) -> _Outcome:
+        run = self.run
+        if call is None and run is not None and max(run.codes) <= Status.NO_SUCH_KEY:
+            run.on_success(self.client)
+            outcome: _Outcome = [None if code else value for code, value in zip(run.codes, run.values)], {}
+        else:
+            outcome = super().outcome(call)
+        answered = self.count - len(outcome[1])
+        if answered:
+            self.client._lengths.record_many(self.keys[0], sum(map(len, filter(None, outcome[0]))) // answered)
+        return outcome
+
+
+class _Lengths:
+    """Predicts the lengths of values, so that a read starts on the right transport. Racing threads may lose one."""
+
+    def __init__(self) -> None:
+        # By the hash of a key; 0 for a value that fits a datagram. A full table is cleared.
+        self.known: Dict[int, int] = {}
+        # The length that an unknown key is assumed to have, until so many more have had short values.
+        self.guess = self.guesses = 0
+        # The same for the mean of a `get_many`.
+        self.mean = 0
+
+    def classify(self, key: bytes) -> Tuple[int, int]:
+        """The lane of a read, and the expected length."""
+        length = self.known.get(hash(key))
+        if length:
+            return _READS if length <= _TURN_BYTES else _BULK_READS, length
+        return (_GUESSED_READS, self.guess) if length is None and 0 < self.guesses else (_SMALL_READS, 0)
+
+    def record(self, key: bytes, length: int) -> None:
+        if hash(key) not in self.known:
+            if not length:
+                self.guesses -= 1
+            elif length <= _TURN_BYTES:
+                # A node sends no datagrams of a much longer value, so asking for that by UDP wastes little.
+                self.guess, self.guesses = length, _GUESSES_MAX
+        self.store(hash(key), length)
+
+    def mean_of_many(self, first_key: bytes) -> int:
+        return self.known.get(~hash(first_key), self.mean)
+
+    def record_many(self, first_key: bytes, mean: int) -> None:
+        if ~hash(first_key) not in self.known:
+            self.mean = mean
+        self.store(~hash(first_key), mean)
+
+    def store(self, digest: int, length: int) -> None:
+        if _KNOWN_LENGTHS_MAX <= len(self.known) and digest not in self.known:
+            self.known.clear()
+        self.known[digest] = length
+
+
+# Retries
+
+
+class _Link:
+    """What a client has learned about its path to the cluster. Racing threads may lose a sample."""
 
     def __init__(self, timeout: float) -> None:
+        # Estimated from round-trip times, as in TCP.
         self.timeout = timeout
         self.mean = self.deviation = 0.0
+        # It follows shorter samples at once, and longer ones slowly; 0 while there is none.
+        self.least_rtt = 0.0
+        # A recent RTT was local, so longer ones are probably due to queues.
+        self.local_until = -math.inf
+        # Retries give no samples, so the next call sends a probe along: its ID, and when it left.
+        self.is_rtt_unclear = False
+        self.probe_id, self.timed_at = b"", -math.inf
+        # Recently, datagrams have vanished twice in a row; pieces were lost; calls have overlapped on a stream.
+        self.narrow_until = self.lossy_until = self.crowded_until = -math.inf
+        # When a stream last delivered anything, and when a call last gave up waiting for one to open.
+        self.stream_heard_at = self.stream_missed_at = -math.inf
+        # When streams may be tried next for what pieces can carry.
+        self.streams_from = -math.inf
 
     def add(self, seconds: float) -> None:
-        mean = self.mean or seconds
+        if seconds <= _LOCAL_RTT_MAX:
+            self.local_until = time.monotonic() + _DISTANCE_INTERVAL
+        elif not self.mean and _WAIT_MIN < seconds:
+            # The timeouts so far were too short for this distance, and no sign of loss.
+            self.lossy_until = -math.inf
+        mean, least = self.mean or seconds, self.least_rtt or seconds
         self.deviation += (abs(seconds - mean) - self.deviation) / 4
         self.mean = mean + (seconds - mean) / 8
         self.timeout = 1.25 * self.mean + 4 * self.deviation
+        self.least_rtt = seconds if seconds <= least else least + min(seconds - least, least + _LOCAL_RTT_MAX) / 8
 
-    def back_off(self, seconds: float) -> None:
-        """Notes a reply that may belong to any attempt. The timeout covers it until the next sample."""
-        self.timeout = max(self.timeout, 1.25 * seconds)
+    def is_steady(self) -> bool:
+        """Whether the RTT looks like distance. The delays of a busy host or link vary, or are longer."""
+        return 0 < self.deviation < self.least_rtt / 16 and self.least_rtt < _DISTANCE_WAIT_MAX
+
+    def wait_min(self) -> float:
+        """No reply can be expected sooner."""
+        return min(1.2 * self.least_rtt, _WAIT_MAX)
+
+    def on_retried(self, since_first: float, since_last: float) -> bool:
+        """Notes a reply that may belong to any attempt. Returns whether it is taken for that to the last.
+
+        Behind a firewall only retries are answered, and longer timeouts would leave no room for them.
+        """
+        self.is_rtt_unclear = True
+        if self.least_rtt and self.least_rtt / 2 <= since_last <= _about(self.least_rtt):
+            return True
+        self.timeout = max(self.timeout, 1.25 * since_first)
+        return False
+
+    def new_probe(self, now: float) -> bytes:
+        self.probe_id, self.timed_at, self.is_rtt_unclear = os.urandom(_ID_BYTES), now, False
+        return self.probe_id
+
+    def on_reply(self, id: bytes, resumed_at: float) -> bool:
+        """Returns whether this is the ID of the probe. Its reply is a sample, unless it has waited in the socket."""
+        if id != self.probe_id:
+            return False
+        self.probe_id = b""
+        if resumed_at <= self.timed_at:
+            self.least_rtt = time.monotonic() - self.timed_at
+            self.add(self.least_rtt)
+        return True
+
+    def has_stream(self) -> bool:
+        """Whether streams have worked just now."""
+        return max(self.stream_missed_at, time.monotonic() - _STREAM_SILENCE_MAX) < self.stream_heard_at
 
 
 @functools.lru_cache(maxsize=256)
-def _schedule(timeout_centiseconds: int, deadline: float) -> Tuple[float, ...]:
+def _schedule(timeout_centiseconds: int, floor_ms: int, deadline: float) -> Tuple[float, ...]:
     """The timeouts of all attempts. They last as long as WAITS, or beyond the deadline."""
     timeout, share = min(timeout_centiseconds / 100, _RTT_TIMEOUT_MAX), deadline * _ATTEMPT_SHARE
-    first = max(min(_FIRST_WAIT_MIN, share), min(timeout, deadline * _SLOW_ATTEMPT_SHARE))
-    waits, wait = [first, min(max(timeout, _WAIT_MIN), share)], first
+    floor = floor_ms / 1000
+    first = max(min(_FIRST_WAIT_MIN, share), min(timeout, deadline * _SLOW_ATTEMPT_SHARE), floor)
+    waits, wait = [first, max(min(max(timeout, _WAIT_MIN), share), floor)], first
     while sum(waits) < min(sum(WAITS), 2 * deadline):
-        waits.append(min(wait, share, _WAIT_MAX))
+        waits.append(max(min(wait, share, _WAIT_MAX), floor))
         wait *= 2
     waits[-1] -= max(sum(waits) - sum(WAITS), 0.0)
     return tuple(waits)
@@ -1302,13 +2189,12 @@ class _Server(NamedTuple):
 class _Channel:
     """A socket with its session and its cookies. One call or engine uses it at a time, so no counter is shared."""
 
-    # The most that `send` adds to a datagram.
-    overhead_bytes = _SEAL_BYTES
-
     def __init__(self, family: int, client_key: Optional[bytes], open_nodes: Set[Any]) -> None:
         self.process = _process()
         self.family = family
         self.session = _Session()
+        # It makes the IDs of reads unique without a system call for each.
+        self.read_number = int.from_bytes(os.urandom(8), "big") >> 1
         self.client_key, self.open_nodes = client_key, open_nodes
         # The payload of a hello; empty without a key.
         self.hello = b"" if client_key is None else _payload(_HELLO, None, _SEALING_KIND + _key_id(client_key))
@@ -1322,9 +2208,13 @@ class _Channel:
         self.download: Optional[_Download] = None
         # When the last call ended, and when one last began after a gap in which nothing read the socket.
         self.paused_at = self.resumed_at = -math.inf
+        # The sockets that it has replaced, oldest first, and until when they are read.
+        self.old_sockets: Dict[socket.socket, float] = {}
         self.open()
 
     def open(self) -> None:
+        # The attempts in a row in which the socket has received nothing, and when the last of them ended.
+        self.silent_attempts, self.counted_at = 0, -math.inf
         # It is not connected, because any member may reply.
         self.socket = socket.socket(self.family, socket.SOCK_DGRAM)
         if self.family == socket.AF_INET6:
@@ -1344,28 +2234,73 @@ class _Channel:
     def close(self) -> None:
         self.socket.close()
 
+    def next_read_id(self, packet_bytes: int) -> bytes:
+        self.read_number += 1
+        return _READ_ID.pack(_READ_MAGIC if packet_bytes else _PLAIN_MAGIC, packet_bytes, self.read_number)
+
+    def sockets(self) -> List[socket.socket]:
+        return [*self.old_sockets, self.socket]
+
+    def on_silence(self, sent_at: float, now: float) -> None:
+        """Counts an attempt that has timed out. Concurrent ones count once."""
+        if self.counted_at <= sent_at:
+            self.silent_attempts, self.counted_at = self.silent_attempts + 1, now
+
+    def replace_socket(self, now: float) -> None:
+        """Moves to a new port. Retries from the old one keep a stale entry of a NAT or load balancer alive."""
+        old = self.socket
+        try:
+            self.open()
+        except OSError as error:
+            # Without a free descriptor or port, the old socket is better than none.
+            if self.socket is not old:
+                self.socket.close()
+            self.socket = old
+            if _is_interrupt(error):
+                raise
+            return
+        old.settimeout(0.0)
+        self.old_sockets[old] = now + _OLD_SOCKET_READ_FOR
+        self.close_old_sockets(now)
+
+    def close_old_sockets(self, now: float) -> None:
+        for old, until in list(self.old_sockets.items()):
+            if until <= now or _OLD_SOCKETS_MAX < len(self.old_sockets):
+                del self.old_sockets[old]
+                old.close()
+
+    def resume(self, now: float) -> None:
+        if self.paused_at + _PAUSE < now:
+            self.resumed_at = now
+
     def is_usable(self, family: int) -> bool:
         # A forked process must not read its parent's replies, or repeat its IDs and counters.
         return self.process == _process() and self.family == family
 
     def receive(self, timeout: float) -> Optional[Tuple[bytes, Any]]:
         """The next datagram and its sender; None if none arrives in time."""
+        if self.old_sockets:
+            ready, timeout = _wait([udp.fileno() for udp in self.sockets()], [], timeout), 0.0
+            for old in self.old_sockets:
+                if old.fileno() in ready:
+                    return _receive(old)
         if timeout != self.socket.gettimeout():
             self.socket.settimeout(timeout)
-        try:
-            return self.socket.recvfrom(_DATAGRAM_BYTES_MAX)
-        except OSError as error:
-            if _is_interrupt(error):
-                raise
-            # A timeout, or Windows reports an ICMP error.
-            return None
+        received = _receive(self.socket)
+        if received is not None:
+            self.silent_attempts = 0
+        return received
 
-    def send(self, datagram: bytes, server: _Server, now: float) -> None:
-        """Sends a datagram, sealed if the server has issued a cookie."""
+    def send(self, datagram: bytes, server: _Server, now: float, tag: bytes, via: Any = None) -> None:
+        """Sends a datagram, sealed if the server has issued a cookie. `via` may name an old socket."""
         if server.family != self.family:
             # A name has moved to the other family. The next call opens a socket for it.
             raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
-        self.socket.sendto(self.encode(datagram, server, now), server.address)
+        if self.grants or self.hello:
+            datagram = self.encode(datagram, server, now)
+        if tag:
+            datagram = b"%b%b\x2a%b" % (_CLUSTER_MAGIC, tag, datagram)
+        (via if via in self.old_sockets else self.socket).sendto(datagram, server.address)
 
     def current(self, address: Any, now: float) -> Optional["_Grant"]:
         grant = self.grants.get(address)
@@ -1398,7 +2333,7 @@ class _Channel:
             # "Unknown command" from a node without access control.
             self.grants.pop(sender, None)
             return None
-        return _decode_reply(datagram, _sender_name(sender))
+        return _decode_reply(datagram, _sender_name(sender)) or _decode_wrong_cluster(datagram)
 
     def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
         """Keeps the cookie of a refusal if this client has the proof that it asks for. Returns whether to resend."""
@@ -1414,6 +2349,16 @@ class _Channel:
         return True
 
 
+def _receive(udp: socket.socket) -> Optional[Tuple[bytes, Any]]:
+    try:
+        return udp.recvfrom(_DATAGRAM_BYTES_MAX)
+    except OSError as error:
+        if _is_interrupt(error):
+            raise
+        # A timeout, or Windows reports an ICMP error.
+        return None
+
+
 class _Grant:
     """A node's cookie, and the key to seal with if the node asked for one."""
 
@@ -1424,8 +2369,6 @@ class _Grant:
 
 class _EncryptedChannel(_Channel):
     """A channel that sends only hellos and ciphertext. Its grants are the current encrypted sessions."""
-
-    overhead_bytes = _ENCRYPTION_BYTES
 
     def __init__(self, family: int, secret: "_Secret") -> None:
         super().__init__(family, None, set())
@@ -1465,7 +2408,7 @@ class _EncryptedChannel(_Channel):
         if reply is not None and reply.status in (Status.UNKNOWN_COMMAND, _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED):
             # An older node answers a hello like this.
             return None if self.current(sender, time.monotonic()) else reply._replace(status=_CANNOT_ENCRYPT)
-        return reply if reply is not None and reply.status in _REFUSALS else None
+        return reply if reply is not None and reply.status in _REFUSALS else _decode_wrong_cluster(datagram)
 
     def accept(self, refusal: "_Reply", server: _Server, now: float) -> bool:
         cookie = refusal.value or b""
@@ -1534,6 +2477,14 @@ class _Reply(NamedTuple):
     server: str = ""
 
 
+# For the hot path: the constructor of a named tuple is written in Python.
+_new_tuple: Callable[[Any, Any], _Reply] = tuple.__new__
+
+
+class _BareValue(_Reply):
+    """The reply to a read on a stream, without the item's metadata. That saves a copy of the value."""
+
+
 class _AuthenticRefusal(_Reply):
     """A refusal that arrived encrypted."""
 
@@ -1564,14 +2515,18 @@ class _Request:
     # The server that did not answer its last batch.
     silent_batch_server: Optional[_Server] = None
     batch_timeouts = 0
-    first_sent_at = 0.0
+    first_sent_at = last_sent_at = 0.0
+    # The socket from which it last left.
+    socket: Any = None
     # The replica to try first.
     route: Optional[_Server] = None
-    # It is an item write that exceeds a datagram, so it travels in a batch in pieces even when alone.
+    # It is a write that exceeds a datagram, so it travels in a batch in pieces even when alone.
     needs_pieces = False
     # The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts.
     batch_id = b""
     is_streamed = False
+    # Datagrams can carry it, but it takes a stream that is ready: a write only if it has not left yet.
+    prefers_stream = False
     # Attempts on streams, and those of them that are known not to have been executed.
     streamed = too_late = 0
     # It travels in IP fragments, because neither pieces nor a stream can carry it.
@@ -1581,12 +2536,16 @@ class _Request:
     # It is a read that has changed its command or transport.
     was_restarted = False
 
-    def __init__(self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[[_Reply], Any]) -> None:
-        self.command, self.key, self.value, self.conclude = command, key, value, conclude
-        if command == _ITEM and value:
-            self.is_write = value[0] != _GET_VERB
-        else:
-            self.is_write = command not in (_GET, _GET_SIBLINGS, _SCAN)
+    def __init__(self, operation: Op[Any]) -> None:
+        self.command, self.key, self.value = operation._command, operation._key, operation._value
+        self.conclude, self.is_write = operation._conclude, operation._is_write
+
+    def operation(self) -> Op[Any]:
+        """What it is now, because a read can change its command."""
+        return Op(self.command, self.key, self.value, self.conclude)
+
+    def may_take_stream(self) -> bool:
+        return self.prefers_stream and not (self.is_write and self.sent)
 
     def item_value_bytes(self) -> int:
         return len(self.value or b"") - _ITEM_REQUEST.size - len(self.key)
@@ -1612,8 +2571,9 @@ class _Flight:
     is_in_doubt = False
     # The code and sender of a plaintext refusal, which counts if a resend draws it again.
     refusal: Optional[Tuple[int, _Server]] = None
-    # When the missing pieces of its reply count as lost.
+    # When the missing pieces of its reply count as lost, and whether that has happened.
     pieces_due_at = math.inf
+    has_lost_piece = False
 
     def __init__(self, id: bytes, requests: List[_Request], server: _Server, wait: float) -> None:
         self.id, self.requests, self.server, self.wait = id, requests, server, wait
@@ -1645,17 +2605,27 @@ class _Call:
     hellos: Mapping[bytes, Tuple[_Server, float]] = {}
     # The last refusal, for the message of a timeout.
     last_refusal: Optional[Refused] = None
+    # The router's count of refusals by other clusters, as this call last saw it.
+    wrong_clusters = 0
+    # A long datagram has arrived, so later timeouts of batches are not due to their size.
+    is_path_wide = False
+    # When `advance` should run next, and the sum of its delays that did not count against the patience.
+    due_at, excused = math.inf, 0.0
 
-    def __init__(self, client: _BaseClient, channel: _Channel, requests: List[_Request]) -> None:
-        self.client, self.channel, self.requests = client, channel, requests
+    def __init__(
+        self, client: _BaseClient, channel: _Channel, requests: List[_Request], lane: int, started_at: float
+    ) -> None:
+        self.client, self.channel, self.requests, self.lane = client, channel, requests, lane
         self.session, self.has_write = channel.session, False
         self.streams: Optional[_Streams] = None
-        self.pieces: Dict[Tuple[int, int], Dict[int, bytes]] = {}
+        self.pieces: _Partials = {}
         self.unfinished = len(requests)
         self.queue: Deque[_Request] = collections.deque()
         # Requests with an ID and no answer; and all writes with an ID, from the oldest of those on.
         self.pending: Dict[bytes, _Request] = {}
         self.unacknowledged: Deque[_Request] = collections.deque()
+        # For the former ID of a read that now asks for smaller datagrams, its new one.
+        self.renamed: Dict[bytes, bytes] = {}
         self.flights: Dict[bytes, _Flight] = {}
         # Requests that wait for an overloaded server, and until when.
         self.paused: Dict[_Request, float] = {}
@@ -1663,12 +2633,7 @@ class _Call:
         self.unresponsive: Set[Any] = set()
         # The client's list as this call last saw it.
         self.servers = client._servers
-        # The longest datagram that needs no IP fragments; 0 on loopback, where any will do.
-        self.packet_bytes = client._datagram_bytes
-        for server in self.servers:
-            if not server.is_loopback:
-                self.packet_bytes = client._datagram_bytes or _NETWORK_DATAGRAM_BYTES
-                break
+        self.packet_bytes = client._packet_bytes(started_at)
         # The list has names, and nothing was answered since the last timeout.
         self.is_stalled = False
         self.in_flight_bytes = 0
@@ -1681,11 +2646,9 @@ class _Call:
         # No flight or pause ends before this.
         self.timer = math.inf
         self.answered_at = time.monotonic()
-        self.deadline = self.answered_at + client._deadline
-        if channel.paused_at + _PAUSE < self.answered_at and not channel.in_flight_bytes:
-            channel.resumed_at = self.answered_at
-        # The time for one batch and one retry schedule. A lone request ends by itself.
-        self.patience = self.full_patience() if 1 < len(requests) else math.inf
+        self.deadline = started_at + client._deadline
+        # How long it goes on without an answer. A lone request ends by itself.
+        self.patience = client._patience() if 1 < len(requests) else math.inf
         if len(requests) == 1 and not requests[0].is_write:
             self.queue.append(requests[0])
         elif requests:
@@ -1693,9 +2656,6 @@ class _Call:
         self.waits = client._current_waits(self.has_write)
         if client._router is not None:
             client._router.route(self)
-
-    def full_patience(self) -> float:
-        return self.client._waits[0] + sum(self.client._waits)
 
     def enqueue(self, requests: List[_Request]) -> None:
         """Queues the first request of each key that is written, and all others. Selects the transport of writes."""
@@ -1711,7 +2671,7 @@ class _Call:
             last[request.key] = request
         if len(writes) == len(requests):
             self.reply_bytes = _REPLY_OVERHEAD_BYTES
-        room = (self.packet_bytes or math.inf) - self.channel.overhead_bytes - _ITEM_OVERHEAD_BYTES
+        room = (self.packet_bytes or math.inf) - self.client._overhead_bytes - _ITEM_OVERHEAD_BYTES
         for request in writes:
             if request.command == _ITEM:
                 if room < len(request.value or b""):
@@ -1719,30 +2679,56 @@ class _Call:
                     request.is_streamed = not request.needs_pieces
                 if ITEM_VALUE_BYTES_MAX < request.item_value_bytes():
                     request.is_streamed = True
-                    streams = self.use_streams()
+                    streams, self.patience = self.use_streams(), self.client._patience()
                     streams.unchecked_bytes = max(streams.unchecked_bytes, request.item_value_bytes())
+            elif self.answered_at < self.client._link.narrow_until and self.client._is_violet():
+                request.needs_pieces = request.command == _PUT and room < len(request.key) + len(request.value or b"")
 
     def use_streams(self) -> "_Streams":
         if self.streams is None:
-            self.streams, self.patience = _Streams(self), self.full_patience()
+            self.streams = _Streams(self)
         return self.streams
 
-    def backdate(self, queued_at: float) -> None:
-        """Counts the time for which the call waited to start, so that a long queue fails together in an outage."""
-        self.deadline = queued_at + self.client._deadline
-        if max(queued_at, self.client._answered_at) + self.full_patience() < self.answered_at:
-            self.abandon(TimedOut("no server replied to earlier calls for %g s" % self.full_patience()))
+    def prefer_streams(self, requests: List[_Request]) -> None:
+        """Lets these requests take a stream, and looks for one."""
+        for request in requests:
+            if request.command in (_GET, _ITEM) and not request.is_streamed and not request.has_fallen_back:
+                request.prefers_stream = True
+        if self.lane == _SMALL_READS:
+            self.lane = _GUESSED_READS
+        self.use_streams().want(time.monotonic())
+
+    def expects_long_value(self) -> bool:
+        """Whether it is a small read that would start on a stream, after what other calls have seen since."""
+        if len(self.requests) != 1 or self.engine is None:
+            return False
+        lane, length = self.client._lengths.classify(self.requests[0].key)
+        if lane == _SMALL_READS or self.requests[0].command not in (_GET, _ITEM) or not self.client._is_violet():
+            return False
+        return self.client._prefers_stream(False, True, length, time.monotonic(), self.engine.is_crowded(length))
+
+    def move_reads_to_stream(self) -> None:
+        """Gives up the datagrams of the reads that have lost some, now that a stream is ready."""
+        for flight in list(self.flights.values()):
+            reads = [one for one in flight.requests if one.flight is flight and one.may_take_stream()]
+            if reads and (1 < reads[0].sent or flight.has_lost_piece):
+                self.requeue(reads, reads[0].is_alone)
 
     def advance(self) -> float:
         """Runs the timers and sends what it can. Returns the seconds until it must be called again."""
         client, now = self.client, time.monotonic()
         if client._is_closed:
             raise Closed("the client is closed")
+        if self.due_at + _POLL_INTERVAL < now and self.excused < _EXCUSED_MAX:
+            # This process did not get to run, which says nothing about the servers.
+            self.excused += now - self.due_at
+            self.answered_at = min(self.answered_at + now - self.due_at, now)
+        self.due_at = now
         if self.timer <= now or self.deadline <= now or self.answered_at + self.patience <= now:
             # Replies that have already arrived are read before any timer runs, in case this process was paused.
             self.poll()
             if self.deadline <= now:
-                self.abandon(TimedOut("no reply within the deadline of %g s%s" % (client._deadline, self.cause())))
+                self.on_deadline(now)
             elif self.answered_at + self.patience <= now:
                 self.abandon(self.outage())
             if not self.unfinished:
@@ -1752,17 +2738,47 @@ class _Call:
             self.on_new_servers()
         if self.is_stalled:
             client._refresh(now)
-        if client._silent and client._is_adaptive and client._probe_from <= now:
-            self.probe(now)
-        if client._distances.round_at <= now:
-            for server in client._distances.start_round(now, self.servers + client._members()):
-                self.send_probe(client._distances.new_probe(time.monotonic(), server), server, now)
+        if client._router is not None and self.wrong_clusters != client._router.wrong_clusters:
+            self.wrong_clusters = client._router.wrong_clusters
+            for flight in [flight for flight in self.flights.values() if not client._may_use(flight.server)]:
+                self.on_flight_timeout(flight, now)
+        if _NEW_SOCKET_AFTER <= self.channel.silent_attempts:
+            self.replace_socket(now)
+        client._tend(self.channel, now, 0)
         if self.streams is None or not self.streams.unchecked_bytes:
             self.transmit()
         if self.streams is not None and self.streams.pool.run(self.streams.advance):
             return 0.0
         timeout = min(self.timer, self.deadline, self.answered_at + self.patience) - time.monotonic()
-        return _POLL_INTERVAL if _POLL_INTERVAL < timeout else max(timeout, 0.001)
+        interval = _POLL_INTERVAL if self.is_stalled else _poll_interval(now - self.answered_at)
+        timeout = interval if interval < timeout else max(timeout, 0.001)
+        self.due_at = now + timeout
+        return timeout
+
+    def on_deadline(self, now: float) -> None:
+        """Ends the call. Its last attempts count, because a short deadline may leave time for no others."""
+        client = self.client
+        if self.has_batch_reply:
+            # The window of datagrams was too small for the time, and that of a stream can grow.
+            client._link.crowded_until = now + _LOSSY_FOR
+        for flight in self.flights.values():
+            client._link.is_rtt_unclear = True
+            if flight.sent_at + max(client._link.least_rtt, client._short_wait) <= now:
+                client._suspect(flight.server, now)
+                self.on_silence(flight, now)
+        self.abandon(TimedOut("no reply within the deadline of %g s%s" % (client._deadline, self.cause())))
+
+    def on_silence(self, flight: _Flight, now: float) -> None:
+        self.channel.on_silence(flight.sent_at, now)
+        if _NARROW_AFTER <= self.channel.silent_attempts:
+            self.client._link.narrow_until = now + _NARROW_FOR
+
+    def replace_socket(self, now: float) -> None:
+        if self.engine is not None:
+            self.engine.unwatch()
+        self.channel.replace_socket(now)
+        if self.engine is not None:
+            self.engine.watch()
 
     def poll(self) -> None:
         """Handles what the sockets have, without waiting."""
@@ -1778,48 +2794,13 @@ class _Call:
     def end(self) -> None:
         """Gives back its share of the streams and the channel, also after an interrupt."""
         self.channel.in_flight_bytes -= self.in_flight_bytes
-        self.channel.paused_at = self.answered_at
         if self.streams is not None:
             self.streams.end()
             self.streams = None
 
-    def conclude(self) -> Tuple[List[Any], Dict[int, VioletError]]:
-        """The results and errors, as in SomeFailed."""
-        results: List[Any] = []
-        errors: Dict[int, VioletError] = {}
-        for place, request in enumerate(self.requests):
-            try:
-                results.append(request.conclude(request.result()))
-            except VioletError as error:
-                results.append(None)
-                errors[place] = error
-        return results, errors
-
-    def results(self) -> List[Any]:
-        results, errors = self.conclude()
-        if errors:
-            raise SomeFailed(results, errors)
-        return results
-
-    def results_or_errors(self) -> List[Any]:
-        results, errors = self.conclude()
-        return [errors.get(place, result) for place, result in enumerate(results)]
-
-    def probe(self, now: float) -> None:
-        """Asks silent servers whether they are alive, without waiting for them."""
-        client = self.client
-        client._probe_from = now + _PROBE_INTERVAL
-        silent = [server for server in {*self.servers, *client._members()} if server.address in client._silent]
-        # Late replies to the previous round still count, so a server keeps its ID.
-        ids = {server: id for id, server in self.channel.probes.items()}
-        chosen = random.sample(silent, min(len(silent), _PROBES_MAX))
-        self.channel.probes = {ids.get(server) or os.urandom(_ID_BYTES): server for server in chosen}
-        for id, server in self.channel.probes.items():
-            self.send_probe(id, server, now)
-
-    def send_probe(self, id: bytes, server: _Server, now: float) -> None:
-        with contextlib.suppress(OSError):
-            self.channel.send(_envelope(id, _payload(_IS_ALIVE)), server, now)
+    def conclude(self) -> _Outcome:
+        requests = self.requests
+        return _outcome(lambda place: requests[place].conclude(requests[place].result()), len(requests))
 
     def on_new_servers(self) -> None:
         """Moves pending requests to the new list. Those that wait for a removed or silent server are resent now."""
@@ -1840,7 +2821,10 @@ class _Call:
 
     def transmit(self) -> None:
         """Sends queued requests while the window has room."""
-        while self.queue and len(self.flights) < _FLIGHTS_MAX and self.in_flight_bytes < self.window_bytes:
+        if self.lane == _SMALL_READS and self.queue and self.expects_long_value():
+            self.prefer_streams(self.requests)
+        has_stream = self.streams is not None and self.streams.ready() is not None
+        while self.queue:
             first = self.queue[0]
             if first.answer is not None:
                 self.queue.popleft()
@@ -1848,13 +2832,19 @@ class _Call:
                 self.finish(first, self.timed_out(first))
             elif not first.id and self.pending and not self.has_room():
                 return
-            elif first.needs_pieces and time.monotonic() < self.client._pieces_from:
-                # Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
-                first.needs_pieces, first.is_streamed = False, first.sent == 0
-                first.has_fallen_back = first.is_alone = not first.is_streamed
-            elif first.is_streamed:
+            elif first.is_streamed or (has_stream and first.may_take_stream()):
+                first.is_streamed = True
                 self.start(self.queue.popleft())
                 self.use_streams().add(first)
+            elif first.prefers_stream and not first.sent and time.monotonic() < self.use_streams().grace_until:
+                return
+            elif first.needs_pieces and time.monotonic() < self.client._pieces_from:
+                # Nodes deduplicate by a request's bytes, so one that may have executed must not move to a stream.
+                first.needs_pieces, first.is_streamed = False, first.sent == 0 and first.command == _ITEM
+                first.prefers_stream = False
+                first.has_fallen_back = first.is_alone = not first.is_streamed
+            elif _FLIGHTS_MAX <= len(self.flights) or self.window_bytes <= self.in_flight_bytes:
+                return
             elif self.engine is None or self.engine.may_send(self):
                 self.launch(self.select())
             else:
@@ -1870,7 +2860,9 @@ class _Call:
         first = self.queue.popleft()
         has_room = bool(self.queue) and self.has_room()
         self.start(first)
-        first.servers = first.servers or self.turns(first.route)
+        if first.servers and not all(map(self.client._may_use, first.servers)):
+            first.servers, first.turn = (), 0
+        first.servers = first.servers or self.client._turns_from(first.route)
         if first.turn:
             first.servers = self.client._with_learned(first.servers)
         if self.unresponsive:
@@ -1897,13 +2889,6 @@ class _Call:
             selected.append(self.queue.popleft())
         return selected
 
-    def turns(self, route: Optional[_Server]) -> List[_Server]:
-        """The servers to try. All listed ones follow a replica, so an unreachable replica fails no request."""
-        turns = self.client._turns()
-        if route is None or route.address in self.client._silent:
-            return turns
-        return [route] + [server for server in turns if server.address != route.address]
-
     def is_batchable(self, request: _Request, now: float) -> bool:
         if request.is_alone or request.is_streamed or request.send_by < now:
             return False
@@ -1915,18 +2900,18 @@ class _Call:
     def batch_bytes_max(self, server: _Server, is_retry: bool) -> int:
         """The longest value of a batch. A lost piece delays all its requests, so after a timeout it fits a datagram."""
         limit = self.datagram_bytes(server)
-        room, pieces_from = self.room(limit), max(self.client._pieces_from, self.client._lossy.get(server.address, 0.0))
+        room, pieces_from = self.room(limit), max(self.client._pieces_from, self.client._link.lossy_until)
         if is_retry or limit != self.packet_bytes or time.monotonic() < pieces_from:
             return room
         return max(room, min(_PIECES_MAX * room, _PIECED_BATCH_BYTES_MAX))
 
     def room(self, datagram_bytes: int) -> int:
         """The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it."""
-        return datagram_bytes - self.channel.overhead_bytes - _BATCH_OVERHEAD_BYTES
+        return datagram_bytes - self.client._overhead_bytes - _BATCH_OVERHEAD_BYTES
 
     def datagram_bytes(self, server: _Server) -> int:
         default = _LOOPBACK_DATAGRAM_BYTES if server.is_loopback else _NETWORK_DATAGRAM_BYTES
-        return self.client._datagram_bytes or default
+        return self.packet_bytes or default
 
     def start(self, request: _Request) -> None:
         """Gives a request its ID, unless it has one."""
@@ -1936,10 +2921,7 @@ class _Call:
             self.identify(request, self.session.next_id(len(self.unacknowledged)))
             self.unacknowledged.append(request)
         else:
-            self.identify(request, os.urandom(_ID_BYTES) if request.command == _GET_SIBLINGS else self.read_id())
-
-    def read_id(self) -> bytes:
-        return _limited_id(_READ_MAGIC, self.packet_bytes) if self.packet_bytes else os.urandom(_ID_BYTES)
+            self.identify(request, _read_id(0 if request.command == _GET_SIBLINGS else self.packet_bytes))
 
     def identify(self, request: _Request, id: bytes) -> None:
         self.pending.pop(request.id, None)
@@ -1954,8 +2936,15 @@ class _Call:
         return self.waits[attempt] if attempt < len(self.waits) else self.waits[-1]
 
     def launch(self, requests: List[_Request]) -> None:
+        first, flight = requests[0], self.new_flight(requests, time.monotonic())
+        self.send(flight, flight.server)
+        if first.timeouts:
+            self.send_copies(flight, first)
+        first.socket = self.channel.socket
+
+    def new_flight(self, requests: List[_Request], now: float) -> _Flight:
         first = requests[0]
-        flight, now = _Flight(first.id, requests, first.server(), self.wait(first.timeouts)), time.monotonic()
+        flight = _Flight(first.id, requests, first.server(), self.wait(first.timeouts))
         if flight.is_batch or first.needs_pieces:
             self.pack(flight, _batch_value(requests), first.batch_id)
             first.batch_id = b""
@@ -1965,16 +2954,15 @@ class _Call:
             # A batch skips the second attempt, which is there for NAT.
             flight.wait = self.wait(first.batch_timeouts + 1)
         for request in requests:
-            request.flight = flight
+            request.flight, request.last_sent_at = flight, now
             request.sent += 1
             if request.sent == 1:
                 request.first_sent_at = now
             if request.is_write:
                 request.send_by = request.first_sent_at + _RESEND_AGE_MAX
                 flight.send_by = min(flight.send_by, request.send_by)
-        self.dispatch(flight)
-        if first.timeouts:
-            self.send_copies(flight, first)
+        self.charge(flight)
+        return flight
 
     def pack(self, flight: _Flight, value: bytes, id: bytes = b"") -> None:
         """Gives a flight the datagrams of a batch, under a new ID by default."""
@@ -1983,22 +2971,21 @@ class _Call:
         if flight.is_batch and len(value) <= self.room(limit):
             flight.datagrams = [_batch_datagram(flight.id, value)]
         else:
-            flight.pieced, flight.datagrams = value, _piece_datagrams(flight.id, value, self.room(self.packet_bytes))
+            flight.pieced, flight.datagrams = value, _piece_datagrams(flight.id, value, self.room(limit))
 
-    def dispatch(self, flight: _Flight) -> None:
-        """Charges a new flight to the window, and sends it."""
+    def charge(self, flight: _Flight) -> None:
+        """Charges a new flight to the window."""
         reply_bytes = min(flight.unanswered * (self.reply_bytes or VALUE_BYTES_MAX), _BATCH_BYTES_MAX)
         count = len(flight.datagrams)
         flight.cost = max(count * len(flight.datagrams[0]), reply_bytes) + count * _DATAGRAM_OVERHEAD_BYTES
         self.in_flight_bytes += flight.cost
         self.channel.in_flight_bytes += flight.cost
         self.flights[flight.id] = flight
-        self.send(flight, flight.server)
 
     def send_copies(self, flight: _Flight, first: _Request) -> None:
-        # The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
+        # The previous server got the request only once. A second copy from the same port gets a reply through NAT.
         if 2 < first.timeouts and 0 < first.turn and 1 < len(first.servers) and first.flight is flight:
-            self.send(flight, first.servers[(first.turn - 1) % len(first.servers)])
+            self.send(flight, first.servers[(first.turn - 1) % len(first.servers)], first.socket)
         # A schedule of two attempts would otherwise never reach a second server, and a slow path too late.
         is_slow = self.client._is_adaptive and self.client._deadline * _ATTEMPT_SHARE < self.waits[0]
         is_hurried = len(self.waits) == 2 or is_slow
@@ -2006,22 +2993,26 @@ class _Call:
             first.turn += 1
             self.send(flight, first.server())
 
-    def send(self, flight: _Flight, server: _Server) -> None:
-        """Sends a flight's datagrams unless it has a write that is too old, and starts its timer."""
-        flight.sent_at = now = time.monotonic()
+    def start_timer(self, flight: _Flight, now: float) -> None:
+        flight.sent_at = now
         if now + flight.wait < self.timer:
             self.timer = now + flight.wait
         if self.engine is not None:
             self.engine.claim(self, flight.id)
+
+    def send(self, flight: _Flight, server: _Server, via: Any = None) -> None:
+        """Sends a flight's datagrams unless it has a write that is too old, and starts its timer."""
+        now = time.monotonic()
+        self.start_timer(flight, now)
         try:
-            if flight.send_by < now:
+            if flight.send_by < now or not self.client._may_use(server):
                 return
             if self.channel.hello and self.channel.needs_hello(server.address, now):
                 return self.send_hello(flight, server, now)
             if flight.left_to is not None and flight.left_to != server:
                 flight.is_in_doubt = True
             for datagram in flight.datagrams:
-                self.channel.send(datagram, server, now)
+                self.channel.send(datagram, server, now, self.client._tag_for(server), via)
                 flight.left_to = server
         except OSError as error:
             if _is_interrupt(error):
@@ -2044,7 +3035,7 @@ class _Call:
             if self.engine is not None:
                 self.engine.claim(self, id)
         flight.held_for += (server,)
-        self.channel.send(_envelope(id, self.channel.hello), server, now)
+        self.channel.send(_envelope(id, self.channel.hello), server, now, self.client._tag_for(server))
 
     def resend(self, flight: _Flight, server: _Server) -> None:
         """Repeats a refused flight within the same attempt."""
@@ -2067,11 +3058,14 @@ class _Call:
         return True
 
     def on_reply(self, reply: _Reply, sender: Any) -> None:
-        flight, request = self.flights.get(reply.id), self.pending.get(reply.id)
-        if flight is None and self.on_background_reply(reply):
+        flight, request = self.flights.get(reply.id), self.pending.get(self.renamed.get(reply.id, reply.id))
+        if reply.id in self.hellos:
+            return self.on_hello_reply(reply)
+        if flight is None and self.client._on_background_reply(self.channel, reply, sender):
             return
         if flight is not None and flight.is_batch:
-            self.client._round_trips.add(time.monotonic() - flight.sent_at)
+            self.is_path_wide |= self.has_write and _NETWORK_DATAGRAM_BYTES < len(flight.datagrams[0])
+            self.client._link.add(time.monotonic() - flight.sent_at)
             self.client._distances.on_answer(flight.server, flight.sent_at, flight.send_by < math.inf, True)
         if self.client._silent or self.unresponsive:
             self.on_sign_of_life(sender, flight, request)
@@ -2093,24 +3087,6 @@ class _Call:
             # A server that needed a retry stays last. Behind NAT, this favours those that relay replies already.
             if request is None or request.timeouts == 0:
                 self.client._silent.pop(address, None)
-
-    def on_background_reply(self, reply: _Reply) -> bool:
-        """Handles the reply to a hello or a probe, or a page of the placement. Returns False for any other."""
-        if reply.id in self.hellos:
-            self.on_hello_reply(reply)
-            return True
-        router, download = self.client._router, self.channel.download
-        if router is not None and download is not None and download.id == reply.id:
-            router.on_page(self, download, reply)
-            return True
-        if self.client._distances.on_reply(reply.id, self.channel.resumed_at):
-            return True
-        server = self.channel.probes.pop(reply.id, None)
-        if server is not None and reply.status != Status.OVERLOAD:
-            self.client._silent.pop(server.address, None)
-            if router is not None:
-                router.unproven.discard(server.address)
-        return server is not None
 
     def on_hello_reply(self, reply: _Reply) -> None:
         (server, asked_at), now = self.hellos[reply.id], time.monotonic()
@@ -2184,19 +3160,19 @@ class _Call:
         self.on_answer(request, reply)
 
     def measure(self, request: _Request) -> None:
-        if request.timeouts or request.batch_timeouts:
-            self.client._round_trips.back_off(time.monotonic() - request.first_sent_at)
-        elif request.flight is not None and not request.flight.is_batch:
-            self.client._round_trips.add(time.monotonic() - request.flight.sent_at)
-
-    def on_answer(self, request: _Request, reply: _Reply) -> None:
-        if request.sent and not (request.flight and request.flight.is_batch and request.sent == 1):
-            self.client._distances.on_answer(
-                request.server(), request.first_sent_at, request.is_write, request.sent == 1
-            )
+        link, flight, sent_at, now = self.client._link, request.flight, request.first_sent_at, time.monotonic()
         # A page of a scan takes several round trips between members.
         if request.command != _SCAN:
-            self.measure(request)
+            if request.timeouts or request.batch_timeouts:
+                if link.on_retried(now - sent_at, now - request.last_sent_at):
+                    sent_at = request.last_sent_at
+            elif flight is not None and not flight.is_batch:
+                link.add(now - flight.sent_at)
+        if request.sent and not (flight and flight.is_batch and request.sent == 1):
+            self.client._distances.on_answer(request.server(), sent_at, request.is_write, request.sent == 1)
+
+    def on_answer(self, request: _Request, reply: _Reply) -> None:
+        self.measure(request)
         if reply.status in _HIT_OR_MISS:
             if request.command == _ITEM:
                 self.client._has_items = True
@@ -2213,19 +3189,20 @@ class _Call:
         """Repeats a read whose value was too long: a plain GET as an item command, and that on a stream."""
         if request.command == _GET:
             request.command, request.conclude = _ITEM, _item_value
-            request.value = _item_get_head(len(request.key)) + request.key
+            request.value = _GET_HEADS[len(request.key)] + request.key
         else:
             request.is_streamed = self.client._has_items = True
+            request.prefers_stream, self.lane = False, _BULK_WRITES if self.has_write else _BULK_READS
         self.restart(request)
 
     def restart(self, request: _Request) -> None:
         """Sends a read again in its new form."""
         self.answered_at, request.was_restarted = time.monotonic(), True
         request.sent = request.timeouts = request.batch_timeouts = 0
-        # Without a flight, it is already queued or paused.
+        # Without a flight, it is already queued, paused or on a stream.
         if request.flight is not None:
             self.requeue([request], is_alone=True)
-        self.identify(request, self.read_id())
+        self.identify(request, _read_id(self.packet_bytes))
 
     def on_batch_reply(self, flight: Optional[_Flight], whole: _Reply) -> None:
         """Handles a batch reply, or one part of it. `flight` is None if it has timed out."""
@@ -2233,21 +3210,39 @@ class _Call:
             return self.on_pieces_rejected(flight)
         if flight is not None and not flight.is_batch and whole.status == Status.OVERLOAD:
             return self.on_overload(flight.requests[0], whole)
-        entries = _batched_replies(whole.value or b"", self.pieces) if whole.status == Status.SUCCESS else []
+        read_id = _read_id_of(whole.id) if _read_id_of(whole.id) in self.pending else b""
+        entries = _batched_replies(whole.value or b"", self.pieces, read_id) if whole.status == Status.SUCCESS else []
         if 1 < len(entries):
             self.client._has_batches, self.client._batches_from = True, -math.inf
         # A part may hold nothing but a piece.
         if entries or whole.status != Status.SUCCESS or not whole.value:
             self.on_entries(flight, whole, entries, self.unfinished)
         else:
-            self.on_reply_piece(_read_id_of(whole.id))
+            self.client._has_batches = True
+            self.on_reply_piece(read_id, whole.value)
 
-    def on_reply_piece(self, read_id: bytes) -> None:
+    def on_reply_piece(self, read_id: bytes, entry: bytes) -> None:
         """Pieces leave a node together, so a lone read waits only one more round trip for the next."""
         flight, now = self.flights.get(read_id), time.monotonic()
         if flight is not None and flight.challenges < _CHALLENGES_MAX:
+            [request] = flight.requests
+            if flight.pieces_due_at == math.inf and request.command != _SCAN and 3 + _PIECE.size < len(entry):
+                # Other reads should take a stream even if this one never completes.
+                self.client._lengths.record(request.key, _PIECE.unpack_from(entry, 3)[1])
             flight.pieces_due_at = now + max(now - flight.sent_at, _PIECE_GAP_MIN)
             self.timer = min(self.timer, flight.pieces_due_at)
+
+    def on_piece_lost(self, flight: _Flight, now: float) -> None:
+        """Moves a read to a stream, because a repeated burst would add to any congestion. Without one, asks again."""
+        flight.pieces_due_at, self.client._link.lossy_until = math.inf, now + _LOSSY_FOR
+        if self.client._link.streams_from <= now and not flight.has_lost_piece:
+            flight.has_lost_piece = True
+            self.prefer_streams(flight.requests)
+        if self.streams is not None and now < self.streams.grace_until:
+            flight.pieces_due_at = self.streams.grace_until
+        else:
+            flight.challenges += 1
+            self.send(flight, flight.server)
 
     def on_pieces_rejected(self, flight: _Flight) -> None:
         self.client._pieces_from = time.monotonic() + _PIECES_RETRY_INTERVAL
@@ -2324,11 +3319,10 @@ class _Call:
             # that another server may have executed, and an encrypted request, whose reply came from Violet.
             keeps_id = self.has_batch_reply or request.may_have_executed or self.client._secret is not None
             if not keeps_id and request.command in (_PUT, _GET, _REMOVE):
-                self.identify(request, os.urandom(_ID_BYTES) if request.is_write else self.read_id())
+                self.identify(request, _plain_id() if request.is_write else _read_id(self.packet_bytes))
             self.requeue([request], is_alone=request.is_alone or not self.has_batch_reply)
         for flight in [flight for flight in self.flights.values() if flight.pieces_due_at <= now]:
-            flight.challenges, flight.pieces_due_at = flight.challenges + 1, math.inf
-            self.send(flight, flight.server)
+            self.on_piece_lost(flight, now)
         expired = [flight for flight in self.flights.values() if flight.sent_at + flight.wait <= now]
         if expired:
             self.window_bytes = min(max(self.window_bytes // 2, _WINDOW_BYTES_MIN), self.channel.window_bytes)
@@ -2339,15 +3333,47 @@ class _Call:
                 self.waits = self.client._current_waits(self.has_write)
         for flight in reversed(expired):
             if flight.pieced:
-                lossy = {address: until for address, until in self.client._lossy.items() if now < until}
-                self.client._lossy = {**lossy, flight.server.address: now + _LOSSY_FOR}
+                self.client._link.lossy_until = now + _LOSSY_FOR
                 if not flight.is_batch:
                     flight.requests[0].batch_id = flight.id
+            requests = self.remaining(flight)
+            self.on_silence(flight, now)
             self.on_flight_timeout(flight, now)
+            self.change_path([request for request in requests if request.answer is None], now)
         if expired and self.has_write and self.has_batch_reply:
             self.sort_retries()
         ends = [min(flight.sent_at + flight.wait, flight.pieces_due_at) for flight in self.flights.values()]
         self.timer = min([*ends, *self.paused.values()], default=math.inf)
+
+    def change_path(self, requests: List[_Request], now: float) -> None:
+        """Makes the next attempt differ from those that have timed out: smaller datagrams, and for reads a stream."""
+        client, link = self.client, self.client._link
+        attempts = max((request.timeouts + request.batch_timeouts for request in requests), default=0)
+        if _NARROW_AFTER <= attempts and (requests[0].is_alone or not self.is_path_wide):
+            link.narrow_until = now + _NARROW_FOR
+            self.packet_bytes = client._packet_bytes(now)
+            for request in requests:
+                self.narrow(request)
+        reads = [one for one in requests if one.command in (_GET, _ITEM) and not one.is_write and not one.streamed]
+        is_due = (1 if now < link.lossy_until else _NARROW_AFTER) <= attempts
+        # Other servers may use their TCP port for something else, so for them a stream is the last resort.
+        if reads and is_due and (reads[0].command == _ITEM or client._is_violet() or _NEW_SOCKET_AFTER < attempts):
+            self.prefer_streams(reads)
+
+    def narrow(self, request: _Request) -> None:
+        """Avoids datagrams above `packet_bytes`. A write keeps its ID and bytes inside the pieces."""
+        if request.is_write:
+            length, room = len(request.datagram), self.room(self.packet_bytes)
+            is_long = self.packet_bytes < length + self.client._overhead_bytes
+            if is_long and request.command in (_PUT, _ITEM) and 2 + length <= min(_PIECES_MAX * room, _BATCH_BYTES_MAX):
+                # A server that may ignore pieces gets them in every other attempt.
+                knows_pieces = request.command == _ITEM or self.client._is_violet()
+                request.needs_pieces = knows_pieces or not request.needs_pieces
+        elif request.is_alone and request.command != _GET_SIBLINGS and not request.has_fallen_back:
+            id = _read_id(self.packet_bytes)
+            if id[:8] != request.id[:8]:
+                self.renamed[request.id] = id
+                self.identify(request, id)
 
     def sort_retries(self) -> None:
         """Puts the retries with the fewest attempts first, so that a narrow window does not repeat only a few."""
@@ -2411,14 +3437,15 @@ class _Call:
         """Notes an answer with a value of this length, and widens the window."""
         self.client._answered_at = self.answered_at = time.monotonic()
         self.overloaded_server, self.is_stalled = "", False
-        decayed, latest = self.reply_bytes - self.reply_bytes // 16, _REPLY_OVERHEAD_BYTES + value_bytes
+        decayed = self.reply_bytes - self.reply_bytes // 16
+        latest = min(_REPLY_OVERHEAD_BYTES + value_bytes, _BATCH_BYTES_MAX)
         self.reply_bytes = latest if decayed < latest else decayed
         if self.window_bytes < self.channel.window_bytes:
             self.window_bytes = min(self.window_bytes + transferred_bytes // 4, self.channel.window_bytes)
 
     def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
         if isinstance(answer, _Reply):
-            value_bytes = 0 if request.is_streamed else len(answer.value or b"")
+            value_bytes = len(answer.value or b"")
             self.on_progress(value_bytes, len(request.datagram) + _REPLY_OVERHEAD_BYTES + value_bytes)
         request.answer, request.datagram = answer, b""
         self.detach(request)
@@ -2432,7 +3459,7 @@ class _Call:
 
     def cause(self) -> str:
         """What may explain a timeout, as the end of its message."""
-        cause = self.streams.failure if self.streams is not None and self.streams.failure else self.send_error
+        cause = (self.streams.failure if self.streams and self.streams.was_needed else "") or self.send_error
         if not cause and self.last_refusal is not None:
             return " (the outcome is unknown; %s)" % self.last_refusal
         return " (%s)" % cause if cause else ""
@@ -2458,6 +3485,11 @@ class _Call:
         self.flights.clear()
 
 
+def _poll_interval(waited: float) -> float:
+    """On an overloaded host, frequent checks by many waiting calls would take the time that their replies need."""
+    return min(max(waited / 2, _POLL_INTERVAL), _POLL_INTERVAL_MAX)
+
+
 class _ReadGroup(_Flight):
     """A batch of reads that have no request objects yet."""
 
@@ -2476,10 +3508,11 @@ class _ReadCall(_Call):
     After anything but a hit or a miss, the rest of a group become ordinary requests with the same IDs.
     """
 
-    def __init__(self, client: _BaseClient, channel: _Channel, keys: List[bytes]) -> None:
-        if client._router is not None:
-            client._router.requests += len(keys)
-        super().__init__(client, channel, [])
+    # Keys that have not left take a stream, unless the values turn out to be short.
+    prefers_stream = False
+
+    def __init__(self, client: _BaseClient, channel: _Channel, keys: List[bytes], lane: int, started_at: float) -> None:
+        super().__init__(client, channel, [], lane, started_at)
         self.keys, self.unfinished = keys, len(keys)
         self.values: List[Optional[bytes]] = [None] * len(keys)
         self.errors: Dict[int, VioletError] = {}
@@ -2487,11 +3520,32 @@ class _ReadCall(_Call):
         self.places: List[int] = []
         self.next_place = 0
         if 1 < len(keys):
-            self.patience = self.full_patience()
+            self.patience = client._patience()
+
+    def prefer_streams(self, requests: List[_Request]) -> None:
+        self.prefers_stream = True
+        super().prefer_streams(requests)
+
+    def takes_stream(self, now: float) -> bool:
+        is_long = self.client._small_bytes(now) < self.reply_bytes
+        if is_long and self.has_batch_reply and not self.prefers_stream:
+            total_bytes = self.reply_bytes * self.unfinished
+            if self.client._prefers_stream(False, True, total_bytes, now, False):
+                self.prefer_streams([])
+        if not self.prefers_stream or (self.reply_bytes and not is_long and self.client._link.lossy_until <= now):
+            return False
+        return self.use_streams().ready() is not None or now < self.use_streams().grace_until
 
     def transmit(self) -> None:
         super().transmit()
         while self.next_place < len(self.keys) and not self.queue and self.has_room():
+            if self.takes_stream(time.monotonic()):
+                if self.use_streams().ready() is None:
+                    return
+                self.queue_keys(_BATCH_REQUESTS_MAX)
+                self.prefer_streams(list(self.queue))
+                super().transmit()
+                continue
             if _FLIGHTS_MAX <= len(self.flights) or self.window_bytes <= self.in_flight_bytes:
                 return
             if self.engine is not None and not self.engine.may_send(self):
@@ -2515,11 +3569,12 @@ class _ReadCall(_Call):
     def launch_group(self, count_max: int) -> None:
         servers, start = self.client._turns(), self.next_place
         room = self.batch_bytes_max(servers[0], is_retry=False)
-        ids, entries = _read_entries(self.read_id()[:-1], self.keys[start : start + count_max], room)
+        ids, entries = _read_entries(_read_id(self.packet_bytes)[:-1], self.keys[start : start + count_max], room)
         self.next_place += len(ids)
         group = _ReadGroup(dict(zip(ids, range(start, self.next_place))), servers, self.waits[0])
         self.pack(group, entries)
-        self.dispatch(group)
+        self.charge(group)
+        self.send(group, group.server)
 
     def on_entries(
         self, flight: Optional[_Flight], whole: _Reply, entries: List[Tuple[int, bytes]], unfinished: int
@@ -2573,7 +3628,7 @@ class _ReadCall(_Call):
         if not isinstance(flight, _ReadGroup) or not flight.places:
             return
         # It keeps the others at their places in the batch.
-        answered = _Request(_GET, b"", None, _value)
+        answered = Op(_GET, b"", None, _value)._request()
         for id in flight.ids:
             request = answered
             if id in flight.places:
@@ -2593,7 +3648,7 @@ class _ReadCall(_Call):
         self.errors = dict.fromkeys(range(self.next_place, len(self.keys)), error)
         super().abandon(error)
 
-    def conclude(self) -> Tuple[List[Any], Dict[int, VioletError]]:
+    def conclude(self) -> _Outcome:
         results, errors = super().conclude()
         for place, result in zip(self.places, results):
             self.values[place] = result
@@ -2608,196 +3663,331 @@ class _ReadCall(_Call):
 _INTERRUPTED = EOFError("another call was interrupted")
 
 
-class _Attempt(NamedTuple):
-    """A request on a stream that awaits its reply. `end` is the count of the stream's bytes up to its last one."""
+class _WrongCluster(EOFError):
+    """The greeting at a learned address lacks the cluster's tag."""
 
-    id: bytes
-    command_bytes: int
-    first_sent_at: float
-    end: int
+
+class _StreamUser:
+    """A call on a stream, or the first attempts of an engine. Any thread with the pool's lock may call these."""
+
+    # The event loop in which it runs, if any.
+    loop: Any = None
+
+    def wake(self) -> None:
+        """The state of the stream has changed, or this user must now watch its socket."""
+        raise NotImplementedError
+
+    def on_run(self, run: _Run) -> None:
+        """A run has all its replies, or one that is not final."""
+        raise NotImplementedError
 
 
 class _Stream:
-    """A non-blocking TCP connection to one node: its handshake, framing and signatures.
+    """A non-blocking TCP connection to one node: its handshake, framing, signatures and window.
 
-    Calls share it under the lock of its pool. The first of them watches the socket, and passes replies to the others.
+    Calls of one lane share it under the lock of its pool. The first of them watches the socket, and passes replies to
+    the others. Their runs take turns, and a request gets its deadline only when the socket is about to take it.
     """
 
-    def __init__(self, server: _Server, client_key: Optional[bytes], secret: Optional["_Secret"], now: float) -> None:
-        self.server, self.client_key, self.secret = server, client_key, secret
+    def __init__(self, client: _BaseClient, server: _Server, now: float) -> None:
+        self.server, self.client_key, self.secret = server, client._client_key, client._secret
+        self.link, self.mark = client._link, client._tag_for(server)[:_CLUSTER_MARK_BYTES]
+        self.delay_max = min(_STREAM_DELAY_MAX, client._deadline / 2)
         # With a secret, the greeting yields a key per direction. The nonces are `frames` and `decrypted`.
         self.request_cipher: Optional[_Cipher] = None
         self.reply_cipher: Optional[_Cipher] = None
         self.decrypted = 0
-        self.input, self.output = bytearray(), bytearray(_STREAM_MAGIC)
-        # Unanswered requests, oldest first, and the bytes of their commands.
-        self.attempts: Deque[_Attempt] = collections.deque()
-        self.request_bytes = self.sent_bytes = 0
-        # Its calls in the order in which they came, and by ID those that still want a reply.
-        self.users: List[_Streams] = []
-        self.owners: Dict[bytes, _Streams] = {}
+        # The parts of an incomplete message, and how many more bytes it needs at least.
+        self.input: List[bytes] = []
+        self.missing_bytes = _GREETING.size
+        self.output = bytearray(_STREAM_MAGIC)
+        # The runs with unsent commands; the run of each unanswered request, oldest first; and the weight of those.
+        self.queue: Deque[_Run] = collections.deque()
+        self.attempts: Deque[_Run] = collections.deque()
+        self.window_bytes = 0
+        # The current limit of that weight, and the time that a further request should have left.
+        self.window_bytes_max, self.delay = _STREAM_WINDOW_BYTES, 0.0
+        # It numbers the writes of first attempts.
+        self.session = _Session()
+        # Its users in the order in which they came, and their lane.
+        self.users: List[_StreamUser] = []
+        self.lane = _READS
         # When a call last left it unused, and why it has ended.
         self.kept_at: Optional[float] = None
         self.error: Optional[Exception] = None
         self.nonce = b""
         self.value_bytes_max = self.frames = 0
-        self.greeted_at = self.progress_at = now
-        self.is_connected = self.is_ready = self.is_stalled = False
-        self.socket = socket.socket(server.family, socket.SOCK_STREAM)
-        self.socket.setblocking(False)
-        with contextlib.suppress(OSError, AttributeError):
-            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if server.family == socket.AF_INET6:
-                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            # A long queue in the kernel would hide the progress of a slow upload.
-            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _STREAM_WINDOW_BYTES // 4)
-        try:
-            with contextlib.suppress(BlockingIOError):
-                self.socket.connect(server.address)
-        except BaseException:
-            self.socket.close()
-            raise
+        # `replied_at` is when it last completed a reply, or began to owe one.
+        self.greeted_at = self.progress_at = self.replied_at = now
+        # When a message left whose reply will show the RTT.
+        self.timed_at: Optional[float] = None
+        # It is blocked if the socket did not take all of the last output.
+        self.is_connected = self.is_ready = self.is_stalled = self.is_blocked = False
+        self.socket = _connect(server)
 
     def is_idle(self) -> bool:
         return self.is_ready and not self.attempts
 
+    def is_open_to(self, lane: int) -> bool:
+        return self.lane == lane or not (self.users or self.attempts)
+
+    def is_crowded(self) -> bool:
+        return _CALLS_PER_STREAM < len(self.users) or _TURN_BYTES < self.window_bytes
+
     def is_spent(self, now: float) -> bool:
         """Whether further calls need another stream."""
-        if self.error is not None or _ABANDONED_REPLIES_MAX < len(self.attempts) - len(self.owners):
+        if self.error is not None or _STREAM_AGE_MAX < now - self.greeted_at:
             return True
-        if _STREAM_AGE_MAX < now - self.greeted_at:
+        if self.users and self.users[0].loop is not None and not self.users[0].loop.is_running():
             return True
+        if self.is_ready and not self.attempts:
+            return _STREAM_IDLE_MAX < now - self.progress_at
+        if self.attempts and self.attempts[0].is_abandoned and _ABANDONED_AGE_MAX <= now - self.oldest_sent_at():
+            if _ABANDONED_REPLIES_MAX < sum(run.is_abandoned for run in self.attempts):
+                return True
         # A call may allow a large request more time, so silence counts only once no call does.
-        is_suspect = not self.is_idle() and (self.is_stalled or not self.users)
-        return (_STREAM_SILENCE_MAX if is_suspect else _STREAM_IDLE_MAX) < now - self.progress_at
+        return (_STREAM_SILENCE_MAX if self.is_stalled or not self.users else _STREAM_IDLE_MAX) < now - self.progress_at
 
-    def has_room(self) -> bool:
-        if not self.is_ready or self.is_stalled or self.error is not None:
-            return False
-        window_bytes = _STREAM_WINDOW_BYTES * min(len(self.users), _CALLS_PER_STREAM)
-        return len(self.attempts) < _STREAM_REQUESTS_MAX and self.request_bytes < window_bytes
+    def oldest_sent_at(self) -> float:
+        return self.attempts[0].sent_at[len(self.attempts[0].values)]
 
-    def next_sender(self, now: float) -> Optional["_Streams"]:
-        """The call that has waited longest to send."""
-        waiting = [one for one in self.users if one.waiting and one.paused_until <= now and one.ready() is self]
-        return min(waiting, key=lambda user: user.fed_at, default=None)
+    def stalls_at(self, wait: float, wait_max: float) -> float:
+        """When its silence becomes suspicious, for a call whose datagrams would time out after `wait`."""
+        if self.is_stalled or self.is_idle() or self.error is not None:
+            return math.inf
+        if self.attempts and self.lane == _SMALL_READS:
+            # A value that is unexpectedly long must not hold up the others.
+            return self.replied_at + wait
+        if self.attempts:
+            transfer_wait = min(self.window_bytes, LARGE_VALUE_BYTES_MAX) / _STREAM_BYTES_PER_SECOND
+            wait += max(transfer_wait if _SMALL_WRITES <= self.lane else 0.0, _STREAM_TRANSFER_WAIT_MIN)
+            # A slow transfer has longer gaps, and a second copy would slow it further.
+            wait += max(self.progress_at - max(self.oldest_sent_at(), self.kept_at or 0.0), 0.0) / 2
+        return self.progress_at + max(min(wait, wait_max), self.link.wait_min())
+
+    def check_stall(self, now: float, wait: float, wait_max: float) -> None:
+        if self.stalls_at(wait, wait_max) <= now:
+            # The user that watches the socket may not have run.
+            self.pump(now, reads=True)
+            if self.stalls_at(wait, wait_max) <= now:
+                self.is_stalled = True
+                self.wake_all()
+
+    def is_read_by(self, user: _StreamUser, now: float) -> bool:
+        """Reading would leave the watching user asleep, so others do that only if it seems to be suspended."""
+        return self.users[0] is user or self.progress_at + _POLL_INTERVAL <= now
 
     def wake_all(self) -> None:
         for user in self.users:
             user.wake()
 
+    def submit(self, run: _Run, user: _StreamUser) -> None:
+        run.stream, run.user = self, user
+        self.queue.append(run)
+
     def pump(self, now: float, reads: bool) -> None:
         """Transfers what the socket allows, and delivers the replies."""
         if self.error is not None:
             return
-        state = (self.is_ready, self.is_stalled)
+        state, was_blocked = (self.is_ready, self.is_stalled), self.is_blocked
         # This stays if an interrupt comes between a transfer and its bookkeeping.
         self.error = _INTERRUPTED
         try:
-            self.transfer(now, reads)
-            for reply in self.replies():
-                owner = self.owners.pop(reply.id, None)
-                if owner is not None:
-                    owner.inbox.append((self, reply))
-                    owner.wake()
+            if reads and self.is_connected:
+                self.read(now)
+            if self.queue or self.output:
+                self.write(now)
             self.error = None
+        except (ConnectionResetError, BrokenPipeError):
+            self.error = EOFError("the node closed the connection")
         except (OSError, EOFError, Refused) as error:
             if isinstance(error, OSError) and _is_interrupt(error):
                 raise
             self.error = error.with_traceback(None)
         if self.error is not None or state != (self.is_ready, self.is_stalled):
             self.wake_all()
+        elif self.is_blocked and not was_blocked and self.users:
+            self.users[0].wake()
 
-    def push(self, user: "_Streams", request: _Request, start_by: float, now: float) -> None:
+    def write(self, now: float) -> None:
+        while True:
+            while self.queue and len(self.output) < _TURN_BYTES and self.has_room():
+                self.take_turn(self.queue.popleft(), now)
+            if not self.output:
+                return
+            try:
+                count = self.socket.send(self.output)
+            except OSError as error:
+                # Systems other than Linux report a connection in progress as not connected.
+                if not isinstance(error, BlockingIOError) and (error.errno != errno.ENOTCONN or self.is_connected):
+                    raise
+                self.is_blocked = True
+                return
+            del self.output[:count]
+            if not self.is_connected:
+                self.is_connected, self.timed_at, self.progress_at = True, now if self.users else None, now
+            elif self.is_blocked:
+                # Otherwise it shows nothing, because the kernel takes small requests even if the path is dead.
+                self.progress_at = now
+            self.is_blocked = bool(self.output)
+            if self.is_blocked:
+                return
+
+    def has_room(self) -> bool:
         if not self.attempts:
-            self.progress_at = now
-        command, self.error = request.value or b"", _INTERRUPTED
+            return True
+        is_full = _STREAM_REQUESTS_MAX <= len(self.attempts) or self.window_bytes_max <= self.window_bytes
+        return not is_full and not self.is_stalled
+
+    def adjust_window(self, delay: float, answered_bytes: int) -> None:
+        """Keeps the backlog of a slow link in the client, where it can still expire or move, and not in the network."""
+        delay_max = max(self.delay_max, 3 * self.link.least_rtt)
+        self.delay = min(delay, 1.5 * self.delay_max)
+        if delay <= delay_max:
+            growth = int(answered_bytes * (1 - delay / delay_max))
+            self.window_bytes_max = min(self.window_bytes_max + growth, _STREAM_WINDOW_BYTES)
+        elif self.greeted_at + _SLOW_START_ROUND_TRIPS * self.link.least_rtt < self.progress_at:
+            narrower = min(self.window_bytes_max - answered_bytes // 2, self.window_bytes)
+            self.window_bytes_max = max(narrower, _TURN_BYTES)
+
+    def take_turn(self, run: _Run, now: float) -> None:
+        """Frames the next commands of a run, unless they would take the place of some that can still be in time."""
+        start, count = len(run.ids), run.count - len(run.ids)
+        if not count or run.deadline <= now + (self.delay if self.attempts else 0.0):
+            return
+        if 1 < count:
+            turn_bytes = _TURN_BYTES if self.queue else max(self.window_bytes_max - self.window_bytes, 1)
+            count = min(count, _STREAM_REQUESTS_MAX - len(self.attempts), (turn_bytes - 1) // run.weight + 1)
+        if not self.attempts:
+            self.progress_at = self.replied_at = now
+            self.delay = min(self.delay, self.link.least_rtt)
+            self.timed_at = now if run.commands[start][0] == _GET_VERB else None
+        elif self.attempts[-1] is not run and run.weight <= ITEM_VALUE_BYTES_MAX:
+            self.link.crowded_until = now + _LOSSY_FOR
+        commands = run.commands[start : start + count]
+        if run.lane < _SMALL_WRITES and self.client_key is None:
+            self.output += b"".join([_READ_HEADS[len(command)] + command for command in commands])
+            run.ids += [_STREAM_READ_ID] * count
+        else:
+            count = self.push_commands(run, commands, now)
+        run.sent_at += [now] * count
+        self.attempts += [run] * count
+        self.window_bytes += run.weight * count
+        if start + count < run.count:
+            self.queue.append(run)
+
+    def push_commands(self, run: _Run, commands: List[bytes], now: float) -> int:
+        """Frames commands until the output is full. Returns their number."""
         # The node sent its greeting before `greeted_at`, so its deadline is no later than this one.
-        start_by_ms = max(int((start_by - self.greeted_at) * 1000), 0)
-        self.push_frame(request.id + struct.pack("<I", start_by_ms) + command)
-        end = self.sent_bytes + len(self.output)
-        self.attempts.append(_Attempt(request.id, len(command), request.first_sent_at, end))
-        self.request_bytes += len(command)
-        self.owners[request.id], self.error = user, None
+        start_by_ms = max(int((min(now + run.start_within, run.start_by) - self.greeted_at) * 1000), 0)
+        for count, command in enumerate(commands, 1):
+            if command[0] == _GET_VERB:
+                id, limit = _STREAM_READ_ID, _NO_START_BY
+            else:
+                id, limit = run.id or self.session.next_id(len(self.attempts) + count - 1), start_by_ms
+            if self.client_key is None:
+                self.output += _REQUEST_HEAD.pack(_ID_BYTES + 4 + len(command), id, limit)
+                self.output += command
+            else:
+                self.push_frame(id + struct.pack("<I", limit) + command)
+            run.ids.append(id)
+            if _TURN_BYTES <= len(self.output):
+                break
+        return count
 
     def push_frame(self, body: bytes) -> None:
-        mac = bytes(16)
+        """Appends a signed or encrypted request."""
         if self.request_cipher is not None:
             encrypted = self.request_cipher.encrypt(self.frames, struct.pack("<I", len(body)), body)
             body, mac = encrypted[:-_TAG_BYTES], encrypted[-_TAG_BYTES:]
-        elif self.client_key is not None:
+        else:
             signed = _STREAM_MAGIC + self.nonce + struct.pack("<Q", self.frames) + body
-            mac = hmac.digest(self.client_key, signed, "sha256")[:16]
+            mac = hmac.digest(self.client_key or b"", signed, "sha256")[:16]
         self.frames += 1
         self.output += struct.pack("<I", len(body)) + mac
         self.output += body
 
-    def transfer(self, now: float, reads: bool) -> None:
-        """Writes and reads what the socket allows. Raises OSError or EOFError if the stream has ended."""
+    def read(self, now: float) -> None:
+        """Raises Refused if the node rejects the stream, and OSError or EOFError if it has ended or is no stream."""
         try:
-            if self.output:
-                with contextlib.suppress(BlockingIOError):
-                    count = self.socket.send(self.output[:_STREAM_WINDOW_BYTES])
-                    del self.output[:count]
-                    # The kernel takes the small requests of later calls even if the path is dead.
-                    if not self.attempts or self.sent_bytes < self.attempts[0].end:
-                        self.progress_at = now
-                    self.is_connected, self.sent_bytes = True, self.sent_bytes + count
-            if not reads:
-                return
-            received = self.socket.recv(_STREAM_WINDOW_BYTES)
-        except OSError as error:
-            # Systems other than Linux report a connection in progress as not connected.
-            if isinstance(error, BlockingIOError) or (error.errno == errno.ENOTCONN and not self.is_connected):
-                return
-            if not isinstance(error, (ConnectionResetError, BrokenPipeError)):
-                raise
-            received = b""
-        if not received:
+            data = self.socket.recv(_RECEIVE_BYTES)
+        except BlockingIOError:
+            return
+        if not data:
             raise EOFError("the node closed the connection")
-        self.input += received
-        self.progress_at, self.is_stalled = now, False
+        if self.timed_at is not None and not self.is_stalled:
+            self.link.add(now - self.timed_at)
+        self.progress_at, self.is_stalled, self.timed_at = now, False, None
+        self.input.append(data)
+        self.missing_bytes -= len(data)
+        if self.missing_bytes <= 0:
+            data, window_bytes = b"".join(self.input), self.window_bytes
+            sent_at = self.oldest_sent_at() if self.attempts else now
+            start, end = self.on_replies(data, now) if self.is_ready else self.on_handshake(data)
+            self.input, self.missing_bytes = [data[start:]] if start < len(data) else [], end - len(data)
+            is_prompt = now - sent_at < _PAUSE and self.window_bytes_max == _STREAM_WINDOW_BYTES and not self.attempts
+            if self.window_bytes < window_bytes and not is_prompt:
+                self.adjust_window(now - sent_at, window_bytes - self.window_bytes)
+        if self.is_ready:
+            self.link.stream_heard_at = now
 
-    def replies(self) -> Iterator[_Reply]:
-        """The complete replies. Raises Refused if the node rejects the stream, and OSError if it is no stream."""
-        if not self.nonce and _GREETING.size <= len(self.input):
-            self.on_greeting()
-        while self.nonce and 4 <= len(self.input):
-            length = int.from_bytes(self.input[:4], "little")
-            if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX:
+    def on_replies(self, data: bytes, now: float) -> Tuple[int, int]:
+        """Delivers the complete replies. Returns where the next one starts, and where it ends at the earliest."""
+        attempts, cipher, unpack = self.attempts, self.reply_cipher, _REPLY_HEAD.unpack_from
+        start, size, added_bytes = 0, len(data), 4 if cipher is None else 4 + _TAG_BYTES
+        while start + _REPLY_HEAD_BYTES <= size:
+            length, id, code = unpack(data, start)
+            end = start + added_bytes + length
+            if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX or not attempts:
                 raise OSError(errno.EPROTO, "malformed reply")
-            if self.reply_cipher is not None and self.is_ready and not self.decrypt(self.reply_cipher, length):
-                return
-            if len(self.input) < 4 + length:
-                return
-            id, code, value = struct.unpack_from("<16sB%ds" % (length - _ID_BYTES - 1), self.input, 4)
-            del self.input[: 4 + length]
-            status = _STATUSES.get(code, code)
-            if self.attempts and self.attempts[0].id == id:
-                self.request_bytes -= self.attempts.popleft().command_bytes
-                yield _Reply(id, status, value, None, self.server.name)
-            elif status == Status.MALFORMED and self.secret is not None and not self.is_ready:
-                # An older node takes the opening for a request of excessive length.
-                raise Refused(self.server.name, _CANNOT_ENCRYPT)
-            elif status != Status.SUCCESS:
-                raise Refused(self.server.name, status)
-            elif self.is_ready:
-                raise OSError(errno.EPROTO, "malformed reply")
+            if size < end:
+                return start, end
+            run = attempts.popleft()
+            if cipher is None:
+                value = data[start + _REPLY_HEAD_BYTES + run.skipped_bytes : end]
             else:
-                self.is_ready = True
+                text = self.decrypt(cipher, data[start:end])
+                id, code, value = text[:_ID_BYTES], text[_ID_BYTES], text[_ID_BYTES + 1 + run.skipped_bytes :]
+            place, start, self.replied_at = len(run.values), end, now
+            if id != run.ids[place]:
+                raise self.refusal(code) if code else OSError(errno.EPROTO, "malformed reply")
+            self.window_bytes -= run.weight
+            if code and code not in _FINAL:
+                # It may be retried, so no later ID may acknowledge it.
+                run.is_troubled, self.session.sequence = True, 0
+            run.codes.append(code)
+            run.values.append(value)
+            if (place + 1 == run.count or run.is_troubled) and run.user is not None:
+                run.user.on_run(run)
+        return start, start + _REPLY_HEAD_BYTES
 
-    def decrypt(self, cipher: "_Cipher", length: int) -> bool:
-        """Replaces the tag and ciphertext of the first reply with its plaintext. Returns False if it is incomplete."""
-        start = 4 + _TAG_BYTES
-        if len(self.input) < start + length:
-            return False
-        encrypted = bytes(self.input[start : start + length] + self.input[4:start])
-        plaintext = cipher.decrypt(self.decrypted, bytes(self.input[:4]), encrypted)
+    def decrypt(self, cipher: "_Cipher", message: bytes) -> bytes:
+        plaintext = cipher.decrypt(self.decrypted, message[:4], message[4 + _TAG_BYTES :] + message[4 : 4 + _TAG_BYTES])
         if plaintext is None:
             raise OSError(errno.EPROTO, "a reply failed authentication")
         self.decrypted += 1
-        self.input[4 : start + length] = plaintext
-        return True
+        return plaintext
+
+    def refusal(self, code: int) -> Refused:
+        return Refused(self.server.name, _STATUSES.get(code, code))
+
+    def on_handshake(self, data: bytes) -> Tuple[int, int]:
+        """Handles the greeting and the reply to a proof of the key. Returns what `on_replies` does."""
+        start = 0
+        if not self.nonce:
+            start = _GREETING.size
+            self.on_greeting(data[:start])
+        if self.is_ready or len(data) < start + _REPLY_HEAD_BYTES:
+            return start, start + _REPLY_HEAD_BYTES
+        length, _, code = _REPLY_HEAD.unpack_from(data, start)
+        if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX:
+            raise OSError(errno.EPROTO, "malformed reply")
+        if code != Status.SUCCESS:
+            # An older node takes the opening for a request of excessive length.
+            raise self.refusal(_CANNOT_ENCRYPT if code == Status.MALFORMED and self.secret is not None else code)
+        end = start + 4 + length
+        self.is_ready = end <= len(data)
+        return (end, end + _REPLY_HEAD_BYTES) if self.is_ready else (start, end)
 
     def push_opening(self, secret: "_Secret", greeting: bytes) -> None:
         unique, length = os.urandom(16), b"\xff" * 4
@@ -2806,23 +3996,63 @@ class _Stream:
         self.frames = 1
         self.output += length + self.request_cipher.encrypt(0, length, b"") + unique
 
-    def on_greeting(self) -> None:
-        greeting = bytes(self.input[: _GREETING.size])
+    def on_greeting(self, greeting: bytes) -> None:
         magic, code, self.value_bytes_max, nonce = _GREETING.unpack(greeting)
         if magic != _STREAM_MAGIC:
             raise OSError(errno.EPROTO, "malformed greeting")
-        del self.input[: _GREETING.size]
+        if code in (Status.SUCCESS, _CLIENT_KEY_REQUIRED) and not nonce.endswith(self.mark):
+            raise _WrongCluster("the node belongs to another cluster")
         self.nonce, self.greeted_at = nonce, time.monotonic()
         if self.secret is not None and code == _CLIENT_KEY_REQUIRED:
             self.push_opening(self.secret, greeting)
         elif self.secret is not None and code == Status.SUCCESS:
-            raise Refused(self.server.name, _CANNOT_ENCRYPT)
+            raise self.refusal(_CANNOT_ENCRYPT)
         elif code == Status.SUCCESS:
             self.client_key, self.is_ready = None, True
         elif code == _CLIENT_KEY_REQUIRED and self.client_key is not None:
             self.push_frame(b"")
         else:
-            raise Refused(self.server.name, _STATUSES.get(code, code))
+            raise self.refusal(code)
+
+
+def _connect(server: _Server) -> socket.socket:
+    """Starts to open a non-blocking TCP connection."""
+    tcp = socket.socket(server.family, socket.SOCK_STREAM)
+    # A long queue in the kernel would hide the progress of a slow upload.
+    options = [(socket.IPPROTO_TCP, "TCP_NODELAY", 1), (socket.IPPROTO_TCP, "TCP_NOTSENT_LOWAT", _TURN_BYTES)]
+    if not server.is_loopback:
+        options.append((socket.IPPROTO_TCP, "TCP_MAXSEG", _SEGMENT_BYTES_MAX))
+    if server.family == socket.AF_INET6:
+        options.append((socket.IPPROTO_IPV6, "IPV6_V6ONLY", 0))
+    try:
+        tcp.setblocking(False)
+        for level, name, value in options:
+            with contextlib.suppress(OSError, AttributeError):
+                tcp.setsockopt(level, getattr(socket, name), value)
+        with contextlib.suppress(BlockingIOError):
+            tcp.connect(server.address)
+    except BaseException:
+        tcp.close()
+        raise
+    return tcp
+
+
+# The head of an unsigned read, by the length of its command.
+_READ_HEADS = [
+    _REQUEST_HEAD.pack(_ID_BYTES + 4 + length, _STREAM_READ_ID, _NO_START_BY)
+    for length in range(_ITEM_REQUEST.size + ITEM_KEY_BYTES_MAX + 1)
+]
+
+
+def _wait(readers: List[int], writers: List[int], timeout: float) -> List[int]:
+    """Blocks until one of these descriptors is ready, and returns those that are. All writers are readers too."""
+    if not hasattr(select, "poll"):
+        # Windows reports a failed connection as an exception.
+        return [ready for kind in select.select(readers, writers, writers, timeout) for ready in kind]
+    poll = select.poll()
+    for descriptor in readers:
+        poll.register(descriptor, select.POLLIN | select.POLLOUT if descriptor in writers else select.POLLIN)
+    return [descriptor for descriptor, _ in poll.poll(timeout * 1000)]
 
 
 class _StreamPool:
@@ -2832,6 +4062,8 @@ class _StreamPool:
         self.streams: List[_Stream] = []
         self.lock = threading.RLock()
         self.is_closed = False
+        # When a crowded lane may next get another stream.
+        self.grow_from = -math.inf
         # The thread with the lock is using the streams, so a signal handler that gets the lock too must not.
         self.is_busy = False
 
@@ -2847,6 +4079,8 @@ class _StreamPool:
 
     def for_new_call(self) -> "_StreamPool":
         """This pool or, for a call from a signal handler that has interrupted its use, one that keeps nothing."""
+        if not self.is_busy:
+            return self
         with self.lock:
             if not self.is_busy:
                 return self
@@ -2854,28 +4088,82 @@ class _StreamPool:
         private.is_closed = True
         return private
 
-    def usable(self, now: float) -> List[_Stream]:
-        """Catches up with the unused streams, and returns all that take calls, the best first."""
+    def catch_up(self, stream: _Stream, now: float) -> None:
+        """Reads what has arrived on an unused stream. A write must not go to one that the node has closed."""
+        if stream.users or stream.kept_at is None:
+            return
+        # The deadlines of writes count from the greeting, so reading that late would shorten them.
+        if stream.kept_at + (_STREAM_IDLE_MAX if stream.nonce else _START_WITHIN / 2) < now:
+            stream.error = EOFError("unused for too long")
+        stream.pump(now, reads=True)
+
+    def usable(self, lane: int, now: float) -> List[_Stream]:
+        """The streams that take calls of a lane, the best first."""
         for stream in self.streams:
-            if stream.users or stream.kept_at is None:
-                continue
-            # The deadlines of writes count from the greeting, so reading that late would shorten them.
-            if stream.kept_at + (_STREAM_IDLE_MAX if stream.nonce else _START_WITHIN / 2) < now:
-                stream.error = EOFError("unused for too long")
-            stream.pump(now, reads=True)
+            self.catch_up(stream, now)
         self.trim(now)
-        usable = [stream for stream in self.streams if not stream.is_spent(now)]
-        return sorted(usable, key=lambda one: (one.is_stalled, len(one.users), not one.is_idle(), -one.progress_at))
+        usable = [stream for stream in self.streams if stream.is_open_to(lane) and not stream.is_spent(now)]
+        return sorted(usable, key=lambda one: (one.is_stalled, not one.is_ready, len(one.users), len(one.attempts)))
+
+    def connect(self, client: _BaseClient, server: _Server, now: float) -> _Stream:
+        stream = _Stream(client, server, now)
+        self.streams.append(stream)
+        # A busy node closes silent connections first, and on a fast network this one may be established already.
+        stream.pump(now, reads=False)
+        return stream
+
+    def grow(self, client: _BaseClient, lane: int, now: float) -> None:
+        """Starts to open another stream for the later calls of a crowded lane."""
+        if now < self.grow_from or _POOL_STREAMS_MAX <= len(self.streams):
+            return
+        self.grow_from = now + _STREAM_OPEN_WAIT
+        if len(self.usable(lane, now)) < _LANE_STREAMS_MAX:
+            try:
+                self.connect(client, client._turns()[0], now).kept_at = now
+            except OSError as error:
+                if _is_interrupt(error):
+                    raise
+
+    def pick(self, client: _BaseClient, lane: int, now: float) -> Optional[_Stream]:
+        """The least busy stream that can take a first attempt at once."""
+        best = None
+        for stream in self.streams:
+            if not stream.is_open_to(lane):
+                continue
+            if stream.progress_at + _PAUSE < now:
+                self.catch_up(stream, now)
+            if _is_fit(stream, client, now):
+                if not stream.users and not stream.attempts:
+                    return stream
+                if best is None or stream.window_bytes < best.window_bytes:
+                    best = stream
+        return best
+
+    def join(self, stream: _Stream, user: _StreamUser, lane: int) -> None:
+        stream.lane = lane
+        stream.users.append(user)
+
+    def leave(self, stream: _Stream, user: _StreamUser, now: float) -> None:
+        was_watching = stream.users[0] is user
+        # A waiting user looks at the list without the lock.
+        stream.users = [other for other in stream.users if other is not user]
+        if not stream.users:
+            stream.kept_at, stream.timed_at = now, None
+            stream.queue.clear()
+            if self.is_closed or 1 < len(self.streams) or stream.error is not None or stream.attempts:
+                self.trim(now)
+        elif was_watching:
+            stream.users[0].wake()
 
     def trim(self, now: float) -> None:
         """Closes the unused streams that are spent or in excess. A call may be waiting for the socket of any other."""
-        for stream in sorted(self.streams, key=lambda stream: stream.progress_at):
-            if stream.users:
-                continue
-            to_node = sum(other.server.address == stream.server.address for other in self.streams)
-            is_excess = _POOL_STREAMS_MAX < len(self.streams) or _NODE_STREAMS_MAX < to_node
-            if self.is_closed or is_excess or stream.is_spent(now):
+        unused = [stream for stream in self.streams if not stream.users]
+        if _POOL_STREAMS_MAX < len(self.streams):
+            unused.sort(key=lambda stream: stream.progress_at)
+        for stream in unused:
+            if self.is_closed or _POOL_STREAMS_MAX < len(self.streams) or stream.is_spent(now):
                 self.streams = [other for other in self.streams if other is not stream]
+                stream.error = stream.error or EOFError("the client closed the connection")
                 stream.socket.close()
 
     def close(self) -> None:
@@ -2883,93 +4171,338 @@ class _StreamPool:
         self.run(self.trim)
 
 
-class _Streams:
-    """Pipelines the large requests of a call on one of the client's streams.
+def _is_fit(stream: _Stream, client: _BaseClient, now: float) -> bool:
+    """Whether a stream takes first attempts."""
+    is_healthy = stream.is_ready and not stream.is_stalled and not stream.is_spent(now)
+    return is_healthy and client._is_preferred(stream.server, now)
 
-    If that stalls, its requests are repeated on a stream to another server. The call stays on both, so late replies
-    count. Other calls only fill its inbox and wake it.
+
+class _BlockingTransfer(_StreamUser):
+    """A thread that waits for the first attempt of its call on a stream."""
+
+    stream: Optional[_Stream] = None
+    # While another user watches the socket, the thread waits to acquire this.
+    signal: Optional[Any] = None
+
+    def __init__(self, client: _BaseClient, channel: _Channel, run: _Run) -> None:
+        self.client, self.channel, self.run = client, channel, run
+        self.pool = (client._pools.get(channel.process) or client._stream_pool()).for_new_call()
+        self.timeout = client._short_wait
+
+    def wake(self) -> None:
+        if self.signal is not None and self.signal.locked():
+            self.signal.release()
+
+    def on_run(self, run: _Run) -> None:
+        if self.stream is not None and self.stream.users[0] is not self:
+            # Its thread then needs no turn at the lock.
+            self.end(self.stream.replied_at)
+        self.wake()
+
+    def complete(self) -> None:
+        """Returns once the run is settled or needs a `_Call`; at once if no stream is ready."""
+        try:
+            self.pool.run(self.start)
+            while self.stream is not None:
+                self.block()
+                if self.stream is not None:
+                    self.pool.run(self.step)
+        finally:
+            if self.stream is not None:
+                self.run.is_abandoned = True
+                self.pool.run(self.end)
+
+    def start(self, now: float) -> None:
+        run, pool = self.run, self.pool
+        stream = pool.pick(self.client, run.lane, now)
+        if stream is None or stream.value_bytes_max < run.value_bytes:
+            return
+        if stream.users:
+            self.signal = threading.Lock()
+            self.signal.acquire()
+        self.stream = stream
+        pool.join(stream, self, run.lane)
+        if stream.is_crowded():
+            pool.grow(self.client, run.lane, now)
+        stream.submit(run, self)
+        stream.pump(now, reads=False)
+
+    def block(self) -> None:
+        channel, stream = self.channel, self.stream
+        if stream is None:
+            return
+        if self.signal is not None and stream.users[:1] != [self]:
+            # The watching thread does not see output that was added during its wait.
+            is_sending = stream.is_blocked and bool(self.run.ids)
+            self.signal.acquire(timeout=min(self.timeout, _SHARED_POLL_INTERVAL) if is_sending else self.timeout)
+            channel.resumed_at = time.monotonic()
+        elif len(self.run.values) < self.run.count:
+            tcp, udp = stream.socket.fileno(), channel.socket.fileno()
+            if udp in _wait([tcp, udp], [tcp] if stream.output else [], self.timeout):
+                received = channel.receive(0.0)
+                reply = channel.decode(*received) if received else None
+                if received and reply:
+                    self.client._on_background_reply(channel, reply, received[1])
+
+    def step(self, now: float) -> None:
+        client, run, stream = self.client, self.run, self.stream
+        if stream is None:
+            return
+        if len(run.values) < run.count:
+            stream.pump(now, stream.is_read_by(self, now))
+        if len(run.values) == run.count or run.is_troubled:
+            return self.end(now)
+        due_at = min(_check_first_attempts(stream, client, now), run.deadline)
+        if due_at <= now:
+            return self.end(now)
+        self.timeout = min(due_at - now, _poll_interval(now - stream.progress_at))
+
+    def end(self, now: float) -> None:
+        self.run.withdraw()
+        if self.stream is not None and self in self.stream.users:
+            self.pool.leave(self.stream, self, now)
+        self.stream = None
+
+
+def _check_first_attempts(stream: _Stream, client: _BaseClient, now: float) -> float:
+    """Returns when to check a stream again; or a past time, if its first attempts must be handed over."""
+    due_at = stream.replied_at + client._short_wait
+    if due_at <= now:
+        wait, wait_max = client._current_waits(_SMALL_WRITES <= stream.lane)[0], client._stall_wait_max()
+        stream.check_stall(now, wait, wait_max)
+        due_at = stream.stalls_at(wait, wait_max)
+    if stream.is_stalled and stream.progress_at == stream.replied_at:
+        client._suspect(stream.server, now)
+    return -math.inf if stream.error is not None or stream.is_stalled or client._is_closed else due_at
+
+
+class _AsyncTransfer(_StreamUser):
+    """The first attempts of an engine on one stream. Those of one pass of the loop share one write."""
+
+    stream: _Stream
+
+    def __init__(self, engine: _Engine) -> None:
+        self.engine, self.client, self.loop = engine, engine.client, engine.loop
+        self.pool = self.client._stream_pool().for_new_call()
+        # The future of each run, and the runs that the stream does not have yet.
+        self.futures: Dict[_Run, Any] = {}
+        self.new: List[_Run] = []
+        # It takes further runs; `serve` will be called; the loop watches the socket for input, and for output.
+        self.is_open = self.is_scheduled = self.reads = self.writes = False
+
+    def start(self, now: float) -> bool:
+        stream = self.pool.pick(self.client, self.engine.lane, now)
+        if stream is not None:
+            self.stream, self.is_open = stream, True
+            self.pool.join(stream, self, self.engine.lane)
+            self.engine.transfers.append(self)
+            self.schedule()
+        return self.is_open
+
+    def submit(self, run: _Run) -> Any:
+        """Returns a future that ends once the run is settled or needs a `_Call`."""
+        future = self.futures[run] = self.loop.create_future()
+        self.new.append(run)
+        if not self.is_scheduled:
+            self.schedule()
+        return future
+
+    def cancel(self, run: _Run) -> None:
+        self.futures.pop(run, None)
+        with self.pool.lock:
+            run.withdraw()
+            run.is_abandoned = True
+
+    def wake(self) -> None:
+        self.engine.from_any_thread(self.schedule)
+
+    def on_run(self, run: _Run) -> None:
+        run.withdraw()
+        self.engine.from_any_thread(self.release, run)
+
+    def release(self, run: _Run) -> None:
+        if run in self.futures:
+            _resolve(self.futures.pop(run))
+
+    def schedule(self) -> None:
+        if not self.is_scheduled:
+            self.is_scheduled = True
+            self.loop.call_soon(self.pool.run, self.serve)
+
+    def serve(self, now: float) -> None:
+        self.is_scheduled, stream = False, self.stream
+        if self not in stream.users:
+            return
+        for run in self.new:
+            if run in self.futures and not self.futures[run].cancelled() and not self.client._is_closed:
+                stream.submit(run, self)
+        self.new.clear()
+        # The loop may have been blocked while the node closed the stream.
+        stream.pump(now, reads=stream.users[0] is self and stream.progress_at + _PAUSE < now)
+        self.is_open = self.is_open and stream.lane == self.engine.lane and _is_fit(stream, self.client, now)
+        self.on_pumped(now)
+
+    def on_ready(self, now: float) -> None:
+        self.stream.pump(now, reads=True)
+        self.on_pumped(now)
+
+    def on_pumped(self, now: float) -> None:
+        stream = self.stream
+        if stream.error is not None or stream.is_stalled or not (self.is_open or self.futures):
+            self.end(now)
+        elif stream.users[0] is self:
+            self.watch(True, bool(stream.output))
+
+    def watch(self, reads: bool, writes: bool) -> None:
+        loop, descriptor = self.loop, self.stream.socket.fileno()
+        if reads and not self.reads:
+            loop.add_reader(descriptor, self.pool.run, self.on_ready)
+        elif self.reads and not reads:
+            loop.remove_reader(descriptor)
+        if writes and not self.writes:
+            loop.add_writer(descriptor, self.pool.run, self.on_ready)
+        elif self.writes and not writes:
+            loop.remove_writer(descriptor)
+        self.reads, self.writes = reads, writes
+
+    def on_timer(self, now: float) -> float:
+        """Ends the runs that are overdue. Returns when it must be called again."""
+        self.stream.pump(now, self.stream.is_read_by(self, now))
+        due_at = _check_first_attempts(self.stream, self.client, now)
+        if due_at <= now:
+            self.end(now)
+            return math.inf
+        if self.client._deadline < math.inf:
+            for run in [run for run in self.futures if run.deadline <= now]:
+                self.on_run(run)
+            due_at = min([due_at, *(run.deadline for run in self.futures)])
+        self.on_pumped(now)
+        return due_at
+
+    def end(self, now: float) -> None:
+        for run in list(self.futures):
+            self.on_run(run)
+        self.watch(False, False)
+        self.engine.transfers.remove(self)
+        self.pool.leave(self.stream, self, now)
+
+
+class _Streams(_StreamUser):
+    """Opens the streams of a `_Call`, and pipelines its requests on one of them.
+
+    If that stalls, its requests are repeated on a stream to another server, or where possible in datagrams. The call
+    stays on both streams, so late replies count. Other calls only fill its inbox and wake it.
     """
 
     def __init__(self, call: _Call) -> None:
         self.call, self.client = call, call.client
         self.pool = self.client._stream_pool().for_new_call()
-        # The streams that it uses, each with the end of its last attempt; and those whose stall it has handled.
-        self.open: Dict[_Stream, int] = {}
+        # The streams that it uses, each with its unanswered attempts; and those whose stall it has handled.
+        self.open: Dict[_Stream, Dict[_Request, _Run]] = {}
         self.stalled: Set[_Stream] = set()
-        self.inbox: Deque[Tuple[_Stream, _Reply]] = collections.deque()
+        # The request of each such attempt, and those that have their reply.
+        self.requests: Dict[_Run, _Request] = {}
+        self.inbox: Deque[_Run] = collections.deque()
         # A blocking call waits to acquire this, and `wake` releases it.
         self.signal = threading.Lock()
-        self.fed_at = time.monotonic()
         # An ordered set of the requests that need an attempt.
         self.waiting: Dict[_Request, None] = {}
         # The call's longest value. Nothing is sent until a greeting allows it.
         self.unchecked_bytes = 0
+        # Some requests prefer a stream, and until when those that have not left wait for one.
+        self.is_wanted = False
+        self.grace_until = -math.inf
+        # Some request has depended on a stream, so that their failures count.
+        self.was_needed = False
         # The addresses tried in this round, and the rounds in which all failed.
         self.tried: Set[Any] = set()
         self.rounds = 0
-        self.paused_until = -math.inf
-        self.fall_back_at = math.inf
+        self.created_at, self.paused_until, self.fall_back_at = time.monotonic(), -math.inf, math.inf
         self.failure = ""
 
     def wake(self) -> None:
         if self.call.engine is not None:
-            self.call.engine.wake_from_any_thread(self.call)
+            self.call.engine.from_any_thread(self.call.engine.wake, self.call)
         elif self.signal.locked():
             self.signal.release()
 
-    def interests(self) -> Dict[int, int]:
-        """The file descriptors that this call watches for all of their users, with their selector events."""
-        return {
-            stream.socket.fileno(): selectors.EVENT_READ | (selectors.EVENT_WRITE if stream.output else 0)
-            for stream in self.open
-            if stream.users[0] is self
-        }
+    def on_run(self, run: _Run) -> None:
+        self.inbox.append(run)
+        self.wake()
+
+    def interests(self) -> Tuple[List[int], List[int]]:
+        """The descriptors that this call watches for all of their users, and those of them that have output."""
+        watched = [stream for stream in self.open if stream.users[0] is self]
+        return [one.socket.fileno() for one in watched], [one.socket.fileno() for one in watched if one.output]
 
     def block(self, timeout: float) -> None:
         """Blocks the thread until this call may have something to do."""
-        interests, channel = self.interests(), self.call.channel
-        for stream in self.open:
+        (readers, writers), channel = self.interests(), self.call.channel
+        if not readers and not self.call.flights:
             # The watching thread does not see output that was added during its wait.
-            if stream.sent_bytes < self.open[stream]:
-                interests.setdefault(stream.socket.fileno(), selectors.EVENT_WRITE)
-        if self.open and not interests and not self.call.flights:
-            self.signal.acquire(timeout=timeout)
+            is_sending = any(stream.is_blocked and stream.is_ready for stream in self.open)
+            self.signal.acquire(timeout=min(timeout, _SHARED_POLL_INTERVAL) if is_sending else timeout)
             channel.resumed_at = time.monotonic()
         elif not self.inbox:
             if any(1 < len(stream.users) for stream in self.open):
                 timeout = min(timeout, _SHARED_POLL_INTERVAL)
-            with selectors.DefaultSelector() as selector:
-                for descriptor, events in {**interests, channel.socket.fileno(): selectors.EVENT_READ}.items():
-                    selector.register(descriptor, events)
-                selector.select(timeout)
+            _wait(readers + [udp.fileno() for udp in channel.sockets()], writers, timeout)
 
-    def is_preferred(self, server: _Server) -> bool:
-        """Whether a server is still known and answering, and none is much nearer."""
-        distances = self.client._distances
-        if time.monotonic() < self.client._silent.get(server.address, 0.0):
-            return False
-        if distances.of(server) and server not in distances.nearest([server, self.client._turns()[0]]):
-            return False
-        return server in self.call.servers or server in self.client._members()
+    def want(self, now: float) -> None:
+        """Looks for a stream that the call could do without. It waits little, and not at all if that was in vain."""
+        client, link = self.client, self.client._link
+        if not self.is_wanted and link.stream_missed_at <= link.stream_heard_at and self.call.lane != _SMALL_READS:
+            if link.has_stream() and now < max(link.lossy_until, link.crowded_until):
+                # The link may be full, and bursts of datagrams would make that worse.
+                grace = min(_STREAM_OPEN_WAIT, client._stall_wait_max())
+            else:
+                grace = min(_STREAM_GRACE, min(client._deadline, client._patience()) * _STREAM_GRACE_SHARE)
+            if 2 * link.least_rtt < client._deadline - grace:
+                self.grace_until = now + grace
+        self.is_wanted = True
 
     def add(self, request: _Request) -> None:
-        if time.monotonic() < self.client._streams_from and request.is_write and self.fits_datagram(request):
+        self.call.patience = self.client._patience()
+        is_hopeless = time.monotonic() < self.client._streams_from and not request.prefers_stream
+        if is_hopeless and request.is_write and self.fits_datagram(request):
             self.fall_back(request)
         else:
             self.waiting[request] = None
 
+    def adopt(self, first: _Run, now: float) -> None:
+        """Takes over the unsettled commands of a first attempt that have left. They are the call's first requests."""
+        call, stream = self.call, first.stream
+        assert stream is not None, "some have left"
+        self.unchecked_bytes, self.was_needed = 0, True
+        if stream.lane == _SMALL_READS and first in stream.attempts:
+            # The values have turned out to be long, so the stream gets more time.
+            stream.lane, stream.is_stalled = call.lane, False
+        self.enter(stream, stream.lane)
+        call.patience, unanswered = self.client._patience(), []
+        for place, request in zip(first.unsettled, call.requests):
+            if len(first.ids) <= place:
+                break
+            run = first.part(place) if 1 < len(first.commands) else first
+            request.is_streamed, request.streamed, run.user = True, 1, self
+            call.identify(request, run.ids[0] if request.is_write else _read_id(call.packet_bytes))
+            self.open[stream][request], self.requests[run] = run, request
+            if run.values:
+                self.inbox.append(run)
+            else:
+                unanswered.append(run)
+        call.queue = collections.deque(request for request in call.queue if not request.streamed)
+        if 1 < len(first.commands) and stream.error is None:
+            parts = iter(unanswered)
+            stream.attempts = collections.deque(next(parts) if run is first else run for run in stream.attempts)
+
     def advance(self, now: float) -> bool:
         """Opens streams and hands them requests. Returns whether the call has something new to send."""
-        call, queued, unfinished = self.call, len(self.call.queue), self.call.unfinished
+        call, wait_max = self.call, self.client._stall_wait_max()
+        before = len(call.queue), call.unfinished, self.is_wanted, self.grace_until
         for stream in self.open:
-            if self.stalls_at(stream) <= now:
-                # The call that watches the socket may not have run.
-                stream.pump(now, reads=True)
-                if self.stalls_at(stream) <= now:
-                    stream.is_stalled = True
-                    stream.wake_all()
+            stream.check_stall(now, self.stall_wait(), wait_max)
         self.on_changes(now)
-        if call.unfinished and self.has_work() and self.paused_until <= now:
+        if call.unfinished and (self.is_needed() or self.is_wanted) and self.paused_until <= now:
             if self.ready() is None:
                 self.seek(now)
             ready = self.ready()
@@ -2980,89 +4513,79 @@ class _Streams:
                 return True
             if ready is not None:
                 self.feed(ready, now)
-        for stream in self.open:
-            self.pass_turn(stream, now)
-        timers = [self.paused_until, self.fall_back_at, *map(self.stalls_at, self.open)]
+        if -math.inf < self.grace_until <= now:
+            self.grace_until, self.client._link.stream_missed_at = -math.inf, now
+        stalls = [stream.stalls_at(self.stall_wait(), wait_max) for stream in self.open]
+        timers = [self.paused_until, self.fall_back_at, self.grace_until, *stalls]
         call.timer = min([call.timer, *(timer for timer in timers if now < timer)])
-        return queued < len(call.queue) or call.unfinished < unfinished or any(one.error for one in self.open)
+        is_changed = before != (len(call.queue), call.unfinished, self.is_wanted, self.grace_until)
+        return is_changed or bool(self.inbox) or any(one.error for one in self.open)
 
     def ready(self) -> Optional[_Stream]:
         return next((stream for stream in self.open if stream.is_ready and not stream.is_stalled), None)
 
-    def pass_turn(self, stream: _Stream, now: float) -> None:
-        sender = stream.next_sender(now) if stream.has_room() else None
-        if sender is not None and sender is not self:
-            sender.wake()
-
-    def requests_on(self, stream: _Stream) -> List[_Request]:
-        pending = self.call.pending
-        return [pending[id] for id, owner in stream.owners.items() if owner is self and id in pending]
-
-    def has_work(self) -> bool:
+    def is_needed(self) -> bool:
         return bool(self.waiting or self.unchecked_bytes)
 
-    def stalls_at(self, stream: _Stream) -> float:
-        if stream.is_stalled or stream.is_idle():
-            return math.inf
-        # Each further stream waits longer, so that a slow cluster does not get many copies.
-        wait = self.call.wait(len(self.open) if 1 < len(self.open) else 0)
-        if stream.attempts:
-            # The length of the replies is unknown.
-            wait += max(stream.request_bytes, _STREAM_WINDOW_BYTES) / _STREAM_BYTES_PER_SECOND
-            # A slow transfer has longer gaps, and a second copy would slow it further.
-            wait += max(stream.progress_at - max(stream.attempts[0].first_sent_at, stream.kept_at or 0.0), 0.0) / 2
-        return stream.progress_at + min(wait, self.client._deadline * _SLOW_ATTEMPT_SHARE)
+    def stall_wait(self) -> float:
+        """Each further stream waits longer, so that a slow cluster does not get many copies."""
+        return self.call.wait(len(self.open) if 1 < len(self.open) else 0)
 
     def seek(self, now: float) -> None:
         """Joins a stream to the next server, unless a handshake is making progress."""
-        self.fall_back_at = min(self.fall_back_at, now + min(_STREAM_OPEN_WAIT, self.client._deadline / 2))
-        if self.fall_back_at <= now:
-            self.on_unavailable(now)
-        if not self.has_work() or not all(stream.is_stalled for stream in self.open):
+        for request in [request for request in self.waiting if self.is_optional(request)]:
+            self.give_back(request)
+        if self.is_needed():
+            self.was_needed = True
+            self.fall_back_at = min(self.fall_back_at, now + min(_STREAM_OPEN_WAIT, self.client._deadline / 2))
+            if self.fall_back_at <= now:
+                self.on_unavailable(now)
+        if not (self.is_needed() or self.is_wanted) or not all(stream.is_stalled for stream in self.open):
             return
-        usable = self.pool.usable(now)
+        usable = self.pool.usable(self.call.lane, now)
         # A server whose stream is spent gets another: a firewall may have dropped only that connection.
-        joined = {stream.server.address for stream in self.open if stream in usable}
+        joined = {stream.server.address for stream in self.open if not stream.is_spent(now)}
+        if len(self.open) == 1 and any(request.prefers_stream for request in self.waiting):
+            # A write that is cheap to repeat, and cannot return to datagrams, does not wait for that.
+            joined.clear()
         self.tried |= joined
-        for server, stream in self.choices(usable):
+        for server, stream in self.choices(usable, now):
             if server.address not in self.tried and len(self.open) < _STREAMS_MAX:
                 self.tried.add(server.address)
                 try:
-                    if not self.join(stream or self.connect(server, now)).is_stalled:
+                    if not self.join(stream or self.pool.connect(self.client, server, now)).is_stalled:
                         return
                     joined.add(server.address)
                 except OSError as error:
                     if _is_interrupt(error):
                         raise
                     self.on_failure(server, str(error), now)
-        if not self.open and not any(stream.is_ready for stream in usable):
-            self.on_unavailable(now)
-        if self.tried != joined and self.has_work():
-            self.paused_until = now + self.call.wait(self.rounds)
+        if all(stream.progress_at + _STREAM_OPEN_WAIT <= now for stream in self.open):
+            if not any(stream.is_ready for stream in usable):
+                self.on_unavailable(now)
+        if self.tried != joined:
+            # Clients that full nodes have turned away together must not come back together.
+            self.paused_until = now + self.call.wait(self.rounds) * (1 - random.random() / 4)
             self.rounds += 1
         self.tried.clear()
 
-    def choices(self, usable: List[_Stream]) -> Iterator[Tuple[_Server, Optional[_Stream]]]:
+    def choices(self, usable: List[_Stream], now: float) -> Iterator[Tuple[_Server, Optional[_Stream]]]:
         """The servers to try in order, each with the stream to share, or None for a new one."""
-        is_full = _POOL_STREAMS_MAX <= len(usable)
+        if self.open:
+            # One has stalled. If a firewall has forgotten that, it has forgotten the other idle ones too.
+            usable = [one for one in usable if one not in self.open and now < one.progress_at + _STREAM_SILENCE_MAX]
         for stream in usable:
-            if (is_full or len(stream.users) < _CALLS_PER_STREAM) and not stream.is_stalled:
-                if self.is_preferred(stream.server):
-                    yield stream.server, stream
+            if not stream.is_stalled and self.client._is_preferred(stream.server, now):
+                yield stream.server, stream
         for server in self.client._with_learned(self.client._turns()):
-            streams = [stream for stream in usable if stream.server.address == server.address]
-            is_crowded = all(_CALLS_PER_STREAM <= len(stream.users) for stream in streams)
-            needs_new = not streams or (is_crowded and not is_full and len(streams) < _NODE_STREAMS_MAX)
-            yield server, None if needs_new else streams[0]
+            yield server, next((stream for stream in usable if stream.server.address == server.address), None)
 
-    def connect(self, server: _Server, now: float) -> _Stream:
-        stream = _Stream(server, self.client._client_key, self.client._secret, now)
-        self.pool.streams.append(stream)
-        return stream
+    def enter(self, stream: _Stream, lane: int) -> None:
+        self.open[stream], self.loop = {}, self.call.engine.loop if self.call.engine else None
+        self.pool.join(stream, self, lane)
 
     def join(self, stream: _Stream) -> _Stream:
-        self.open[stream] = 0
-        stream.users.append(self)
+        self.enter(stream, self.call.lane)
         if stream.is_stalled:
             self.stalled.add(stream)
             self.failure = "TCP stream to %s: timed out" % stream.server.name
@@ -3070,140 +4593,188 @@ class _Streams:
 
     def leave(self, stream: _Stream, now: float) -> None:
         """Stops using a stream, which discards the replies that it still owes this call."""
-        stream.owners = {id: owner for id, owner in stream.owners.items() if owner is not self}
-        stream.users = [user for user in stream.users if user is not self]
+        for request in list(self.open[stream]):
+            self.drop(stream, request)
         del self.open[stream]
         self.stalled.discard(stream)
-        if stream.users:
-            stream.users[0].wake()
-            self.pass_turn(stream, now)
+        if self in stream.users:
+            self.pool.leave(stream, self, now)
+
+    def drop(self, stream: _Stream, request: _Request) -> None:
+        """Forgets an attempt. One that has not left does not count."""
+        run = self.open[stream].pop(request)
+        del self.requests[run]
+        run.withdraw()
+        run.is_abandoned = True
+        if run.ids:
+            self.note_sent(request, run)
         else:
-            stream.kept_at = now
-            self.pool.trim(now)
+            request.streamed -= 1
+
+    def note_sent(self, request: _Request, run: _Run) -> None:
+        """Starts the time within which a write may be retried. This must precede any retry."""
+        request.first_sent_at = request.first_sent_at or run.sent_at[0]
+        if request.is_write:
+            request.send_by = min(request.send_by, run.sent_at[0] + _START_WITHIN)
 
     def on_unavailable(self, now: float) -> None:
         """Sends what fits as datagrams. The rest keeps trying."""
         if any(stream.is_ready for stream in self.open):
             return
-        self.client._streams_from = now + _STREAM_RETRY_INTERVAL
+        for flight in self.call.flights.values():
+            if flight.pieces_due_at == self.grace_until:
+                flight.pieces_due_at = self.call.timer = now
+        link, self.is_wanted, self.grace_until = self.client._link, False, -math.inf
+        link.streams_from, link.stream_missed_at = now + _STREAM_RETRY_INTERVAL, now
+        if self.is_needed():
+            self.client._streams_from = link.streams_from
         for request in list(self.waiting):
             if self.fits_datagram(request):
                 self.fall_back(request)
 
+    def is_optional(self, request: _Request) -> bool:
+        return request.prefers_stream and not (request.is_write and request.streamed)
+
+    def give_back(self, request: _Request) -> None:
+        """Returns a request that only prefers a stream to the call's queue."""
+        self.waiting.pop(request, None)
+        if request.answer is None and request.is_streamed:
+            request.is_streamed = False
+            self.call.identify(request, request.id)
+            self.call.requeue([request], request.is_alone)
+            if request.prefers_stream:
+                self.want(time.monotonic())
+
     def fits_datagram(self, request: _Request) -> bool:
-        if request.streamed or request.has_fallen_back:
+        if request.streamed or request.has_fallen_back or request.answer is not None:
             return False
         # A read that was limited or batched may have failed for its last few bytes.
         return request.item_value_bytes() <= ITEM_VALUE_BYTES_MAX
 
     def fall_back(self, request: _Request) -> None:
+        """Sends a request in IP fragments."""
         self.waiting.pop(request, None)
         request.is_streamed, request.has_fallen_back = False, True
-        self.call.identify(request, request.id if request.is_write else os.urandom(_ID_BYTES))
+        self.call.identify(request, request.id if request.is_write else _plain_id())
         self.call.requeue([request], is_alone=True)
 
     def feed(self, stream: _Stream, now: float) -> None:
-        self.fall_back_at, self.client._streams_from = math.inf, -math.inf
-        # A call that does not take its turn, such as one in a stopped event loop, must not hold up the others.
-        is_neglected = stream.is_idle() and stream.progress_at + _POLL_INTERVAL < now
-        if not stream.has_room() or not (is_neglected or stream.next_sender(now) is self):
-            return
-        self.fed_at = now
-        while self.waiting and stream.has_room():
-            request = next(iter(self.waiting))
-            del self.waiting[request]
-            if request.id in stream.owners:
+        self.fall_back_at = math.inf
+        self.grace_until = self.client._streams_from = -math.inf
+        if self.is_wanted:
+            self.is_wanted = False
+            self.call.move_reads_to_stream()
+        waiting, self.waiting = self.waiting, {}
+        for request in waiting:
+            if request.answer is not None or request in self.open[stream]:
                 continue
-            start_by = self.start_by(request, now)
-            if start_by is not None and request.item_value_bytes() <= stream.value_bytes_max:
+            run = self.new_attempt(request, now)
+            if run is not None and request.item_value_bytes() <= stream.value_bytes_max:
                 request.streamed += 1
-                if request.streamed == 1:
-                    request.first_sent_at = now
-                stream.push(self, request, start_by, now)
-                self.open[stream] = stream.attempts[-1].end
+                self.open[stream][request], self.requests[run], self.was_needed = run, request, True
+                stream.submit(run, self)
+            elif self.is_optional(request):
+                request.prefers_stream = False
+                self.give_back(request)
             elif not request.streamed:
                 self.finish(request, _too_long(request.item_value_bytes(), stream))
-            elif not any(request.id in other.owners for other in self.open):
+            elif request.prefers_stream and request.too_late == request.streamed:
+                self.finish(request, Overloaded("%s is overloaded" % stream.server.name))
+            elif not any(request in attempts for attempts in self.open.values()):
                 self.finish(request, TimedOut("no result, and no further attempt is allowed" + self.call.cause()))
         stream.pump(now, reads=False)
-        if stream.output:
-            stream.users[0].wake()
 
-    def start_by(self, request: _Request, now: float) -> Optional[float]:
-        """Sets and returns the time by which the next attempt must start; None if there must be none."""
-        if request.streamed == _STREAM_ATTEMPTS_MAX:
+    def new_attempt(self, request: _Request, now: float) -> Optional[_Run]:
+        """None if there must be no further one."""
+        if _STREAM_ATTEMPTS_MAX <= request.streamed:
             return None
-        if not request.is_write:
-            return now + _SLOW_START_WITHIN
-        if not request.streamed:
-            request.send_by = now + _START_WITHIN
-        elif request.too_late == request.streamed and -math.inf < request.send_by:
-            # No attempt was executed, so a last one may take its time.
-            request.send_by = -math.inf
-            return now + _SLOW_START_WITHIN
-        return request.send_by if now < request.send_by else None
+        command, call = _item_command(request.key, request.value), self.call
+        run = _Run([command], call.lane, len(command) if request.is_write else call.reply_bytes, call.deadline)
+        run.id = request.id
+        if request.too_late == request.streamed and request.send_by < now + _START_WITHIN / 2:
+            # No attempt was executed, so this one may take its time, but has no retry unless it is too late as well.
+            run.start_within, request.send_by = _SLOW_START_WITHIN, -math.inf
+            return run
+        run.start_by = request.send_by
+        return run if now < request.send_by else None
 
     def poll(self) -> None:
         self.pool.run(self.transfer)
 
     def transfer(self, now: float) -> None:
         for stream in self.open:
-            # Reading would leave the watching call asleep, so others do that only if it seems to be suspended.
-            stream.pump(now, reads=stream.users[0] is self or stream.progress_at + _POLL_INTERVAL <= now)
+            stream.pump(now, stream.is_read_by(self, now))
         self.on_changes(now)
 
     def on_changes(self, now: float) -> None:
         """Handles the replies, failures and stalls of its streams, whichever call noticed them."""
         while self.inbox:
-            stream, reply = self.inbox.popleft()
-            if reply.id in self.call.pending:
-                self.on_reply(stream, self.call.pending[reply.id], reply, now)
-        for stream in list(self.open):
+            run = self.inbox.popleft()
+            request = self.requests.get(run)
+            if request is not None and run.stream is not None:
+                self.drop(run.stream, request)
+                if request.answer is None:
+                    self.on_reply(run.stream, request, run, now)
+        for stream, attempts in list(self.open.items()):
             if stream.error is not None:
                 self.on_broken(stream, stream.error, now)
-            elif stream.is_stalled:
-                if stream not in self.stalled:
-                    self.stalled.add(stream)
-                    self.on_failure(stream.server, "timed out", now)
-                    self.retry(self.requests_on(stream))
-            elif stream in self.stalled:
+                continue
+            if stream.is_stalled and stream not in self.stalled:
+                self.stalled.add(stream)
+                self.on_failure(stream.server, "timed out", now)
+                self.retry_all(stream)
+            elif not stream.is_stalled and stream in self.stalled:
                 self.stalled.remove(stream)
                 self.paused_until = -math.inf
-            if stream.attempts and (self.waiting or self in stream.owners.values()) and stream.error is None:
+            if stream.attempts and (attempts or self.waiting):
                 self.call.answered_at = max(self.call.answered_at, stream.progress_at)
 
-    def on_reply(self, stream: _Stream, request: _Request, reply: _Reply, now: float) -> None:
+    def on_reply(self, stream: _Stream, request: _Request, run: _Run, now: float) -> None:
+        reply = run.reply(0, request.command)
         is_in_doubt = request.is_write and (request.is_in_doubt or request.too_late + 1 < request.streamed)
-        if reply.status == _TOO_LATE:
+        if reply.status not in _FINAL and self.is_optional(request):
+            # Datagrams have the fallbacks for a read, such as a plain GET where there are no items.
+            if reply.status == NOT_ACTIVATED:
+                self.client._link.streams_from = now + _STREAM_RETRY_INTERVAL
+            request.prefers_stream = False
+            self.give_back(request)
+        elif reply.status == _TOO_LATE:
             request.too_late += 1
+            if now < run.sent_at[0] + _START_WITHIN / 2:
+                # The node has shed it.
+                return self.back_off(stream, request, "overloaded", now)
             self.on_failure(stream.server, "the request arrived too late", now)
-            self.retry([request])
+            self.retry(request)
         elif reply.status == Status.OVERLOAD:
             self.back_off(stream, request, "overloaded", now)
         elif reply.status in _REFUSALS and reply.status != _READ_ONLY and is_in_doubt and self.client._client_key:
             self.back_off(stream, request, _REFUSALS[reply.status], now)
         else:
             self.client._silent.pop(stream.server.address, None)
-            # The duration of a transfer does not show whether its server is near.
-            self.client._distances.start_probing()
-            self.client._has_items |= reply.status in _HIT_OR_MISS
+            if reply.status in _FINAL:
+                run.on_success(self.client)
             self.failure, self.paused_until = "", -math.inf
             self.finish(request, reply)
 
     def back_off(self, stream: _Stream, request: _Request, why: str, now: float) -> None:
         self.on_failure(stream.server, why, now)
         self.paused_until = now + self.call.wait(request.streamed)
-        self.retry([request])
-        # Each such reply can take 3 s, which must not multiply the call's patience.
-        if request.first_sent_at + self.call.patience < now:
+        self.retry(request)
+        if request.too_late == request.streamed:
+            self.call.overloaded_server = stream.server.name
+        elif request.first_sent_at + self.call.patience < now:
+            # Each such reply can take 3 s, which must not multiply the call's patience.
             request.streamed = _STREAM_ATTEMPTS_MAX
-        if stream in self.open and not self.requests_on(stream):
+        if not self.open[stream]:
             # This moves the next attempt to another server.
             self.leave(stream, now)
+            if self.client._listed <= self.tried:
+                # The pause above also ends the round.
+                self.tried.clear()
 
     def on_broken(self, stream: _Stream, error: Exception, now: float) -> None:
-        self.retry(self.requests_on(stream))
-        reconnects = stream.kept_at is not None or error is _INTERRUPTED
+        self.retry_all(stream)
+        reconnects = stream.is_ready and stream.kept_at is not None or error is _INTERRUPTED
         self.leave(stream, now)
         if reconnects:
             self.tried.discard(stream.server.address)
@@ -3211,29 +4782,50 @@ class _Streams:
                 # A node may close a kept stream at any time, so this says nothing about the node.
                 return
         self.on_failure(stream.server, str(error), now)
-        if isinstance(error, Refused) and error.status in _REFUSALS and self.client._is_refusal_final(stream.server):
+        if isinstance(error, _WrongCluster) and self.client._router is not None:
+            self.client._router.on_wrong_cluster(self.client, stream.server.address)
+        if not isinstance(error, Refused):
+            return
+        if error.status == Status.OVERLOAD and now < self.created_at + _STREAM_FULL_WAIT_MAX:
+            # The node is busy with other clients, so waiting is worthwhile.
+            self.call.answered_at = now if self.client._is_adaptive else self.call.answered_at
+        elif error.status in _REFUSALS and self.client._is_refusal_final(stream.server):
             # Other threads raise theirs at the same time.
             refusal = Refused(error.server, error.status)
             if self.unchecked_bytes:
                 self.call.abandon(refusal)
             for request in list(self.waiting):
-                if not request.is_write or not (request.streamed or request.is_in_doubt):
+                is_in_doubt = request.is_write and (request.streamed or request.is_in_doubt)
+                if request.answer is None and not is_in_doubt and not self.is_optional(request):
                     self.finish(request, refusal)
 
     def on_failure(self, server: _Server, why: str, now: float) -> None:
-        self.failure = "TCP stream to %s: %s" % (server, why)
-        self.client._suspect(server, now)
-        self.call.is_stalled = self.client._has_names
-        if self.client._is_adaptive:
+        client, self.failure = self.client, "TCP stream to %s: %s" % (server, why)
+        if not self.was_needed:
+            return
+        was_silent, self.call.is_stalled = server.address in client._silent, client._has_names
+        client._suspect(server, now)
+        if client._is_adaptive and not was_silent:
             # If only TCP is blocked, the fallback then knows which servers are alive.
-            self.call.probe(now)
+            client._probe(self.call.channel, now)
 
-    def retry(self, requests: Iterable[_Request]) -> None:
-        """Puts requests first, because their time is running."""
-        self.waiting = {**{request: None for request in requests if request.answer is None}, **self.waiting}
+    def retry_all(self, stream: _Stream) -> None:
+        for request, run in list(self.open[stream].items()):
+            if run.sent_at:
+                self.note_sent(request, run)
+            else:
+                self.drop(stream, request)
+            self.retry(request)
+
+    def retry(self, request: _Request) -> None:
+        if request.answer is None and request.is_streamed:
+            self.waiting[request] = None
 
     def finish(self, request: _Request, answer: Union[_Reply, VioletError]) -> None:
         self.waiting.pop(request, None)
+        for stream, attempts in self.open.items():
+            if request in attempts:
+                self.drop(stream, request)
         self.call.finish(request, answer)
 
     def end(self) -> None:
@@ -3295,20 +4887,40 @@ def _member(ip: ipaddress.IPv6Address, port: int, family: int) -> Optional[_Serv
 
 
 class _Download:
-    """The pages of a placement so far, and the ID of the request for the next."""
+    """The cluster's tag and the pages of its placement, as far as one server has sent them."""
 
-    def __init__(self, server: _Server) -> None:
-        self.server = server
-        self.id = self.version = self.table = b""
+    def __init__(self, server: _Server, now: float) -> None:
+        self.server, self.started_at = server, now
+        # What each unanswered request asks for, by its ID.
+        self.offsets: Dict[bytes, int] = {}
+        # Empty if the cluster has none.
+        self.tag: Optional[bytes] = None
+        self.version = self.table = b""
+        self.table_bytes = self.challenges = 0
         self.has_members = False
-        self.challenges = 0
 
-    def request_page(self, call: _Call) -> None:
-        call.channel.download = self
-        self.id = _limited_id(_SPLIT_MAGIC, call.datagram_bytes(self.server))
-        datagram = _envelope(self.id, _payload(_GET_PLACEMENT, struct.pack("<I", len(self.table))))
-        with contextlib.suppress(OSError):
-            call.channel.send(datagram, self.server, time.monotonic())
+    def request(self, client: _BaseClient, channel: _Channel, offset: int) -> None:
+        default = _LOOPBACK_DATAGRAM_BYTES if self.server.is_loopback else _NETWORK_DATAGRAM_BYTES
+        id = _limited_id(_SPLIT_MAGIC, client._packet_bytes(time.monotonic()) or default)
+        self.offsets[id] = offset
+        client._send_background(channel, id, self.server, _payload(_GET_PLACEMENT, struct.pack("<I", offset)))
+
+    def add(self, asked: int, reply: _Reply) -> bool:
+        """Takes the tag or the next page. Returns False if the reply has neither."""
+        value = reply.value or b""
+        if asked == _CLUSTER_TAG_OFFSET:
+            if reply.status == Status.MALFORMED:
+                self.tag = b""
+            elif reply.status == Status.SUCCESS and len(value) == _CLUSTER_TAG_BYTES:
+                self.tag = value
+            return self.tag is not None
+        if reply.status != Status.SUCCESS or len(value) <= 16:
+            return False
+        version, table_bytes, offset = struct.unpack_from("<8sII", value)
+        if offset != len(self.table) or self.version not in (b"", version) or _PLACEMENT_BYTES_MAX < table_bytes:
+            return False
+        self.version, self.table_bytes, self.table = version, table_bytes, self.table + value[16:]
+        return True
 
 
 class _Path:
@@ -3325,7 +4937,8 @@ class _Path:
     def record(self, rtt: float, was_unread: bool) -> float:
         """Returns the time until the next probe. A reply that waited in the socket can only shorten the distance."""
         if was_unread and (self.distance or _LOCAL_RTT_MAX) < rtt:
-            return _RECHECK_INTERVAL if self.distance is None else _DISTANCE_INTERVAL
+            is_settled = self.distance is not None and self.samples[0] <= _about(self.distance)
+            return _DISTANCE_INTERVAL if is_settled else _RECHECK_INTERVAL
         self.samples = samples = (rtt, *self.samples[: _SAMPLES_MAX - 1])
         least, is_full = min(samples), len(samples) == _SAMPLES_MAX
         if least <= _LOCAL_RTT_MAX or _SAMPLES_MIN <= sum(sample <= least * 9 / 8 for sample in samples):
@@ -3384,7 +4997,10 @@ class _Distances:
             self.update_waits()
         elif was_sent_once:
             path = self.paths[server.address]
-            path.probe_at = sent_at + path.record(took, False)
+            # One sample a round shows that it is near.
+            is_due = path.probe_at < sent_at + _DISTANCE_INTERVAL - _ROUND_INTERVAL
+            if is_due or not path.samples or _LOCAL_RTT_MAX < path.samples[0]:
+                path.probe_at = sent_at + path.record(took, False)
 
     def update_waits(self) -> None:
         farthest, writes = max(self.far.values(), default=0.0), sorted(self.writes)
@@ -3445,37 +5061,42 @@ class _Router:
         self.fetch_from = -math.inf
         self.hashes: Dict[bytes, int] = {}
         self.uses: Dict[bytes, int] = {}
-        # The cluster's members, and the addresses of the unlisted ones that have never answered a probe.
+        # The cluster's members, their addresses, and the unlisted ones that must first answer a probe.
         self.members: List[_Server] = []
+        self.addresses: Set[Any] = set()
         self.unproven: Set[Any] = set()
+        # The tag of that cluster; empty if its nodes are too old. And how often an address has refused it.
+        self.tag = b""
+        self.wrong_clusters = 0
+        # The addresses that a listed server last called alive, and when it was asked.
+        self.confirmed: Set[Any] = set()
+        self.confirmed_at = -math.inf
+        # The version and bytes of the last complete placement.
+        self.version = self.table = b""
 
     def route(self, call: _Call) -> None:
         """Gives the queued requests of a new call their routes, and puts those with the same route together."""
-        self.requests += len(call.queue)
-        if self.fetch_from <= call.answered_at and _ROUTE_AFTER_REQUESTS < self.requests:
-            self.fetch_from = call.answered_at + _PLACEMENT_RETRY_INTERVAL
-            _Download(call.client._turns()[0]).request_page(call)
         placement = self.placement
         if placement is None:
             return
         if len(call.queue) == 1:
-            call.queue[0].route = self.replica(call.client, placement, call.queue[0], is_single=True)
+            [request] = call.queue
+            if request.command != _SCAN:
+                request.route = self.replica(call.client, request.key, request.is_write)
         elif _ROUTED_BATCH_REQUESTS_MIN * len(placement.members) <= len(call.queue):
             groups: Dict[Optional[_Server], List[_Request]] = collections.defaultdict(list)
             for request in call.queue:
-                request.route = self.replica(call.client, placement, request, is_single=False)
+                # Nodes forward batched reads for less than their hashes cost here.
+                if request.is_write:
+                    request.route = self.replica(call.client, request.key, is_write=True, is_single=False)
                 groups[request.route].append(request)
             call.queue = collections.deque(request for group in groups.values() for request in group)
 
-    def replica(
-        self, client: _BaseClient, placement: _Placement, request: _Request, is_single: bool
-    ) -> Optional[_Server]:
+    def replica(self, client: _BaseClient, key: bytes, is_write: bool, is_single: bool = True) -> Optional[_Server]:
         """A nearest replica, which for a write is preferably the coordinator. None leaves the choice to the list."""
-        if not request.is_write:
-            # Nodes forward batched reads for less than their hashes cost here.
-            if not is_single or request.command == _SCAN or placement.is_fully_replicated:
-                return None
-        key = request.key
+        placement = self.placement
+        if placement is None or (placement.is_fully_replicated and not is_write):
+            return None
         key_hash = _xxh3(key) if len(key) <= KEY_BYTES_MAX else self.hashes.get(key)
         if key_hash is None:
             if is_single:
@@ -3483,8 +5104,8 @@ class _Router:
             return None
         replicas = placement.replicas_of(key_hash)
         if client._distances.far:
-            return self.near_replica(client, [placement.members[index] for index in replicas], request.is_write)
-        return placement.members[replicas[0 if request.is_write else int(random.random() * len(replicas))]]
+            return self.near_replica(client, [placement.members[index] for index in replicas], is_write)
+        return placement.members[replicas[0 if is_write else int(random.random() * len(replicas))]]
 
     def near_replica(self, client: _BaseClient, replicas: List[Optional[_Server]], is_write: bool) -> Optional[_Server]:
         distances = client._distances
@@ -3505,35 +5126,65 @@ class _Router:
             table.clear()
         table[key] = uses if table is self.uses else _xxh3(_blake3(key))
 
-    def on_page(self, call: _Call, download: _Download, reply: _Reply) -> None:
-        call.channel.download, page, now = None, reply.value or b"", time.monotonic()
+    def fetch(self, client: _BaseClient, channel: _Channel, now: float) -> None:
+        """Asks for the tag and the placement: a listed server if one answers, because those define the cluster."""
+        self.fetch_from, turns = now + _PLACEMENT_RETRY_INTERVAL, client._turns()
+        listed = [one for one in turns if one.address in client._listed and one.address not in client._silent]
+        download = channel.download = _Download((listed or turns)[0], now)
+        download.request(client, channel, _CLUSTER_TAG_OFFSET)
+        download.request(client, channel, 0)
+
+    def on_reply(self, client: _BaseClient, channel: _Channel, download: _Download, reply: _Reply) -> None:
+        offset, now = download.offsets.pop(reply.id), time.monotonic()
         if reply.status in _REFUSALS:
             download.challenges += 1
-            if download.challenges <= _CHALLENGES_MAX and call.channel.accept(reply, download.server, now):
-                download.request_page(call)
-            return
-        if reply.status != Status.SUCCESS or len(page) <= 16:
-            return
-        version, table_bytes, offset = struct.unpack_from("<8sII", page)
-        if offset != len(download.table) or download.version not in (b"", version):
-            return
-        if _PLACEMENT_BYTES_MAX < table_bytes:
-            return
-        download.version, download.table = version, download.table + page[16:]
+            if download.challenges <= 2 * _CHALLENGES_MAX and channel.accept(reply, download.server, now):
+                download.request(client, channel, offset)
+        elif not download.add(offset, reply) or not client._may_use(download.server):
+            download.offsets.clear()
+        elif not download.offsets and download.tag is not None:
+            self.on_page(client, channel, download)
+        if not download.offsets:
+            channel.download = None
+
+    def on_page(self, client: _BaseClient, channel: _Channel, download: _Download) -> None:
         if not download.has_members:
             # Failover needs only the first pages, and the call may end before the others arrive.
             with contextlib.suppress(ValueError, struct.error):
-                self.learn(_member_list(download.table, call.servers), call.client)
-                download.has_members = True
-        if len(download.table) < table_bytes:
-            return download.request_page(call)
-        self.fetch_from = now + _PLACEMENT_INTERVAL
+                self.on_members(client, download, _member_list(download.table, client._servers))
+        if download.has_members and (download.version, download.table_bytes) == (self.version, len(self.table)):
+            download.table += self.table[len(download.table) :]
+        if len(download.table) < download.table_bytes:
+            return download.request(client, channel, len(download.table))
+        self.version, self.table = download.version, download.table
+        if self.tag or self.addresses <= client._listed:
+            self.fetch_from = download.started_at + _PLACEMENT_INTERVAL
         with contextlib.suppress(ValueError, struct.error):
-            self.placement = _Placement(download.table, call.servers) if 1 < len(self.members) else None
+            self.placement = _Placement(download.table, client._servers) if 1 < len(self.members) else None
+
+    def on_members(
+        self, client: _BaseClient, download: _Download, reported: List[Tuple[Optional[_Server], bool]]
+    ) -> None:
+        download.has_members, tag = True, download.tag or b""
+        if download.server.address in client._listed:
+            if tag != self.tag:
+                self.learn([], client)
+                self.placement, self.version = None, b""
+            self.confirmed = {member.address for member, is_alive in reported if member and is_alive}
+            self.confirmed_at = download.started_at
+        self.tag = tag
+        self.learn(reported, client)
+
+    def on_wrong_cluster(self, client: _BaseClient, address: Any) -> None:
+        """Stops using an address until it answers a tagged probe. Anyone can send a refusal, so that is all it does."""
+        if address in self.addresses and address not in client._listed and address not in self.unproven:
+            self.unproven.add(address)
+            client._silent[address], self.fetch_from = math.inf, -math.inf
+            self.wrong_clusters += 1
 
     def learn(self, reported: List[Tuple[Optional[_Server], bool]], client: _BaseClient) -> None:
-        listed = {server.address for server in client._servers}
-        old = {member.address for member in self.members} - listed
+        listed = client._listed
+        old = self.addresses - listed
         proven = listed | (old - self.unproven)
         # A member that is down may be back before the next placement, as in a rolling restart.
         members = [member for member, is_alive in reported if member and (is_alive or member.address in proven)]
@@ -3544,7 +5195,7 @@ class _Router:
         # A member that is not listed gets no request until it has answered a probe.
         client._silent.update(dict.fromkeys(new - proven, math.inf))
         self.unproven = new - proven
-        self.members = members
+        self.members, self.addresses = members, {member.address for member in members}
         if new != old:
             self.placement, client._probe_from = None, -math.inf
         for address in old - new:
@@ -3636,17 +5287,21 @@ def _bytes(text: Text) -> bytes:
 def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
     key = text.encode() if type(text) is str else _bytes(text)
     if not 1 <= len(key) <= bytes_max:
-        raise LengthError("the key has %d bytes; 1 to %d are allowed" % (len(key), bytes_max))
+        raise _wrong_key_length(len(key), bytes_max)
     return key
+
+
+def _wrong_key_length(length: int, bytes_max: int) -> LengthError:
+    return LengthError("the key has %d bytes; 1 to %d are allowed" % (length, bytes_max))
 
 
 def _keys(texts: Iterable[Text]) -> List[bytes]:
     if isinstance(texts, (str, bytes, bytearray, memoryview)):
         raise TypeError("this takes a list of keys, not one key")
     keys = [text.encode() if type(text) is str else _bytes(text) for text in texts]
-    if keys:
-        _key(min(keys, key=len), ITEM_KEY_BYTES_MAX)
-        _key(max(keys, key=len), ITEM_KEY_BYTES_MAX)
+    for length in sorted(set(map(len, keys))):
+        if not 1 <= length <= ITEM_KEY_BYTES_MAX:
+            raise _wrong_key_length(length, ITEM_KEY_BYTES_MAX)
     return keys
 
 
@@ -3654,13 +5309,28 @@ def _pairs(values: Pairs) -> Iterable[Tuple[Text, Text]]:
     return values.items() if isinstance(values, Mapping) else values
 
 
-def _requests(operations: Iterable[Op[Any]]) -> List[_Request]:
-    requests = []
-    for operation in operations:
-        if not isinstance(operation, Op):
-            raise TypeError("a batch takes operations such as Op.get(key), not %s" % type(operation).__name__)
-        requests.append(operation._request())
-    return requests
+def _outcome(result_at: Callable[[int], Any], count: int) -> _Outcome:
+    results: List[Any] = []
+    errors: Dict[int, VioletError] = {}
+    for place in range(count):
+        try:
+            results.append(result_at(place))
+        except VioletError as error:
+            results.append(None)
+            errors[place] = error
+    return results, errors
+
+
+def _results(outcome: _Outcome) -> List[Any]:
+    results, errors = outcome
+    if errors:
+        raise SomeFailed(results, errors)
+    return results
+
+
+def _results_or_errors(outcome: _Outcome) -> List[Any]:
+    results, errors = outcome
+    return [errors.get(place, result) for place, result in enumerate(results)]
 
 
 def _checked_value(text: Text, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
@@ -3684,7 +5354,7 @@ def _was_there(reply: _Reply) -> bool:
 
 def _value(reply: _Reply) -> Optional[bytes]:
     # Some servers leave an empty value out.
-    return (reply.value or b"") if _was_there(reply) else None
+    return (reply.value or b"") if not reply.status or _was_there(reply) else None
 
 
 # Items and siblings
@@ -3738,14 +5408,18 @@ def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
     return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None or token is _OMITTED else _token(token))
 
 
-@functools.lru_cache(maxsize=None)
-def _item_get_head(key_bytes: int) -> bytes:
-    return _ITEM_REQUEST.pack(_Verb.GET, 0, key_bytes, 0, 0, 0, 0, 0)
+# What precedes the key in an item's Get, by the length of the key.
+_GET_HEADS = [_ITEM_REQUEST.pack(_GET_VERB, 0, length, 0, 0, 0, 0, 0) for length in range(ITEM_KEY_BYTES_MAX + 1)]
+
+
+def _item_command(key: bytes, value: Optional[bytes]) -> bytes:
+    """What a stream carries for an item command with this value field, or for a plain GET, which has none."""
+    return value or _GET_HEADS[len(key)] + key
 
 
 def _item_get_op(text: Text) -> Op[Optional[bytes]]:
     key = _key(text, ITEM_KEY_BYTES_MAX)
-    return Op(_ITEM, key, _item_get_head(len(key)) + key, _item_value)
+    return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
 
 
 def _unsigned(name: str, number: int, bits: int) -> int:
@@ -3784,6 +5458,8 @@ def _found_item(reply: _Reply) -> Optional[Item]:
 
 
 def _item_value(reply: _Reply) -> Optional[bytes]:
+    if isinstance(reply, _BareValue):
+        return _value(reply)
     if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
         return reply.value[_ITEM_REPLY.size :]
     return _item(reply).value if _was_there(reply) else None
@@ -3890,6 +5566,15 @@ def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
     return magic + struct.pack(">H", datagram_bytes) + os.urandom(8)
 
 
+def _plain_id() -> bytes:
+    return _PLAIN_MAGIC + os.urandom(_ID_BYTES - len(_PLAIN_MAGIC))
+
+
+def _read_id(packet_bytes: int) -> bytes:
+    """A new ID for a read whose reply comes in datagrams of this size; 0 sets no limit."""
+    return _limited_id(_READ_MAGIC, packet_bytes) if packet_bytes else _plain_id()
+
+
 def _read_id_of(id: bytes) -> bytes:
     """The ID of the lone read whose reply arrives in pieces under this one."""
     return _READ_MAGIC + id[len(_SPLIT_MAGIC) :]
@@ -3941,7 +5626,7 @@ def _batch_value(requests: List[_Request]) -> bytes:
     return b"".join(struct.pack("<H", len(request.datagram)) + request.datagram for request in requests)
 
 
-def _batched_replies(value: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes]]) -> List[Tuple[int, bytes]]:
+def _batched_replies(value: bytes, pieces: _Partials, read_id: bytes) -> List[Tuple[int, bytes]]:
     """The replies of a batch with the places of their requests. Omitted ones are empty; 0xFF starts padding."""
     replies, at, last = [], 0, len(value) - 3
     while at <= last:
@@ -3952,18 +5637,21 @@ def _batched_replies(value: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes
         elif place == 0xFF:
             break
         else:
-            whole = _join_piece(value[start:at], pieces)
+            whole = _join_piece(value[start:at], pieces, read_id)
             if whole is not None:
                 replies.append((place - 0x80, whole))
     return replies
 
 
-def _join_piece(piece: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes]]) -> Optional[bytes]:
-    """Files a piece under its entry's checksum and length, and its offset. Returns the entry once it is complete."""
+def _join_piece(piece: bytes, pieces: _Partials, read_id: bytes = b"") -> Optional[bytes]:
+    """Files a piece under its entry's checksum and length, and its offset. Returns the entry once it is complete.
+
+    The ID of a lone read replaces the checksum. A TTL changes that in each attempt, but only the first and last piece.
+    """
     if len(piece) <= _PIECE.size:
         return None
     checksum, length, offset = _PIECE.unpack_from(piece)
-    parts = pieces.setdefault((checksum, length), {})
+    parts = pieces.setdefault((read_id or checksum, length), {})
     if _PARTIALS_MAX < len(pieces):
         del pieces[next(iter(pieces))]
     # Different attempts may cut an entry differently.
@@ -3975,10 +5663,10 @@ def _join_piece(piece: bytes, pieces: Dict[Tuple[int, int], Dict[int, bytes]]) -
         if len(whole) < offset:
             return None
         whole[offset : offset + len(part)] = part
-    if len(whole) < length:
+    if len(whole) < length or binascii.crc32(whole) != checksum:
         return None
-    del pieces[checksum, length]
-    return bytes(whole) if binascii.crc32(whole) == checksum else None
+    del pieces[read_id or checksum, length]
+    return bytes(whole)
 
 
 # Access control
@@ -4094,6 +5782,14 @@ def _envelope(id: bytes, payload: bytes) -> bytes:
     return b"".join((b"\x0a", _ONE_BYTE[len(id)], id, b"\x12", _varint(len(payload)), payload, b"\x19", checksum))
 
 
+def _item_datagram(id: bytes, command: bytes) -> bytes:
+    """A shortcut for the envelope of a short item command."""
+    if 0x80 <= len(command) + 4:
+        return _envelope(id, _payload(_ITEM, None, command))
+    payload = b"\x08%c\x1a%c%b" % (_ITEM, len(command), command)
+    return b"\x0a\x10%b\x12%c%b\x19%b" % (id, len(payload), payload, _CHECKSUM.pack(binascii.crc32(id + payload)))
+
+
 def _varint(number: int) -> bytes:
     """A number as protobuf writes it: seven bits a byte, the lowest first."""
     if number < 0x80:
@@ -4108,21 +5804,39 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
-# A success with a value, as Violet encodes it. The groups are the ID and the lengths of the payload and of the value.
-_HIT_HEAD = re.compile(b"\x0a\x10(.{16})\x12([\x80-\xff]?[\0-\x7f])\x08\0\x12([\x80-\xff]?[\0-\x7f])", re.DOTALL)
+@functools.lru_cache(maxsize=2_048)
+def _hit_head(datagram_bytes: int) -> bytes:
+    """What is between the ID and the value in a success of this length, as Violet encodes it; or nothing."""
+    for head_bytes in range(6, 11):
+        value_bytes = datagram_bytes - 2 - _ID_BYTES - head_bytes - 11
+        before_value = _HIT + _varint(max(value_bytes, 0))
+        head = b"\x12" + _varint(len(before_value) + max(value_bytes, 0) + 2) + before_value
+        if 0 <= value_bytes and len(head) == head_bytes:
+            return head
+    return b""
 
 
-def _decode_hit(datagram: bytes, server: str) -> Optional[_Reply]:
-    """A shortcut for the most common reply; None for any other."""
-    head = _HIT_HEAD.match(datagram)
-    if head is None:
+def _decode_common(datagram: bytes, server: str) -> Optional[_Reply]:
+    """A shortcut for a success with a value, and for a bare status; None for any other reply."""
+    id = datagram[2:18]
+    if len(datagram) == _SHORTEST_REPLY_BYTES:
+        code = datagram[21] & 0x7F
+        is_bare = datagram == _envelope(id, b"\x08" + _ONE_BYTE[code])
+        return _Reply(id, _STATUSES.get(code, code), None, None, server) if is_bare else None
+    head = _hit_head(len(datagram))
+    if not head or not datagram.startswith(head, 18) or not datagram.startswith(b"\x0a\x10"):
         return None
-    id, payload_length, value_length = head.groups()
-    payload = datagram[head.end(2) : -9]
+    payload = datagram[18 + head.index(_HIT, 2) : -9]
     # The version 0 follows the value.
-    value, tail = datagram[head.end() : -11], b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(id + payload))
-    if datagram.endswith(tail) and payload_length == _varint(len(payload)) and value_length == _varint(len(value)):
-        return _Reply(id, _SUCCESS, value, None, server)
+    if datagram.endswith(b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))):
+        return _new_tuple(_Reply, (id, _SUCCESS, datagram[18 + len(head) : -11], None, server))
+    return None
+
+
+def _decode_wrong_cluster(datagram: bytes) -> Optional[_Reply]:
+    """The refusal of a tag, with the header as its ID. An older node gives it another code, and 0x2a is an echo."""
+    if datagram.startswith(_CLUSTER_MAGIC) and datagram[_ID_BYTES : _ID_BYTES + 1] not in (b"", b"\x2a"):
+        return _Reply(datagram[:_ID_BYTES], _WRONG_CLUSTER)
     return None
 
 
@@ -4133,9 +5847,9 @@ def _sender_name(sender: Tuple[Any, ...]) -> str:
 
 def _decode_reply(datagram: bytes, server: str = "") -> Optional[_Reply]:
     """Reads a reply; None when the datagram is damaged or something else."""
-    hit = _decode_hit(datagram, server)
-    if hit is not None:
-        return hit
+    common = _decode_common(datagram, server)
+    if common is not None:
+        return common
     try:
         envelope = _fields(datagram)
         id, payload, checksum = envelope.get(1), envelope.get(2, b""), envelope.get(3, 0)

@@ -1,7 +1,6 @@
 """Fakes for the encryption tests of violet.py: scripted nodes that encrypt, and a recording proxy for real ones."""
 
 import contextlib
-import heapq
 import os
 import selectors
 import socket
@@ -63,8 +62,7 @@ class OpaqueNetwork(Network):
 
     def sendto(self, datagram: bytes, address: tuple[str, int]) -> None:
         self.sent.append(datagram)
-        for index, answer in enumerate(self.nodes[address[1]](datagram)):
-            heapq.heappush(self.replies, (self.now + self.rtt, len(self.sent), index, answer, address))
+        self.deliver(self.nodes[address[1]](datagram), address)
 
 
 class EncryptedFrame(NamedTuple):

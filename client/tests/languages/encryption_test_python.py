@@ -88,14 +88,13 @@ class Vectors(Case):
 
     def test_streams(self):
         with mock.patch("socket.socket"):
-            stream = violet._Stream(mock.Mock(), KEY, self.secret, 0.0)
-        stream.input += greeting(0x31)[:9] + b"\x03" * 16
-        stream.on_greeting()
+            client = violet.Client("127.0.0.1:1", client_key=KEY, encrypt=True)
+            stream = violet._Stream(client, client._servers[0], 0.0)
+        stream.on_greeting(greeting(0x31)[:9] + b"\x03" * 16)
         opening = "ffffffffab7a0f600c5413fc8bec89f0e796c8fc101112131415161718191a1b1c1d1e1f"
         self.assertEqual(stream.output, b"VltS" + bytes.fromhex(opening))
-        stream.input += bytes.fromhex("05000000efe17cad9d766dbb0d32be7f5a33939d36e18d1826")
-        self.assertTrue(stream.decrypt(stream.reply_cipher, 5))
-        self.assertEqual(stream.input[4:], b"reply")
+        response = bytes.fromhex("05000000efe17cad9d766dbb0d32be7f5a33939d36e18d1826")
+        self.assertEqual(stream.decrypt(stream.reply_cipher, response), b"reply")
 
 
 class Construction(Case):
@@ -326,6 +325,7 @@ class Cluster(Case):
     def test_no_datagram_exceeds_the_limit(self):
         for limit in (512, 1_232):
             client, lengths = self.client(datagram_bytes=limit), [*range(40), *range(limit - 200, limit)]
+            client._link.streams_from = float("inf")
             values = {self.prefix + b"%d" % length: bytes(length) for length in lengths}
             client.set_many(values, ttl=3_600)
             self.assertTrue(client.get_many(values) == [client.get(key) for key in values] == [*values.values()])
@@ -378,7 +378,7 @@ class Cluster(Case):
         client, value = self.client(), PLANTED * 5_000
         client.set(self.prefix, value)
         self.assertTrue(client.get(self.prefix) == value)
-        self.assertEqual(in_child(lambda: client.get(self.prefix) == value), 0)
+        self.assertEqual(in_child(lambda: client.touch(self.prefix, None) and client.get(self.prefix) == value), 0)
         with mock.patch("os.getpid", return_value=os.getpid()):
             self.assertEqual(in_child(lambda: client.get(self.prefix) == value), 0)
         self.assertTrue(client.get(self.prefix) == value)

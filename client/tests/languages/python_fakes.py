@@ -1,6 +1,7 @@
 """Fakes for the tests of violet.py: a UDP network in virtual time, and a node with scripted streams."""
 
 import contextlib
+import errno
 import heapq
 import random
 import socket
@@ -15,6 +16,7 @@ from test_violet import Server, batch_reply, batched, id_of, reply, unsealed, vi
 
 # An item reply with the token 7.
 STORED = struct.pack("<QQI", 7, 0, 0)
+TAG, TAG_MAGIC = b"our tag!", b"\xf5VClus\x06\x00"
 
 
 def fields(datagram):
@@ -62,49 +64,101 @@ class Sent(NamedTuple):
     port: int
     command: int
     datagram: bytes
+    tag: bytes
+    source: "Socket"
+
+
+class Socket:
+    """A UDP socket of a `Network`, with the replies that are on their way to it."""
+
+    def __init__(self, network: "Network") -> None:
+        self.network, self.replies, self.timeout, self.is_closed = network, [], 0.0, False
+
+    def sendto(self, datagram: bytes, address: tuple[str, int]) -> None:
+        self.network.socket = self
+        self.network.sendto(datagram, address)
+
+    def recvfrom(self, limit: int) -> tuple[bytes, tuple[str, int]]:
+        self.network.socket = self
+        return self.network.recvfrom(limit)
+
+    def fileno(self) -> int:
+        return self.network.sockets.index(self)
+
+    def settimeout(self, timeout: float) -> None:
+        self.timeout = timeout
+
+    def gettimeout(self) -> float:
+        return self.timeout
+
+    def getsockopt(self, *_: object) -> int:
+        return 1 << 20
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    def ignore(self, *_: object) -> None:
+        pass
+
+    setsockopt = bind = ignore
 
 
 class Network:
-    """Replaces the client's clock and UDP sockets. `nodes` has a script per port; other ports are silent."""
+    """Replaces the client's clock and sockets, and refuses TCP. `nodes` has a script per port; others are silent.
+
+    A node has the cluster tag that `tags` gives its port, or else `TAG`. An empty one makes it an older node.
+    """
 
     def __init__(self, test, nodes):
         self.nodes, self.now, self.rtt = nodes, 0.0, 0.001
-        self.sent, self.replies = [], []
+        self.sent, self.sockets, self.tags = [], [], {}
         clock = types.SimpleNamespace(monotonic=lambda: self.now)
-        sockets = types.SimpleNamespace(**{**vars(socket), "socket": lambda *_: self})
-        patch = mock.patch.multiple(violet, time=clock, socket=sockets, random=random.Random(1))
+        sockets = types.SimpleNamespace(**{**vars(socket), "socket": self.open})
+        patch = mock.patch.multiple(violet, time=clock, socket=sockets, _wait=self.wait, random=random.Random(1))
         patch.start()
         test.addCleanup(patch.stop)
 
     def ports(self, command):
         return [sent.port for sent in self.sent if sent.command == command]
 
+    def open(self, _: int, kind: int) -> Socket:
+        if kind == socket.SOCK_STREAM:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "refused")
+        self.sockets.append(Socket(self))
+        return self.sockets[-1]
+
     def sendto(self, datagram, address):
-        self.sent.append(Sent(self.now, address[1], fields(unsealed(datagram))[1], datagram))
-        for index, answer in enumerate(self.nodes.get(address[1], lambda _: [])(datagram)):
-            heapq.heappush(self.replies, (self.now + self.rtt, len(self.sent), index, answer, address))
+        tag, datagram = (datagram[8:16], datagram[17:]) if datagram.startswith(TAG_MAGIC) else (b"", datagram)
+        port, request = address[1], fields(unsealed(datagram))
+        self.sent.append(Sent(self.now, port, request[1], datagram, tag, self.socket))
+        if port not in self.nodes:
+            return
+        own_tag = self.tags.get(port, TAG)
+        if tag and tag != own_tag:
+            answers = [TAG_MAGIC + tag + (b"\x45" if own_tag else b"\x05")]
+        elif request[1] == violet._GET_PLACEMENT and request[2] == b"\xff" * 4:
+            answers = [reply(datagram, value=own_tag) if own_tag else reply(datagram, 0x21)]
+        else:
+            answers = self.nodes[port](datagram)
+        self.deliver(answers, address)
+
+    def deliver(self, answers: list[bytes], sender: tuple[str, int]) -> None:
+        for index, answer in enumerate(answers):
+            heapq.heappush(self.socket.replies, (self.now + self.rtt, len(self.sent), index, answer, sender))
+
+    def wait(self, readers: list[int], _: list[int], timeout: float) -> list[int]:
+        due = {reader: self.sockets[reader].replies[0][0] for reader in readers if self.sockets[reader].replies}
+        self.now = max(self.now, min([self.now + timeout, *due.values()]))
+        return [reader for reader, at in due.items() if at <= self.now]
 
     def recvfrom(self, _):
-        if not self.replies or self.now + self.timeout < self.replies[0][0]:
-            self.now += self.timeout
+        replies, timeout = self.socket.replies, self.socket.timeout
+        if not replies or self.now + timeout < replies[0][0]:
+            self.now += timeout
             raise TimeoutError("timed out")
-        at, _, _, datagram, sender = heapq.heappop(self.replies)
+        at, _, _, datagram, sender = heapq.heappop(replies)
         self.now = max(self.now, at)
         return datagram, sender
-
-    def settimeout(self, timeout):
-        self.timeout = timeout
-
-    def gettimeout(self):
-        return self.timeout
-
-    def getsockopt(self, *_):
-        return 1 << 20
-
-    def ignore(self, *_):
-        pass
-
-    setsockopt = bind = close = ignore
 
 
 class Frame(NamedTuple):
@@ -113,15 +167,16 @@ class Frame(NamedTuple):
     command: bytes
 
 
-def greeting(code=0, limit=1 << 20):
-    return struct.pack("<4sBI16s", b"VltS", code, limit, bytes(16))
+def greeting(code=0, limit=1 << 20, tag=TAG):
+    return struct.pack("<4sBI16s", b"VltS", code, limit, bytes(12) + tag[:4])
 
 
 WELCOME = greeting()
 
 
-def response(frame, code=0):
-    return struct.pack("<I16sB", 37, frame.id, code) + STORED
+def response(frame, code=0, value=b"v"):
+    value = b"" if frame.command[0] else value
+    return struct.pack("<I16sB", 37 + len(value), frame.id, code) + STORED + value
 
 
 class StreamNode:
@@ -130,17 +185,12 @@ class StreamNode:
     def __init__(self, test, script=response, hello=WELCOME):
         self.script, self.hello = script, hello
         self.frames, self.connections = [], 0
-        while True:
-            self.udp = Server(Joiner())
-            try:
-                self.listener = socket.create_server(self.udp.address)
-                break
-            except OSError:
-                self.udp.socket.close()
+        self.udp = Server(Joiner())
+        self.listener = self.udp.tcp
+        self.listener.listen()
         self.address = self.udp.__enter__().address
         threading.Thread(target=self.accept, daemon=True).start()
         test.addCleanup(self.udp.__exit__)
-        test.addCleanup(self.listener.close)
         test.addCleanup(self.listener.shutdown, socket.SHUT_RDWR)
 
     def accept(self):

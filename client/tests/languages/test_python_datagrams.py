@@ -57,7 +57,7 @@ class Failover(unittest.TestCase):
             Network.sendto(network, datagram, address)
 
         def receive(limit):
-            if network.timeout:
+            if network.socket.timeout:
                 # The process pauses. The first attempt is lost, and the challenge of the second waits in the socket.
                 network.now += violet._PROBE_INTERVAL + 0.01
                 network.nodes.setdefault(1, challenge)

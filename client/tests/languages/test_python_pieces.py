@@ -54,7 +54,7 @@ class Pieces(unittest.TestCase):
         node = Joiner()
         server = Server(lambda one: [reply(one, 0x30, bytes(16))] if unsealed(one) == one else node(unsealed(one)))
         with server, violet.Client([server.address], PATIENT) as client:
-            client._servers = [one._replace(is_loopback=False) for one in client._servers]
+            client._list([one._replace(is_loopback=False) for one in client._servers])
             self.assertEqual(client.set("k", VALUE), 7)
         self.assertEqual(len(server.received), 2 * 3)
         self.assertLessEqual(max(map(len, server.received)), 1_232)

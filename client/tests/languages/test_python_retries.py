@@ -18,8 +18,8 @@ class Retries(unittest.TestCase):
         network = Network(self, {})
         for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 2, 0, 3]), ((0.001,) * 2, [0, 0, 2])]:
             network.sent.clear()
-            self.assertRaises(violet.TimedOut, violet.Client(THREE, waits).get, "key")
-            ports = network.ports(violet._GET)
+            self.assertRaises(violet.TimedOut, violet.Client(THREE, waits).remove, "key")
+            ports = network.ports(violet._REMOVE)
             self.assertEqual([ports.index(port) for port in ports], expected)
             self.assertEqual(len(set(datagrams(network))), 1)
 

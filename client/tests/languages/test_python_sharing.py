@@ -43,7 +43,7 @@ class Sharing(Case):
         take, client._take_channel = client._take_channel, take_together
         with ThreadPoolExecutor(40) as pool:
             self.assertEqual([*pool.map(lambda n: client.set("k", LARGE, flags=n), range(80))], [*range(80)])
-        self.assertLessEqual(node.connections, violet._NODE_STREAMS_MAX)
+        self.assertLessEqual(node.connections, violet._LANE_STREAMS_MAX)
         self.assertEqual(len(client._idle), violet._IDLE_SOCKETS_MAX)
         self.assertEqual({channel.socket.fileno() for channel in client._parked}, {-1})
 
@@ -55,14 +55,15 @@ class Sharing(Case):
         client = self.client(node, kind=violet.AsyncClient)
         with ThreadPoolExecutor(2) as pool:
             self.assertEqual([*pool.map(asyncio.run, [write(), write()])], [[*range(150)]] * 2)
-        self.assertLessEqual(node.connections, violet._NODE_STREAMS_MAX)
+        self.assertLessEqual(node.connections, violet._LANE_STREAMS_MAX)
 
     def test_tasks_share_a_window_and_acknowledge_only_their_own_writes(self) -> None:
         async def write() -> None:
             await client.get("k")
+            await asyncio.sleep(0)
             [channel] = client._idle
             channel.buffer_bytes = 8_000
-            tasks = asyncio.gather(*(client.set("k", "v") for _ in range(50)))
+            tasks = asyncio.gather(*(client.set(str(number), "v") for number in range(50)))
             await asyncio.sleep(0)
             self.assertIn(channel.in_flight_bytes, range(4_000, 6_000))
             self.assertEqual([await tasks, channel.in_flight_bytes], [[7] * 50, 0])
@@ -80,7 +81,7 @@ class Sharing(Case):
     def test_an_interrupt_within_a_frame_ends_the_stream(self) -> None:
         node = StreamNode(self)
         client = self.client(node)
-        with mock.patch.object(violet._Stream, "push_frame", side_effect=KeyboardInterrupt):
+        with mock.patch.object(violet._Stream, "push_commands", side_effect=KeyboardInterrupt):
             self.assertRaises(KeyboardInterrupt, client.set, "k", LARGE)
         self.assertEqual([client.set("k", LARGE), node.connections], [7, 2])
 
@@ -109,7 +110,7 @@ class Keeping(Case):
         for limit in ("_STREAM_SILENCE_MAX", "_ABANDONED_REPLIES_MAX"):
             node, arrived = quiet_node(self, 1)
             client = self.client(node, kind=violet.AsyncClient)
-            with mock.patch.object(violet, limit, 0):
+            with mock.patch.multiple(violet, _ABANDONED_AGE_MAX=0, **{limit: 0}):
                 asyncio.run(abandon_write(client, arrived))
             self.assertEqual(client._stream_pool().streams, [])
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import math
 import signal
 import threading
 import unittest
@@ -18,6 +19,15 @@ EAGER = (0.001,) * 12 + PATIENT
 
 
 class Case(unittest.TestCase):
+    def setUp(self) -> None:
+        # The delays of a busy host must not change the transport.
+        self.patch(_STREAM_GRACE=20, _STREAM_GRACE_SHARE=0.5, _STREAM_OPEN_WAIT=20, _LOCAL_RTT_MAX=60)
+
+    def patch(self, **constants: float) -> None:
+        patch = mock.patch.multiple(violet, **constants)
+        patch.start()
+        self.addCleanup(patch.stop)
+
     def client(self, *nodes, waits=PATIENT, kind=violet.Client, **options):
         """Returns a client that tries the nodes in this order."""
         client = kind([node.address for node in nodes], waits, **options)
@@ -27,25 +37,24 @@ class Case(unittest.TestCase):
 
 
 class Streams(Case):
-    def test_only_what_exceeds_pieces_is_streamed(self):
+    def test_only_what_exceeds_a_datagram_is_streamed(self):
         node = StreamNode(self)
-        self.client(node).set("k", LARGE[1:])
+        self.client(node).set("k", bytes(8_000))
         self.assertEqual(node.connections, 0)
         client = self.client(node, datagram_bytes=1_232)
-        for length in [*range(1_090, 1_120), 16_384]:
+        for length in [*range(1_090, 1_120), 16_384, 16_385]:
             client.set("k", bytes(length))
         self.assertIn(max(map(len, node.udp.received[1:])) + violet._SEAL_BYTES, range(1_228, 1_233))
-        self.assertEqual(node.connections, 0)
-        client.set("k", MEDIUM)
-        self.assertEqual(node.connections, 1)
+        self.assertEqual([len(node.udp.received[1:]), len(node.frames), node.connections], [17, 15, 1])
         client._stream_pool().streams[0].progress_at -= violet._STREAM_IDLE_MAX
         client.set("k", LARGE)
         self.assertEqual(node.connections, 2)
 
-    def test_a_node_without_pieces_gets_small_batches_and_a_stream(self):
+    def test_a_write_whose_pieces_are_rejected_takes_a_stream(self):
         node = StreamNode(self)
         node.udp.script = without_pieces
         client = self.client(node, datagram_bytes=1_232)
+        client._link.streams_from = math.inf
         for _ in range(2):
             self.assertEqual(client.set_many({"a": "", "b": "", "c": bytes(3_000)}), [7] * 3)
         self.assertEqual([fields(datagram)[1] for datagram in node.udp.received], [0x2E] * 3 + [0x29] * 2)
@@ -53,7 +62,6 @@ class Streams(Case):
 
     def test_writes_are_pipelined(self):
         node = StreamNode(self, lambda _: b"" if len(node.frames) % 64 else b"".join(map(response, node.frames[-64:])))
-        node.udp.script = without_pieces
         values = {str(number): bytes(2_000) for number in range(640)}
         self.assertEqual(self.client(node, datagram_bytes=1_232).set_many(values), [7] * 640)
 
@@ -108,8 +116,10 @@ class Streams(Case):
         self.assertEqual(good.frames + good.udp.received + bad.udp.received, [])
 
     def test_a_slow_upload_gets_one_attempt_with_a_later_deadline(self):
-        node = StreamNode(self, lambda frame: response(frame, 0x44))
-        self.assertRaisesRegex(violet.TimedOut, "too late", self.client(node).set, "k", LARGE)
+        node = StreamNode(self, lambda frame: None if node.frames[1:] else response(frame, 0x44))
+        self.patch(_START_WITHIN=1e-6)
+        client = self.client(node, StreamNode(self))
+        self.assertRaisesRegex(violet.TimedOut, "no further attempt", client.set, "k", LARGE)
         self.assertEqual([frame.start_by_ms > 100_000 for frame in node.frames], [False, True])
 
     def test_attempts_are_limited(self):
@@ -182,4 +192,6 @@ class Asyncio(Case):
         node.udp.script = lambda _: []
         client = self.client(node, kind=violet.AsyncClient)
         self.assertEqual([type(error) for error in asyncio.run(run())], [asyncio.CancelledError, violet.Closed] * 100)
-        self.assertEqual((client._idle, client._stream_pool().streams, client._per_thread.engine.running), ([], [], 0))
+        self.assertEqual(
+            (client._idle, client._stream_pool().streams, client._per_thread.engines.running), ([], [], {})
+        )

@@ -174,9 +174,17 @@ class Server:
     def __init__(self, script):
         self.script = script
         self.received = []
-        self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self.socket.bind(("127.0.0.1", 0))
-        self.address = self.socket.getsockname()
+        # It owns the TCP port too, so that the client's streams are refused and reach no other program.
+        while True:
+            self.socket, self.tcp = socket.socket(type=socket.SOCK_DGRAM), socket.socket()
+            self.tcp.bind(("127.0.0.1", 0))
+            self.address = self.tcp.getsockname()
+            try:
+                self.socket.bind(self.address)
+                break
+            except OSError:
+                self.socket.close()
+                self.tcp.close()
         # Replies leave by this one.
         self.voice = self.socket
         self.thread = threading.Thread(target=self.serve)
@@ -198,6 +206,7 @@ class Server:
         self.socket.sendto(b"end", self.address)
         self.thread.join()
         self.socket.close()
+        self.tcp.close()
 
 
 def id_of(datagram):
@@ -306,7 +315,7 @@ class Scripted(unittest.TestCase):
     def test_sealed_batches_need_no_fragments_off_loopback(self) -> None:
         with Server(verifying) as server:
             client = self.client(server)
-            client._servers = [one._replace(is_loopback=False) for one in client._servers]
+            client._list([one._replace(is_loopback=False) for one in client._servers])
             client._pieces_from = float("inf")
             self.assertEqual(client.remove_many(map(str, range(100))), [True] * 100)
             self.assertEqual(len(server.received), 2 * 4)
@@ -317,14 +326,14 @@ class Scripted(unittest.TestCase):
 
     def test_the_window_follows_the_receive_buffer(self) -> None:
         sent = []
-        with mock.patch.object(violet._Channel, "send", lambda _, datagram, to, now: sent.append(datagram)):
+        with mock.patch.object(violet._Channel, "send", lambda _, datagram, *rest: sent.append(datagram)):
             for granted, expected in [(1 << 16, 2), (1 << 22, 12)]:
                 sent.clear()
                 with mock.patch.object(socket.socket, "getsockopt", return_value=granted):
                     with violet.Client("127.0.0.1:1") as client:
                         channel = client._take_channel()
                 requests = [violet.Op.put(bytes([key]), bytes(10_000))._request() for key in range(50)]
-                violet._Call(client, channel, requests).transmit()
+                violet._Call(client, channel, requests, violet._WRITES, 0.0).transmit()
                 channel.socket.close()
                 self.assertEqual(len(sent), expected)
 
