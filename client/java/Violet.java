@@ -215,7 +215,7 @@ public final class Violet implements AutoCloseable {
     private static final int FLIGHTS_MAX = 64;
     /** Those that each kind of traffic may have even if others fill the window. */
     private static final int FLIGHTS_RESERVED = 8;
-    /** Unanswered requests per kind of traffic while batches may be unknown. All may have to be resent alone in time. */
+    /** Unanswered requests per kind of traffic while batches may be unknown. All may need a lone resend in time. */
     private static final int FIRST_PENDING_MAX = 256;
     private static final int PENDING_MAX = 1_024;
     /** The lag in a session ID has 16 bits. */
@@ -1903,8 +1903,7 @@ public final class Violet implements AutoCloseable {
         boolean isReusable = false;
         try {
             call.startMs = nowMs();
-            engine.submit(call);
-            engine.advance();
+            engine.begin(call);
             while (0 < call.unfinished) {
                 checkRunning();
                 engine.await(NEVER);
@@ -2650,7 +2649,8 @@ public final class Violet implements AutoCloseable {
         /** The last moment at which a write may be resent. */
         long sendByMs = NEVER;
 
-        byte[] datagram;
+        /** Built on first use. */
+        private byte[] datagram;
         /** The queue in which it waits for room in the window. */
         Deque<Request> lane;
         Flight flight;
@@ -2694,6 +2694,15 @@ public final class Violet implements AutoCloseable {
 
         Server server() {
             return servers.get(turn % servers.size());
+        }
+
+        boolean isInSession() {
+            return command.isWrite && this != call.sizeCheck;
+        }
+
+        byte[] datagram() {
+            datagram = datagram == null ? Wire.envelope(id.array(), command.payload()) : datagram;
+            return datagram;
         }
 
         /** Replaces a plain GET that was not sent under its current ID. */
@@ -2941,7 +2950,8 @@ public final class Violet implements AutoCloseable {
                         .position(Item.HEAD_BYTES).put(value).array();
                 } else if (!isCounter) {
                     int end = written.field.length;
-                    value = Arrays.copyOfRange(written.field, written.code == PUT ? 0 : end - written.valueBytes(), end);
+                    int start = written.code == PUT ? 0 : end - written.valueBytes();
+                    value = Arrays.copyOfRange(written.field, start, end);
                 }
                 if (request.isOpen) {
                     request.reply = new Reply(whole.id, whole.server);
@@ -2999,7 +3009,7 @@ public final class Violet implements AutoCloseable {
         static final int KEYS_MAX = 8_192;
         /** A slot has the length, capped at this mask, below the upper half of the key's checksum. */
         private static final int LENGTH_MASK = 0xffff;
-        /** A long value raises the score by one, and a short one lowers it by this, from where it predicts long ones. */
+        /** A long value raises the score by one, and a short one lowers it by this. From here on, it predicts. */
         private static final int SCORE_MIN = 2;
 
         private final int[] slots = new int[KEYS_MAX];
@@ -3063,7 +3073,8 @@ public final class Violet implements AutoCloseable {
         }
 
         private int datagramBytesMax(long now) {
-            int bytes = 0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+            int bytes =
+                0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
             return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
         }
 
@@ -3210,6 +3221,56 @@ public final class Violet implements AutoCloseable {
             return calls.isEmpty() && streams.open.isEmpty();
         }
 
+        /** Starts the call of this engine's own thread, and may finish it. */
+        void begin(Call call) throws IOException {
+            if (!isRoutine(call)) {
+                submit(call);
+            } else if (tryAtOnce(call.requests.get(0), call.startMs)) {
+                call.unfinished = 0;
+                return;
+            }
+            advance();
+        }
+
+        /** Whether a call is one short request, and neither the router nor the path needs attention. */
+        private boolean isRoutine(Call call) {
+            Command command = call.requests.get(0).command;
+            long now = call.startMs;
+            return call.requests.size() == 1 && command.isBatchable() && command.bytes() <= NETWORK_DATAGRAM_BYTES
+                && !transports.isOversized(command, now) && listed == servers && now < router.tickAtMs
+                && datagramBytesMax == transports.datagramBytesMax(now) && !isStalled;
+        }
+
+        /**
+         * Makes a first attempt without entering the request in any queue or table. Returns true if the next datagram
+         * is its result. Otherwise the call is submitted with that attempt in flight.
+         */
+        private boolean tryAtOnce(Request request, long now) throws IOException {
+            sendError = null;
+            prepare(request, router.turns());
+            router.skipForbidden(request);
+            Flight flight = datagrams.frame(List.of(request), now);
+            datagrams.send(flight, flight.server);
+            selector.select(key -> { }, Math.max(1, Math.min(flight.dueMs - now, deadlineMs)));
+            InetSocketAddress sender = datagrams.channel.receive(datagrams.channel.sockets.current);
+            Reply reply = sender == null ? null : datagrams.decode(sender);
+            if (reply != null && (reply.status == Status.SUCCESS || reply.status == Status.NO_SUCH_KEY)
+                    && requestId(reply).equals(request.id)) {
+                datagrams.measure(flight, request);
+                return accept(request, reply);
+            }
+            IOException error = sendError;
+            submit(request.call);
+            sendError = error;
+            ready.get(request.traffic).remove(request);
+            register(request);
+            datagrams.track(flight);
+            if (reply != null) {
+                datagrams.onReply(reply, sender);
+            }
+            return false;
+        }
+
         void submit(Call call) {
             call.keys = call.keys == null ? keys : call.keys;
             if (calls.isEmpty()) {
@@ -3353,7 +3414,9 @@ public final class Violet implements AutoCloseable {
                         Request request = first(queue);
                         queue.remove(request);
                         if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
-                            start(request, turns, now);
+                            prepare(request, turns);
+                            register(request);
+                            chooseTransport(request, now);
                         }
                     }
                 }
@@ -3394,23 +3457,24 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void start(Request request, List<Server> turns, long now) {
-            request.isAdmitted = true;
-            admitted[request.traffic.ordinal()]++;
+        /** Gives a request its route and its ID. */
+        private void prepare(Request request, List<Server> turns) {
             if (request.command.code == GET && hasItems && request.call.requests.size() == 1
                     && itemBatchesFromMs <= request.call.startMs) {
                 request.askForItem();
             }
-            Command command = request.command;
-            request.servers = router.route(command, turns);
-            if (command.isWrite && request != request.call.sizeCheck) {
-                identify(request, session.nextId(lag()));
+            request.servers = router.route(request.command, turns);
+            request.id = ByteBuffer.wrap(request.isInSession() ? session.nextId(lag()) : newId());
+        }
+
+        private void register(Request request) {
+            request.isAdmitted = true;
+            admitted[request.traffic.ordinal()]++;
+            pending.put(request.id, request);
+            if (request.isInSession()) {
                 request.writeNumber = writes++;
                 openWrites.add(request);
-            } else {
-                identify(request, newId());
             }
-            chooseTransport(request, now);
         }
 
         /** Hands a request that cannot have executed to the datagrams or the streams. */
@@ -3486,8 +3550,13 @@ public final class Violet implements AutoCloseable {
         void onAnswer(Request request, Reply reply) {
             if (reply.status == Status.OVERLOAD) {
                 onOverload(request, reply);
-                return;
+            } else if (accept(request, reply)) {
+                release(request);
             }
+        }
+
+        /** Learns from a reply. Returns true if it is the request's result, and otherwise repeats the request. */
+        private boolean accept(Request request, Reply reply) {
             progressAtMs = nowMs();
             overloadedServer = null;
             isStalled = false;
@@ -3506,7 +3575,7 @@ public final class Violet implements AutoCloseable {
                 if (request.plainGet != null) {
                     restart(request, request.plainGet);
                     datagrams.requeue(List.of(request), true);
-                    return;
+                    return false;
                 }
             } else if (command.code == ITEM && !hasItems && reply.status <= Status.NO_SUCH_KEY) {
                 hasItems = true;
@@ -3514,7 +3583,7 @@ public final class Violet implements AutoCloseable {
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
                     && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
                 escalate(request);
-                return;
+                return false;
             }
             reply.isItem = command.code == ITEM;
             if (command.isGet()) {
@@ -3524,7 +3593,7 @@ public final class Violet implements AutoCloseable {
                 transports.lengths.record(command.checksum, command.valueBytes());
             }
             request.reply = reply;
-            release(request);
+            return true;
         }
 
         /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
@@ -3894,11 +3963,9 @@ public final class Violet implements AutoCloseable {
 
         private Deque<Request> assignLane(Request request) {
             detach(request);
-            if (request.datagram == null) {
-                request.datagram = Wire.envelope(request.id.array(), request.command.payload());
-            }
             router.skipForbidden(request);
-            request.lane = lanes.computeIfAbsent(new Lane(request.server(), request.traffic), key -> new ArrayDeque<>());
+            Lane lane = new Lane(request.server(), request.traffic);
+            request.lane = lanes.computeIfAbsent(lane, key -> new ArrayDeque<>());
             return request.lane;
         }
 
@@ -3969,7 +4036,7 @@ public final class Violet implements AutoCloseable {
         private boolean needsPieces(Request request, long now) {
             Command command = request.command;
             if (!command.isBatchable() || !transports.isOversized(command, now) || now < piecesFromMs
-                    || Math.min(PIECES_MAX * room(), BATCH_BYTES_MAX) < 2 + request.datagram.length) {
+                    || Math.min(PIECES_MAX * room(), BATCH_BYTES_MAX) < 2 + request.datagram().length) {
                 return false;
             }
             return command.code == ITEM && command.valueBytes() <= PIECED_VALUE_BYTES_MAX || transports.isNarrow(now);
@@ -4005,7 +4072,7 @@ public final class Violet implements AutoCloseable {
             boolean fits = true;
             while (fits && !lane.isEmpty() && selected.size() < BATCH_REQUESTS_MAX) {
                 Request request = lane.peek();
-                room -= 2 + request.datagram.length;
+                room -= 2 + request.datagram().length;
                 replyRoom -= request.command.isWrite ? REPLY_OVERHEAD_BYTES : replyBytes;
                 fits = 0 <= room && 0 <= replyRoom && isBatchable(request, now);
                 if (fits || selected.isEmpty()) {
@@ -4038,7 +4105,8 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void launch(List<Request> selected, long now) {
+        /** Builds the next attempt of these requests. */
+        Flight frame(List<Request> selected, long now) {
             Request first = selected.get(0);
             Flight flight = new Flight(selected);
             if (flight.isBatch() || needsPieces(first, now)) {
@@ -4046,18 +4114,15 @@ public final class Violet implements AutoCloseable {
                 first.batchId = null;
                 if (!flight.isBatch() && first.command.code == PUT && !isViolet()) {
                     // A course server may ignore pieces.
-                    flight.datagrams.add(first.datagram);
+                    flight.datagrams.add(first.datagram());
                 }
             } else if (engine.isLimited && !first.command.isWrite && first.command.code != GET_SIBLINGS
                     && first.streamFailure == null) {
                 byte[] id = engine.limitedId(READ_MAGIC, first.id.array());
                 flight.datagrams = List.of(Wire.envelope(id, first.command.payload()));
             } else {
-                flight.datagrams = List.of(first.datagram);
+                flight.datagrams = List.of(first.datagram());
             }
-            flight.cost = cost(flight.datagrams, selected);
-            flights.put(flight.id, flight);
-            account(flight, 1);
             for (Request request : selected) {
                 request.flight = flight;
                 request.scheduleStartMs = Math.min(request.scheduleStartMs, now);
@@ -4065,6 +4130,19 @@ public final class Violet implements AutoCloseable {
                     request.sendByMs = now + resendAgeMsMax;
                 }
             }
+            return flight;
+        }
+
+        void track(Flight flight) {
+            flight.cost = cost(flight.datagrams, flight.requests);
+            flights.put(flight.id, flight);
+            account(flight, 1);
+        }
+
+        private void launch(List<Request> selected, long now) {
+            Request first = selected.get(0);
+            Flight flight = frame(selected, now);
+            track(flight);
             if (first.sent == 1 && timeouts.takeProbe(now)) {
                 // Its reply comes before that of the request, so the call is still there to time it.
                 Inquiry probe = new Inquiry(flight.server, IS_ALIVE, null);
@@ -4087,7 +4165,7 @@ public final class Violet implements AutoCloseable {
         }
 
         /** Sends a flight's datagrams unless it has a write that is too old, and starts its timer. */
-        private void send(Flight flight, Server server) {
+        void send(Flight flight, Server server) {
             if (flight.unanswered == 0) {
                 return;
             }
@@ -4127,7 +4205,7 @@ public final class Violet implements AutoCloseable {
                 engine.sendError = error;
             } else if (flight.isBatch()) {
                 requeue(flight.remaining(), true);
-            } else if (0 < flight.unanswered) {
+            } else if (flights.containsKey(flight.id)) {
                 String what = "cannot send " + flight.datagrams.get(0).length + " bytes to " + server.name;
                 engine.fail(flight.requests.get(0), new VioletException(what + ": " + error.getMessage(), error));
             }
@@ -4170,30 +4248,35 @@ public final class Violet implements AutoCloseable {
 
         /** Handles the datagrams that have arrived. */
         void receive(DatagramChannel socket) {
-            channel.sockets.onHeard(nowMs());
             for (int count = 0; count < DRAIN_MAX && (count == 0 || !engine.calls.isEmpty()); count++) {
                 InetSocketAddress sender = channel.receive(socket);
                 if (sender == null) {
                     return;
                 }
-                byte[] bytes = channel.buffer.array();
-                int length = channel.buffer.position();
-                if (secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
-                    // "Unknown command" from a node without access control.
-                    channel.grants.remove(sender);
-                    continue;
-                }
-                if (TAG_HEADER_BYTES <= length && startsWith(bytes, TAG_MAGIC)) {
-                    onTagRefusal(bytes, sender);
-                    continue;
-                }
-                String server = Servers.joined(sender.getAddress(), sender.getPort());
-                Reply reply = secret == null ? Wire.reply(bytes, length, server)
-                    : channel.encryption.receive(Arrays.copyOf(bytes, length), server);
+                Reply reply = decode(sender);
                 if (reply != null) {
                     onReply(reply, sender);
                 }
             }
+        }
+
+        /** Returns the reply in the channel's buffer, or null. It also handles the refusal of a header. */
+        Reply decode(InetSocketAddress sender) {
+            channel.sockets.onHeard(nowMs());
+            byte[] bytes = channel.buffer.array();
+            int length = channel.buffer.position();
+            if (secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
+                // "Unknown command" from a node without access control.
+                channel.grants.remove(sender);
+                return null;
+            }
+            if (TAG_HEADER_BYTES <= length && startsWith(bytes, TAG_MAGIC)) {
+                onTagRefusal(bytes, sender);
+                return null;
+            }
+            String server = Servers.joined(sender.getAddress(), sender.getPort());
+            return secret == null ? Wire.reply(bytes, length, server)
+                : channel.encryption.receive(Arrays.copyOf(bytes, length), server);
         }
 
         private void onTagRefusal(byte[] refusal, SocketAddress sender) {
@@ -4214,7 +4297,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void onReply(Reply reply, SocketAddress sender) {
+        void onReply(Reply reply, SocketAddress sender) {
             ByteBuffer id = engine.requestId(reply);
             Inquiry inquiry = inquiries.remove(id);
             Flight flight = flights.get(id);
@@ -4399,7 +4482,7 @@ public final class Violet implements AutoCloseable {
             if (flight.pieced != null && whole.status != Status.SUCCESS && whole.status != Status.OVERLOAD) {
                 piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
                 for (Request request : remaining) {
-                    if (request.sent == 1 && !flight.datagrams.contains(request.datagram)) {
+                    if (request.sent == 1 && !flight.datagrams.contains(request.datagram())) {
                         // Its only attempt was not executed.
                         request.sent = 0;
                         request.sendByMs = NEVER;
@@ -4441,10 +4524,10 @@ public final class Violet implements AutoCloseable {
 
         private void onAnswer(Request request, Reply reply) {
             request.awaited = null;
-            if (reply.status != Status.OVERLOAD && request.datagram != null) {
+            if (reply.status != Status.OVERLOAD && request.transfer == null) {
                 int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
                 replyBytes = request.command.isWrite ? replyBytes : Math.max(replyBytes - replyBytes / 16, bytes);
-                windowBytes = Math.min(windowBytes + (request.datagram.length + bytes) / 4, channel.windowBytes);
+                windowBytes = Math.min(windowBytes + (request.datagram().length + bytes) / 4, channel.windowBytes);
                 if (request.flight != null && request.flight.unanswered == 1) {
                     measure(request.flight, request);
                 }
@@ -4452,7 +4535,7 @@ public final class Violet implements AutoCloseable {
             engine.onAnswer(request, reply);
         }
 
-        private void measure(Flight flight, Request last) {
+        void measure(Flight flight, Request last) {
             long now = nowMs();
             RoundTrip roundTrip = timeouts.roundTrips.get(flight.workload());
             // The wait for a lost or filtered reply is no sign of distance.
@@ -4971,7 +5054,7 @@ public final class Violet implements AutoCloseable {
                 engine.progressAtMs = stream.waitingSinceMs;
                 workingUntilMs = stream.waitingSinceMs + Timeouts.STREAM_WAIT_MS;
                 if (!stream.sent.isEmpty()) {
-                    lagsMs[stream.lane.traffic.ordinal()] = stream.waitingSinceMs - first(stream.sent).transfer.sentAtMs;
+                    lagsMs[stream.lane.traffic.ordinal()] = nowMs() - first(stream.sent).transfer.sentAtMs;
                 }
                 if (streamsFromMs != 0 && streamsFromMs <= stream.waitingSinceMs) {
                     streamsFromMs = 0;
@@ -5965,7 +6048,7 @@ public final class Violet implements AutoCloseable {
      * the datagrams of calls, and their replies are read by whichever call next uses that socket.
      *
      * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
-     * are too old for tags, such an address is used only soon after a listed server has named it, or while none answers.
+     * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
      */
     final class Router {
         /** A short-lived client would not recover the cost of fetching the placement. */
@@ -6000,7 +6083,7 @@ public final class Violet implements AutoCloseable {
         volatile long confirmedUntilMs;
         /** Until then only I/O threads send inquiries, and they do so even without calls. */
         volatile long discoveryEndMs;
-        private volatile long tickAtMs;
+        volatile long tickAtMs;
         // This object's monitor guards the rest.
         private final Placement.Download download = new Placement.Download();
         private long fetchAtMs;
@@ -6063,8 +6146,9 @@ public final class Violet implements AutoCloseable {
         /** Whether a stream with this greeting may carry requests. */
         boolean permits(Server server, byte[] greeting) {
             byte[] header = header(server, false);
-            return header != null && (header.length == 0 || ByteBuffer.wrap(header, TAG_MAGIC.length, GREETING_TAG_BYTES)
-                .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
+            return header != null && (header.length == 0
+                || ByteBuffer.wrap(header, TAG_MAGIC.length, GREETING_TAG_BYTES)
+                    .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
         }
 
         /** Advances a request to its next server that may be contacted. */
@@ -6197,8 +6281,13 @@ public final class Violet implements AutoCloseable {
         /** The server to ask for the tag: a listed one if possible, because its answer is authoritative. */
         private Server authority() {
             List<Server> turns = turns();
-            return turns.stream().filter(one -> isListed(one) && !isSuspect(one)).findFirst()
-                .or(() -> turns.stream().filter(this::permits).findFirst()).orElse(turns.get(0));
+            if (GONE_AFTER_MISSES < missedFetches) {
+                // A listed server that has left the cluster gets no calls, so nothing else notices its silence.
+                Collections.shuffle(turns, ThreadLocalRandom.current());
+            } else {
+                turns.sort(Comparator.comparing(one -> !isListed(one) || isSuspect(one)));
+            }
+            return turns.stream().filter(this::permits).findFirst().orElse(turns.get(0));
         }
 
         private long backoffMs(int misses) {
@@ -6556,7 +6645,7 @@ public final class Violet implements AutoCloseable {
         static byte[] batch(List<Request> requests) {
             ByteArrayOutputStream out = new ByteArrayOutputStream();
             for (Request request : requests) {
-                byte[] datagram = request.datagram;
+                byte[] datagram = request.datagram();
                 out.write(datagram.length);
                 out.write(datagram.length >> 8);
                 out.write(datagram, 0, datagram.length);
