@@ -31,6 +31,7 @@ class Row(NamedTuple):
     turn_seconds: float = 0.6
     warm_up_seconds: float = 0.5
     megabits: int | None = None
+    rounds: int = 5
 
 
 ROWS = {
@@ -46,7 +47,7 @@ ROWS = {
     "rust-tasks": Row("rust", "tasks", 0.85),
     # The JIT compiler competes with 32 threads for the CPU.
     "java-4k": Row("java", "4000 32", 1.0, warm_up_seconds=12),
-    "full-link": Row("python", "get 50000 64", 0.9, turn_seconds=2, megabits=20),
+    "full-link": Row("python", "get 50000 64", 0.9, turn_seconds=4.5, megabits=20, rounds=3),
 }
 
 
@@ -105,7 +106,7 @@ def take_turn(load: subprocess.Popen[str], servers: Servers, seconds: float) -> 
     return Turn(succeeded / elapsed, int(failed), *(1e6 * one / max(succeeded, 1) for one in spent))
 
 
-def measure(row: Row, command: list[str], sides: dict[str, Servers], network: Network, rounds: int) -> list[list[Turn]]:
+def measure(row: Row, command: list[str], sides: dict[str, Servers], network: Network) -> list[list[Turn]]:
     """Returns the turns of each side."""
     with contextlib.ExitStack() as stack:
         loads, turns = {}, {side: [] for side in sides}
@@ -118,7 +119,7 @@ def measure(row: Row, command: list[str], sides: dict[str, Servers], network: Ne
             stack.enter_context(network.limited(row.megabits))
         for side, servers in sides.items():
             take_turn(loads[side], servers, row.warm_up_seconds)
-        for number in range(rounds):
+        for number in range(row.rounds):
             for side in reversed(sides) if number % 2 else sides:
                 turns[side].append(take_turn(loads[side], sides[side], row.turn_seconds))
         return list(turns.values())
@@ -151,9 +152,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--violet", type=Path, required=True, help="the server's binary")
     parser.add_argument("--dir", type=Path, required=True, help="where to install the peers' libraries")
     parser.add_argument("--rows", type=select_rows, default="", help=f"prefixes, with commas, of: {', '.join(ROWS)}")
-    parser.add_argument("--rounds", type=int, default=5, help="turns per library; 0 only installs and builds")
+    parser.add_argument("--rounds", type=int, help="turns per library; 0 only installs and builds")
     given = parser.parse_args()
-    if given.rounds < 0:
+    if given.rounds and given.rounds < 0:
         parser.error("--rounds must not be negative")
     for name in given.rows:
         for tool in ("ip", "tc", *TOOLS[ROWS[name].language]):
@@ -174,12 +175,12 @@ def main() -> None:
     print("\n| Row | Violet/s | Peer/s | Ratio | Target | Failed calls | Client + server CPU µs | The peer's |")
     print("|---|---:|---:|---:|---:|---:|---:|---:|", flush=True)
     for name in given.rows:
-        row = ROWS[name]
+        row = ROWS[name]._replace(rounds=given.rounds or ROWS[name].rounds)
         with contextlib.ExitStack() as stack:
             with network.inside("servers"):
                 start_peer = start_memcached if row.language == "java" else start_redis
                 sides = {"violet": start_violet(stack, given.violet.resolve()), "peer": start_peer(stack)}
-            print(table_line(name, *measure(row, commands[row.language], sides, network, given.rounds)), flush=True)
+            print(table_line(name, *measure(row, commands[row.language], sides, network)), flush=True)
 
 
 if __name__ == "__main__":

@@ -51,8 +51,10 @@ def open_library(is_violet: bool, servers: str, is_django: bool) -> Library:
     return Library(peer.get, peer.mget, set_many)
 
 
-def call_until(library: Library, verb: str, items: dict[str, bytes], end: float, first: int) -> Counter[str]:
-    keys, values, calls, failed = list(items), list(items.values()), 0, 0
+def call_until(
+    library: Library, verb: str, items: dict[str, bytes], ramp_end: float, end: float, first: int
+) -> Counter[str]:
+    keys, values, calls, failed, steady = list(items), list(items.values()), 0, 0, 0
     while time.monotonic() < end:
         calls += 1
         try:
@@ -63,9 +65,11 @@ def call_until(library: Library, verb: str, items: dict[str, bytes], end: float,
                 assert library.get_many(keys) == values
             else:
                 library.set_many(items)
+            steady += ramp_end <= time.monotonic() < end
         except ERRORS:
             failed += 1
-    return Counter(succeeded=(calls - failed) * (1 if verb == "get" else KEYS), failed=failed)
+    per_call = 1 if verb == "get" else KEYS
+    return Counter(succeeded=(calls - failed) * per_call, failed=failed, steady=steady * per_call)
 
 
 async def await_until(client: Any, items: dict[str, bytes], end: float, first: int) -> Counter[str]:
@@ -96,13 +100,17 @@ async def serve(is_violet: bool, servers: str, style: str, value_bytes: int, cal
     with ThreadPoolExecutor(callers) as pool:
         while line := await asyncio.to_thread(sys.stdin.readline):
             started = time.monotonic()
-            end = started + float(line)
+            ramp_end, end = started + float(line) / 3, started + float(line)
             if verb == "asyncio":
                 counts = await asyncio.gather(*(await_until(client, items, end, first) for first in range(callers)))
             else:
-                counts = list(pool.map(partial(call_until, library, verb, items, end), range(callers)))
+                counts = list(pool.map(partial(call_until, library, verb, items, ramp_end, end), range(callers)))
             total = sum(counts, Counter())
-            print(total["succeeded"], total["failed"], time.monotonic() - started, flush=True)
+            seconds = time.monotonic() - started
+            if 1 < callers and total["steady"]:
+                # Report the steady rate: the link idles while the last threads wait for TCP retransmissions.
+                seconds = (end - ramp_end) * total["succeeded"] / total["steady"]
+            print(total["succeeded"], total["failed"], seconds, flush=True)
 
 
 if __name__ == "__main__":
