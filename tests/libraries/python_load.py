@@ -107,7 +107,7 @@ async def serve(is_violet: bool, servers: str, style: str, value_bytes: int, cal
                 counts = list(pool.map(partial(call_until, library, verb, items, ramp_end, end), range(callers)))
             total = sum(counts, Counter())
             seconds = time.monotonic() - started
-            if 1 < callers and total["steady"]:
+            if callers > 1 and total["steady"]:
                 # Report the steady rate: the link idles while the last threads wait for TCP retransmissions.
                 seconds = (end - ramp_end) * total["succeeded"] / total["steady"]
             print(total["succeeded"], total["failed"], seconds, flush=True)
