@@ -164,12 +164,18 @@ impl Distances {
 
     /// Takes a sample if this is the ID of a probe. A refusal is as good as a success.
     pub(crate) fn on_reply(&mut self, now: Duration, id: MessageId) {
-        for path in self.paths.values_mut() {
-            if let Some((_, sent_at)) = path.probe.take_if(|probe| probe.0 == id) {
-                let was_unread = sent_at < self.resumed_at && now < self.resumed_at + PAUSE;
-                path.probe_at = now + path.record(now.saturating_sub(sent_at), was_unread);
-            }
-        }
+        let mut probes = self
+            .paths
+            .iter_mut()
+            .filter_map(|(&server, path)| Some((server, path.probe.take_if(|probe| probe.0 == id)?.1)));
+        let Some((server, sent_at)) = probes.next() else { return };
+        let (was_unread, path) = (self.was_unread(sent_at, now), self.paths.entry(server).or_default());
+        path.probe_at = now + path.record(now.saturating_sub(sent_at), was_unread);
+    }
+
+    /// Whether a reply may have waited in the socket for the client.
+    pub(crate) fn was_unread(&self, sent_at: Duration, now: Duration) -> bool {
+        sent_at < self.resumed_at && now < self.resumed_at + PAUSE
     }
 
     /// The client stops reading its socket.

@@ -493,3 +493,23 @@ fn a_silent_server_is_remembered() {
     std::net::UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], addresses[1]).unwrap();
     script.end();
 }
+
+#[test]
+fn a_call_after_three_silent_attempts_has_a_new_socket() {
+    let server = Server::open();
+    let mut client = client(&[server.address()], RetryPolicy::once(Duration::from_millis(1)));
+    let sources = [(); 10].map(|()| {
+        client.remove(b"key").unwrap_err();
+        server.receive().from
+    });
+    // A new socket can get the port of the last.
+    assert!(sources[0] == sources[2] && sources.iter().any(|&source| source != sources[0]));
+}
+
+#[test]
+fn encryption_without_a_key_is_an_error() {
+    let mut client = Client::new(vec![Server::open().address()]).unwrap().with_encryption();
+    for result in [client.get(b"key"), client.get_many(&[b"key"]).remove(0)] {
+        assert!(result.unwrap_err().to_string().contains("needs a key"));
+    }
+}

@@ -237,7 +237,6 @@ struct Flight {
     batch_id: Option<MessageId>,
     /// It went in pieces, which a single request does as a batch of one.
     is_cut: bool,
-    has_write: bool,
     lane: Lane,
     server: usize,
     sequences: Vec<u32>,
@@ -264,7 +263,7 @@ impl Flight {
 /// The sending state for one server.
 #[derive(Debug, Default)]
 struct Link {
-    /// By lane. While writes are fast, they share that of the reads.
+    /// By lane.
     queues: [Queue; 2],
     rtt: RttFloor,
     /// The least RTT on this socket, which excludes queueing.
@@ -328,7 +327,7 @@ impl Engine {
             mean_reply_bytes: FIRST_REPLY_BYTES,
             has_read: false,
             receive_buffer: ReceiveBuffer::new(),
-            latency: Latency::new(servers),
+            latency: Latency::default(),
             path: Path::default(),
             offers: Offers::new(&options),
             single_call: None,
@@ -578,8 +577,7 @@ impl Engine {
             slot.server = self.router.route(slot.hash, slot.kind, spread, slot.attempts.retries as usize);
         }
         let Slot { kind, server, sequence, .. } = *slot;
-        let lane = if !kind.is_read() && self.are_writes_slow() { Lane::Writes } else { Lane::Reads };
-        let queue = &mut self.link(server).queues[lane as usize];
+        let queue = &mut self.link(server).queues[Lane::of(kind) as usize];
         if is_new {
             queue.sequences.push_back(sequence);
         } else {

@@ -6,6 +6,7 @@
 mod connection;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -15,12 +16,12 @@ use std::time::Duration;
 
 use super::{Options, Output, Ticket};
 use crate::cookies::Keys;
-use crate::exchange::RetryPolicy;
 use crate::prepared::Owned;
 use crate::results::{Error, ItemError};
 use crate::wire::cluster::ClusterTag;
 use crate::wire::{Format, MessageId, Status};
 use connection::{CLOSED, Connection, Fault};
+pub(super) use timeouts::Timeouts;
 use transfer::Transfer;
 
 /// The time to connect and shake hands. It covers one lost SYN.
@@ -31,20 +32,10 @@ const REUSE_MAX: Duration = Duration::from_secs(60);
 const ABANDONED_MAX: usize = 16;
 /// Streams that are closed before their greeting are retried for this many [stalls](Timeouts::stall).
 const CLOSED_STALLS_MAX: u32 = 2;
+/// A persistent read also makes this many passes. A crowded node closes the connections of a client that is slow to speak.
+const CLOSED_ROUNDS_MIN: u32 = 16;
 /// How long a failed server is remembered.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
-/// The longest [`Timeouts::stall`] on a fast path.
-const STALL_MAX: Duration = Duration::from_secs(1);
-/// The same on a slow one. A write must still have time to start elsewhere.
-const SLOW_STALL_MAX: Duration = Duration::from_secs(2);
-/// On a lossy path a stream may be silent for this many retry schedules, because TCP backs off exponentially.
-const LOSSY_SILENCES: u32 = 3;
-/// A stall may take this part of a deadline, which leaves the rest for failover.
-const STALLS_PER_DEADLINE: u32 = 3;
-/// [`Timeouts::offer`] in steps, which covers one TCP retransmission.
-const OFFER_STEPS: u32 = 3;
-/// The shortest [`Timeouts::step`], so that retries cannot spin.
-const STEP_MIN: Duration = Duration::from_millis(1);
 
 /// A command to run.
 #[derive(Debug)]
@@ -70,67 +61,6 @@ pub(super) enum End {
     NoStream(Error),
     /// It may have been executed.
     Failed(Error),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
-    /// The head start of each stream that is being opened, and the pause between retries.
-    step: Duration,
-    /// After this much silence, an offered read also goes in datagrams.
-    offer: Duration,
-    /// After this much silence, a command also goes to the next server, or falls back to a datagram.
-    stall: Duration,
-    /// The limit of `stall` while replies are slow.
-    stall_max: Duration,
-    /// How long an offer waits for a working stream.
-    patience: Duration,
-    /// After this much silence, a stream is closed.
-    silence: Duration,
-    /// A command without an attempt under way fails after this long.
-    total: Duration,
-}
-
-impl Timeouts {
-    pub(super) fn new(policy: &RetryPolicy, deadline: Option<Duration>) -> Self {
-        let total = policy.total();
-        let stall_max =
-            SLOW_STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
-        let stall = STALL_MAX.min(stall_max);
-        let step = policy.waits.first().map_or(STEP_MIN, |&wait| wait.min(stall / 2).max(STEP_MIN));
-        Self {
-            step,
-            offer: stall.min(OFFER_STEPS * step),
-            stall,
-            stall_max,
-            patience: Duration::ZERO,
-            silence: total,
-            total,
-        }
-    }
-
-    /// Allows for the measured RTT. On a lossy path, datagrams would do no better than a stream.
-    pub(super) fn on_path(self, rtt: Duration, is_lossy: bool) -> Self {
-        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(rtt * 5 / 4));
-        match is_lossy {
-            true => Self {
-                offer: stall.max(self.stall_max * 3 / 2),
-                stall: stall.max(self.stall_max),
-                patience: self.stall,
-                silence: self.total.saturating_mul(LOSSY_SILENCES),
-                ..self
-            },
-            false => Self { offer, stall, ..self },
-        }
-    }
-
-    /// Where replies take this long, silence is congestion, which a second attempt would add to.
-    fn after(self, latency: Duration) -> Self {
-        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(self.stall_max.min(latency * 4)));
-        let silence = self
-            .silence
-            .max(self.total.saturating_mul(LOSSY_SILENCES).min(self.total.saturating_add(latency * 8)));
-        Self { offer, stall, silence, ..self }
-    }
 }
 
 #[derive(Debug)]
@@ -385,6 +315,14 @@ impl<S: Read + Write> Streams<S> {
         } else if !connection.awaited.is_empty() {
             self.failures.insert(server, Failure { at: now, fault, is_passing: true });
         }
+        if connection.is_open() && !connection.was_used && matches!(fault, Fault::Io(_)) {
+            let waiting = self.transfers.values_mut().filter(|transfer| {
+                transfer.is_persistent()
+                    && transfer.holders.is_empty()
+                    && transfer.waiting_since <= connection.opened_at
+            });
+            waiting.for_each(|transfer| transfer.on_displaced(now, now - connection.opened_at));
+        }
         for request in &connection.awaited {
             if let Some(transfer) = self.transfers.get_mut(&request.ticket) {
                 transfer.on_lost(now, server, timeouts);
@@ -452,7 +390,8 @@ impl<S: Read + Write> Streams<S> {
             Choice::Wait | Choice::Opening(_) => {}
             Choice::AllFailed => {
                 let failures = || transfer.job.servers.iter().filter_map(|server| self.failures.get(server));
-                let retries_closed = now < transfer.waiting_since + CLOSED_STALLS_MAX * timeouts.stall;
+                let retries_closed = now < transfer.waiting_since + CLOSED_STALLS_MAX * timeouts.stall
+                    || (transfer.is_persistent() && transfer.refused_rounds < CLOSED_ROUNDS_MIN);
                 let may_pass =
                     |failure: &Failure| failure.is_passing && (failure.fault != CLOSED || retries_closed);
                 if transfer.can_fall_back() || (transfer.attempts == 0 && !failures().any(may_pass)) {
@@ -460,11 +399,12 @@ impl<S: Read + Write> Streams<S> {
                 }
                 transfer.was_overloaded |=
                     failures().any(|failure| failure.fault == Fault::Refused(Status::Overload));
+                transfer.refused_rounds += 1;
                 transfer.round_at = now + timeouts.step;
                 self.clock.has_reached(transfer.round_at);
             }
         }
-        let gives_up_at = transfer.waiting_since.saturating_add(timeouts.total);
+        let gives_up_at = transfer.waiting_since.saturating_add(transfer.time_limit(timeouts));
         (transfer.attempts == 0 && self.clock.has_reached(gives_up_at)).then(|| self.time_out(transfer))
     }
 

@@ -76,7 +76,7 @@ fn batches_go_to_coordinators_stay_full_and_fit_the_mtu() {
     assert_eq!(world.cluster.forwarded, 0);
     assert_eq!(world.sent.iter().map(|sent| sent.1).max(), Some(NETWORK_DATAGRAM_BYTES));
     assert!(world.longest_reply <= NETWORK_DATAGRAM_BYTES);
-    assert!(world.sent.len() < 20_000 / 10, "{}", world.sent.len());
+    assert!(world.sent.len() < 20_000 / 8, "{}", world.sent.len());
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub struct Options {
     /// The limit on pending operations, 1 to [`WINDOW_MAX`]. Default: 1,024. Unless it is lowered, [`WINDOW_MAX`] more may
     /// wait for earlier operations on their keys.
     pub window: usize,
-    /// Sending pauses at this many bytes of unanswered requests or expected replies, or sooner if the socket's
+    /// Sending pauses at this many bytes of unanswered writes, or of replies to reads, or sooner if the socket's
     /// buffers are too small for that. Default: 256 KiB. Unless it is lowered, the excess for a distant node takes a stream.
     pub in_flight_bytes: usize,
     /// The size limit of datagrams, 512 to 59,000. A larger batch goes in pieces, and an item above 16 KiB on a stream. Default:
@@ -107,7 +107,8 @@ pub(super) fn default_datagram_bytes(server: SocketAddr) -> usize {
     if server.ip().to_canonical().is_loopback() { LOOPBACK_DATAGRAM_BYTES } else { NETWORK_DATAGRAM_BYTES }
 }
 
-/// Reads and writes have separate queues and streams, so that a read never waits for a slow write.
+/// Reads and writes have separate batches and streams, because a node answers a batch after its slowest request, and a
+/// stream in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Lane {
     #[default]

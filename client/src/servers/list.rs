@@ -23,7 +23,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Resolver = dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// A server list whose host names are resolved again after timeouts and every 30 s. Pass it to the `from_list` constructor of a client.
+/// A server list whose host names are resolved again after timeouts and every 30 s. Pass it to the `from_list`
+/// constructor of a client.
 pub struct ServerList {
     hosts: Vec<Host>,
     addresses: Vec<SocketAddr>,

@@ -69,11 +69,12 @@ impl Engine {
     /// Whether an operation's reply would come after its deadline, while it takes the place of others.
     #[inline]
     pub(super) fn is_futile(&self, now: Duration, index: usize) -> bool {
+        let Some(limit) = self.options.deadline.filter(|_| self.in_flight_bytes != [0; 2]) else {
+            return false;
+        };
         let slot = &self.slots[index];
-        self.options.deadline.is_some()
-            && self.in_flight_bytes != [0; 2]
-            && self.expiry_of(slot.ticket)
-                < now + self.links[slot.server].distance.unwrap_or_default().min(self.measured_rtt(None))
+        let rtt = self.links[slot.server].distance.unwrap_or_default().min(self.measured_rtt(None));
+        rtt < limit && self.expiry_of(slot.ticket) < now + rtt
     }
 
     pub(crate) fn has_overdue(&self, now: Duration) -> bool {

@@ -131,6 +131,9 @@ impl Engine {
         if kind != Kind::Get && (!self.has_streams || transport == Transport::Fragments) {
             return false;
         }
+        if matches!(transport, Transport::Stream { .. }) {
+            return true;
+        }
         // After a late reply, a retry is already scheduled.
         if self.slots[index].flight.is_none() {
             for queue in &mut self.links[server].queues {

@@ -1,4 +1,4 @@
-//! Measures round trips, and derives from them the timeouts and whether writes need batches of their own.
+//! Measures round trips, and derives the timeouts from them.
 //!
 //! The reply to a retried request may answer any attempt. Its time counts as certain only if a second reply follows, which shows
 //! that the retry was needless.
@@ -10,20 +10,11 @@ use super::{Engine, Slot};
 use crate::timing::{Pace, Rtt, RttFloor, answers_retry, stretch};
 use crate::wire::MessageId;
 
-/// Writes are slow if they take this much longer than two reads.
-const SLOW_WRITE_MARGIN: Duration = Duration::from_millis(1);
-/// From this latency on they are slow in any case, because mixed batches do not measure reads.
-const SLOW_WRITE: Duration = Duration::from_millis(20);
-
 #[derive(Debug, Default)]
 pub(super) struct Latency {
     rtt: Rtt,
     /// Over all servers, for those that have not been measured.
     floor: RttFloor,
-    /// The smoothed latency of flights without and with a write.
-    reads: Option<Duration>,
-    writes: Option<Duration>,
-    are_writes_slow: bool,
     unconfirmed: Option<Sample>,
 }
 
@@ -36,22 +27,6 @@ struct Sample {
     due_at: Duration,
 }
 
-impl Latency {
-    pub(super) fn new(servers: &[SocketAddr]) -> Self {
-        Self { are_writes_slow: !servers.iter().all(|server| server.ip().is_loopback()), ..Self::default() }
-    }
-
-    fn record(&mut self, took: Duration, has_write: bool) {
-        self.rtt.record(took);
-        let smoothed = if has_write { &mut self.writes } else { &mut self.reads };
-        *smoothed = Some((smoothed.unwrap_or(took) * 7 + took) / 8);
-        if let Some(writes) = self.writes {
-            self.are_writes_slow =
-                SLOW_WRITE.min(self.reads.unwrap_or_default() * 2 + SLOW_WRITE_MARGIN) < writes;
-        }
-    }
-}
-
 impl Engine {
     /// Derives the retry schedule from now on, unless the options fix it.
     pub(crate) fn adapt_timeouts(&mut self) {
@@ -61,28 +36,24 @@ impl Engine {
         }
     }
 
-    /// A node answers a batch after its slowest request, so such writes must not share one with reads.
-    pub(super) fn are_writes_slow(&self) -> bool {
-        self.latency.are_writes_slow || self.router.distances.differ()
-    }
-
     /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
     pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize, id: MessageId) {
-        let Slot { kind, ref attempts, flight, .. } = self.slots[index];
+        let Slot { kind, ref attempts, .. } = self.slots[index];
         let Some(started_at) = attempts.started_at else { return };
         let (server, took, is_certain) =
             (attempts.first_server, now.saturating_sub(started_at), attempts.sent == 1);
         let first = self.router.address(server);
         let is_of_retry = answers_retry(took, now.saturating_sub(attempts.last_sent_at));
-        // In a mixed batch, the first reply is usually that of a read.
-        let has_write = flight.map_or(!kind.is_read(), |number| self.flights[number].has_write);
-        self.router.distances.on_answer(now, first, took, has_write && !is_of_retry, is_certain);
+        self.router.distances.on_answer(now, first, took, !kind.is_read() && !is_of_retry, is_certain);
         if kind.is_scan() {
             return;
         }
         if is_certain || (from == first && !is_of_retry) {
-            self.latency.record(took, has_write);
+            self.latency.rtt.record(took);
             self.update_policy();
+        }
+        if self.router.distances.was_unread(started_at, now) {
+            return;
         }
         if is_certain {
             self.record_floor(server, took);
@@ -123,13 +94,13 @@ impl Engine {
     }
 
     /// The timeout of a flight.
-    pub(super) fn wait(&self, server: usize, attempt: usize, has_write: bool) -> Duration {
+    pub(super) fn wait(&self, server: usize, attempt: usize, is_write: bool) -> Duration {
         let waits = &self.options.policy.waits;
         let wait = waits[attempt % waits.len()];
         if self.pace.is_none() {
             return wait;
         }
-        let wait = stretch(wait, self.router.distances.wait_min(has_write), attempt, self.options.deadline);
+        let wait = stretch(wait, self.router.distances.wait_min(is_write), attempt, self.options.deadline);
         wait.max(self.measured_rtt(Some(server)) * 5 / 4)
     }
 

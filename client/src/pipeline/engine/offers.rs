@@ -291,7 +291,8 @@ impl Engine {
             && kind.is_item()
             && transport == Transport::Datagram
         {
-            self.move_up(index);
+            self.detach(index);
+            self.move_to_stream(index);
         } else {
             return false;
         }

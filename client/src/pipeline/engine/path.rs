@@ -101,9 +101,10 @@ impl Engine {
             let (server, sequence) = self.path.repeats.pop()?;
             let Some(index) = self.window.slot(sequence) else { continue };
             let Slot { datagram, attempts, .. } = &self.slots[index];
+            let fits = !self.router.is_narrow || datagram.len() <= NETWORK_DATAGRAM_BYTES;
             // A read that has moved up has no attempts.
             if 0 < attempts.sent
-                && !(self.router.is_narrow && NETWORK_DATAGRAM_BYTES < datagram.len())
+                && fits
                 && !self.is_expired(now, index)
                 && !self.cookies.needs_hello(now, self.router.address(server))
             {

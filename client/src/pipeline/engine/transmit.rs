@@ -70,10 +70,8 @@ impl Engine {
         // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
         for step in 0..2 * self.links.len() {
             let server = (self.next_link + step) % self.links.len();
-            for lane in Lane::ALL {
-                if !self.links[server].queues[lane as usize].sequences.is_empty() {
-                    self.drain_queue(now, (server, lane), flush, step < self.links.len(), out);
-                }
+            for &lane in self.waiting_lanes(server) {
+                self.drain_queue(now, (server, lane), flush, step < self.links.len(), out);
             }
             if !out.lengths.is_empty() {
                 self.next_link = server + 1;
@@ -81,6 +79,17 @@ impl Engine {
             }
         }
         None
+    }
+
+    /// The lanes that have operations for a server. They share some limits, so the one with the oldest goes first.
+    fn waiting_lanes(&self, server: usize) -> &'static [Lane] {
+        match self.links[server].queues.each_ref().map(|queue| queue.sequences.front().copied()) {
+            [None, None] => &[],
+            [Some(_), None] => &[Lane::Reads],
+            [None, Some(_)] => &[Lane::Writes],
+            [Some(read), Some(write)] if read.wrapping_sub(write).cast_signed() < 0 => &Lane::ALL,
+            [Some(_), Some(_)] => &[Lane::Writes, Lane::Reads],
+        }
     }
 
     fn drain_queue(
@@ -158,7 +167,8 @@ impl Engine {
         let reply_bytes_max = if link.ignores_reply_limit { uncut_bytes_max } else { batch::BYTES_MAX };
         let reply_bytes_max = reply_bytes_max.min(self.receive_buffer.batch_bytes_max());
         let batch_attempts = if may_batch { self.batch_attempts() } else { 0 };
-        let read_bytes = self.expected_read_bytes(server);
+        let expected =
+            if lane == Lane::Reads { self.expected_read_bytes(server) } else { REPLY_OVERHEAD_BYTES };
         let mut slots = [0; REQUESTS_MAX];
         let (mut count, mut entries, mut request_bytes, mut reply_bytes) = (0, 0, 0, 0);
         let (mut is_full, mut attempt) = (false, 0);
@@ -175,7 +185,6 @@ impl Engine {
                     Kind::Scan { .. } => true,
                 };
             let request = request_bytes + LENGTH_BYTES + slot.datagram.len();
-            let expected = if slot.kind.is_read() { read_bytes } else { REPLY_OVERHEAD_BYTES };
             let reply = reply_bytes + REPLY_HEAD_BYTES + expected;
             is_full = is_single || request_bytes_max < request || reply_bytes_max < reply;
             // A batch has one timer, so its operations must be on the same attempt.
@@ -210,10 +219,7 @@ impl Engine {
 
     /// The receive buffer space that the replies may need. Until a GET is answered, it assumes large values.
     fn reply_charge(&self, server: usize, selection: &Selection) -> usize {
-        let reads = selection.slots[..selection.count]
-            .iter()
-            .filter(|&&index| self.slots[index].kind.is_read())
-            .count();
+        let reads = if selection.lane == Lane::Reads { selection.count } else { 0 };
         let margin = match self.has_read {
             true => self.reply_bytes - self.expected_read_bytes(server),
             false => self.options.format.value_bytes_max(),
@@ -236,7 +242,7 @@ impl Engine {
         });
         let mut sequences = std::mem::take(&mut self.flights[number].sequences);
         sequences.clear();
-        let (mut has_write, is_hello) = (false, self.cookies.needs_hello(now, self.router.address(server)));
+        let is_hello = self.cookies.needs_hello(now, self.router.address(server));
         for &index in &selection.slots[..selection.count] {
             let slot = &mut self.slots[index];
             if slot.attempts.sent == 0 {
@@ -251,7 +257,6 @@ impl Engine {
             slot.attempts.refusals.on_sent(is_hello);
             slot.attempts.started_at.get_or_insert(now);
             slot.flight = Some(number);
-            has_write |= !slot.kind.is_read();
             sequences.push(slot.sequence);
         }
         // The last two bytes of a batch ID are the flight's number.
@@ -263,7 +268,8 @@ impl Engine {
         let attempts = &self.slots[selection.slots[0]].attempts;
         let attempt = if 1 < open { attempts.batch_timeouts } else { attempts.single_timeouts };
         let attempt = if 1 < open { attempt } else { self.paced_attempt(selection.slots[0], attempt) };
-        let deadline = now.saturating_add(self.wait(server, attempt as usize, has_write));
+        let deadline =
+            now.saturating_add(self.wait(server, attempt as usize, selection.lane == Lane::Writes));
         let request_bytes = selection.request_bytes + if 1 < open { OVERHEAD_BYTES_MAX } else { 0 };
         let request_bytes = if selection.is_cut { limit.into() } else { request_bytes };
         let datagrams = if selection.is_cut { selection.request_bytes.div_ceil(limit.into()) } else { 1 };
@@ -273,7 +279,6 @@ impl Engine {
         self.flights[number] = Flight {
             batch_id,
             is_cut: selection.is_cut,
-            has_write,
             lane: selection.lane,
             server,
             sequences,

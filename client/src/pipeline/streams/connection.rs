@@ -63,9 +63,13 @@ pub(super) struct Connection<S> {
     pub(super) tag: Option<ClusterTag>,
     nonce: Option<Nonce>,
     awaited_bytes: usize,
+    /// It has carried a request.
+    pub(super) was_used: bool,
     checked_at: Duration,
     /// The socket has not taken all of `output`.
     is_blocked: bool,
+    /// For the next `advance` to report. A socket reports a refused connection only once.
+    send_error: Option<io::Error>,
     input: Vec<u8>,
     /// The part of `input` that has been received.
     filled: usize,
@@ -107,8 +111,10 @@ impl<S: Read + Write> Connection<S> {
             tag,
             nonce: None,
             awaited_bytes: 0,
+            was_used: false,
             checked_at: now,
             is_blocked: false,
+            send_error: None,
             input: Vec::new(),
             filled: 0,
             output: MAGIC.into(),
@@ -156,16 +162,20 @@ impl<S: Read + Write> Connection<S> {
         }
         let bytes = request.len() + job.reply_bytes;
         self.awaited_bytes += bytes;
+        self.was_used = true;
         self.awaited.push_back(Awaited { ticket, is_offer, id, bytes });
         if OUTPUT_BYTES_MAX <= self.output.len() {
             self.send();
         }
     }
 
-    /// Sends the queued requests.
+    /// Sends what is queued. A crowded node closes a connection whose first bytes are late.
     pub(super) fn send(&mut self) {
-        // The next `advance` meets the error again.
-        self.has_unread |= self.is_open() && !self.is_blocked && self.flush().is_err();
+        if !self.is_blocked
+            && let Err(error) = self.flush()
+        {
+            (self.send_error, self.has_unread) = (Some(error), true);
+        }
     }
 
     /// Reads and writes what the socket allows, and passes on the replies.
@@ -184,6 +194,7 @@ impl<S: Read + Write> Connection<S> {
         self.checked_at = now;
         // Replies that arrived before an error still count.
         let received = self.receive(now);
+        let received = self.send_error.take().map_or(received, Err);
         let mut input = std::mem::take(&mut self.input);
         let mut parsed = 0;
         while let Some(bytes) = self.parse(now, &mut input[parsed..self.filled], &mut on_reply)? {

@@ -6,8 +6,10 @@ use std::rc::Rc;
 
 use expect_test::{Expect, expect};
 
+use super::timeouts::STALL_MAX;
 use super::*;
 use crate::command::{Command, Entry};
+use crate::exchange::RetryPolicy;
 use crate::prepared::Prepared;
 use crate::wire::access::{AccessKey, Refusal};
 use crate::wire::item::{LARGE_VALUE_BYTES_MAX as MIB, Reply};
@@ -22,6 +24,8 @@ enum Node {
     NeedsKey,
     Limit(u32),
     Full,
+    /// It greets, and then needs the place for another stream.
+    Displaces,
     Old,
     Down,
     BlackHole,
@@ -100,6 +104,7 @@ impl Socket {
             _ => Status::Success,
         };
         let value_bytes_max = if let Node::Limit(bytes) = self.node { bytes } else { MIB as u32 };
+        self.is_closed = self.node == Node::Displaces;
         self.greeted_at = self.log.borrow().now;
         Greeting { status, value_bytes_max, nonce: [1; 16] }.encode(out);
     }
@@ -405,4 +410,25 @@ fn an_offer_waits_for_no_stream() {
         200 Silent(0)
         600 failed: no reply from n0
     "#]]);
+}
+
+#[test]
+fn a_large_read_waits_longer_for_a_crowded_node() {
+    let text = World::new(&[Node::Full], None).set(0).text();
+    assert!(text.ends_with("19350 failed: n0 is overloaded or not ready yet\n"), "{text}");
+    let text = World::new(&[Node::Old], None).set(0).text();
+    assert_eq!(text.matches("connect").count(), 1 + CLOSED_ROUNDS_MIN as usize);
+}
+
+#[test]
+fn a_read_whose_new_streams_are_displaced_backs_off() {
+    let mut world = World::new(&[Node::Displaces], None);
+    world.submit(0);
+    for _ in 0..100 {
+        world.step();
+        world = world.pause(Duration::from_millis(100));
+    }
+    assert!(world.text().matches("connect").count() < 20, "{}", world.text());
+    world.nodes[0] = WORKING;
+    assert!(world.finish().text().ends_with("Ok(Item(Item { value: [], flags: 0, token: 7, ttl: None }))\n"));
 }

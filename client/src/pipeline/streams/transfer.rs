@@ -5,6 +5,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::{End, Job, Timeouts};
 use crate::results::Error;
 use crate::wire::Status;
@@ -15,6 +17,10 @@ use crate::wire::stream::{START_WITHIN, TOO_LATE};
 const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
 /// The attempts of a read while streams make progress.
 const READ_ATTEMPTS_MAX: u32 = 16;
+/// A persistent read waits for this many retry schedules while nodes turn it away.
+const CROWDED_SCHEDULES: u32 = 3;
+/// The longest pause after a node has displaced its stream.
+const DISPLACED_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Transfer {
@@ -26,6 +32,8 @@ pub(super) struct Transfer {
     /// The servers that have an unanswered attempt.
     pub(super) holders: Vec<SocketAddr>,
     pub(super) attempts: u32,
+    /// How often every server has turned it away, or one has displaced its stream.
+    pub(super) refused_rounds: u32,
     pub(super) was_overloaded: bool,
     /// It is an offered read, and the caller relies on the streams alone.
     pub(super) reports_silence: bool,
@@ -44,6 +52,7 @@ impl Transfer {
             round_at: now,
             holders: Vec::new(),
             attempts: 0,
+            refused_rounds: 0,
             was_overloaded: false,
             first_sent_at: None,
             may_have_executed: false,
@@ -53,6 +62,26 @@ impl Transfer {
 
     fn is_read(&self) -> bool {
         self.job.command.kind().is_read()
+    }
+
+    /// Whether it is a read that only a stream can serve, and that has time to wait for a place at a crowded node.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.is_read() && !self.job.is_offer && self.job.expires_at == Duration::MAX
+    }
+
+    /// How long it may go without a working stream.
+    pub(super) fn time_limit(&self, timeouts: Timeouts) -> Duration {
+        let is_crowded = self.is_persistent() && 0 < self.refused_rounds;
+        timeouts.total.saturating_mul(if is_crowded { CROWDED_SCHEDULES } else { 1 })
+    }
+
+    /// A node has given the place of a stream of this age to another client. If all reconnected at once, they would keep displacing
+    /// each other, so the pause is random.
+    pub(super) fn on_displaced(&mut self, now: Duration, age: Duration) {
+        self.refused_rounds += 1;
+        let share = xxh3_64_with_seed(&self.job.id.0, self.refused_rounds.into()) as u8;
+        self.round_at =
+            now + DISPLACED_PAUSE_MAX.min(age * 4 * self.refused_rounds) * share.into() / u8::MAX.into();
     }
 
     /// Whether a datagram can do the job. Nodes do not deduplicate between the two transports.
@@ -66,7 +95,7 @@ impl Transfer {
             None => now - self.waiting_since < timeouts.total,
             Some(first) if self.is_read() => {
                 let since = if self.attempts < READ_ATTEMPTS_MAX { first.max(progress_at) } else { first };
-                now - since < timeouts.total
+                now - since < self.time_limit(timeouts)
             }
             Some(first) => !self.is_slow && now - first < timeouts.total.min(START_WITHIN),
         }

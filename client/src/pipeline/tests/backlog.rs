@@ -138,18 +138,12 @@ fn the_members_of_a_run_keep_their_own_deadlines() {
 }
 
 #[test]
-fn reads_share_a_batch_only_with_fast_writes() {
-    for (delay_ms, batches) in [(0, 1), (15, 2)] {
-        let mut world = routed(1);
-        world.delay += Duration::from_millis(delay_ms);
-        for _ in 0..20 {
-            world.cluster.batches = 0;
-            for key in 0..3 {
-                world.submit(Command::Get(&[0, key]));
-                world.submit(Command::Remove(&[1, key]));
-            }
-            world.check();
-        }
-        assert_eq!(world.cluster.batches, batches);
-    }
+fn reads_share_neither_a_batch_nor_the_window_with_writes() {
+    let mut engine = engine();
+    (0..100).for_each(|key| _ = engine.submit(put(&[key], &[1; 5_000])).unwrap());
+    while engine.transmit(NOW, Flush::All, &mut Datagrams::default()).is_some() {}
+    engine.submit(Command::GetItem(b"other")).unwrap();
+    let [read] = sent(&mut engine);
+    engine.on_datagram(NOW, node(1), &reply(&read, Status::NoSuchKey, b""));
+    assert_eq!(results(&mut engine), "[Ok(NoSuchKey)]");
 }

@@ -1,0 +1,79 @@
+//! How long commands wait for streams, given the retry policy, the deadline and the state of the path.
+
+use std::time::Duration;
+
+use crate::exchange::RetryPolicy;
+
+/// The longest [`Timeouts::stall`] on a fast path.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
+/// The same on a slow one. A write must still have time to start elsewhere.
+const SLOW_STALL_MAX: Duration = Duration::from_secs(2);
+/// On a lossy path a stream may be silent for this many retry schedules, because TCP backs off exponentially.
+const LOSSY_SILENCES: u32 = 3;
+/// A stall may take this part of a deadline, which leaves the rest for failover.
+const STALLS_PER_DEADLINE: u32 = 3;
+/// [`Timeouts::offer`] in steps, which covers one TCP retransmission.
+const OFFER_STEPS: u32 = 3;
+/// The shortest [`Timeouts::step`], so that retries cannot spin.
+const STEP_MIN: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::pipeline) struct Timeouts {
+    /// The head start of each stream that is being opened, and the pause between retries.
+    pub(super) step: Duration,
+    /// After this much silence, an offered read also goes in datagrams.
+    pub(super) offer: Duration,
+    /// After this much silence, a command also goes to the next server, or falls back to a datagram.
+    pub(super) stall: Duration,
+    /// The limit of `stall` while replies are slow.
+    stall_max: Duration,
+    /// How long an offer waits for a working stream.
+    pub(super) patience: Duration,
+    /// After this much silence, a stream is closed.
+    pub(super) silence: Duration,
+    /// A command without an attempt under way fails after this long.
+    pub(super) total: Duration,
+}
+
+impl Timeouts {
+    pub(in crate::pipeline) fn new(policy: &RetryPolicy, deadline: Option<Duration>) -> Self {
+        let total = policy.total();
+        let stall_max =
+            SLOW_STALL_MAX.min(deadline.map_or(total, |limit| limit.min(total)) / STALLS_PER_DEADLINE);
+        let stall = STALL_MAX.min(stall_max);
+        let step = policy.waits.first().map_or(STEP_MIN, |&wait| wait.min(stall / 2).max(STEP_MIN));
+        Self {
+            step,
+            offer: stall.min(OFFER_STEPS * step),
+            stall,
+            stall_max,
+            patience: Duration::ZERO,
+            silence: total,
+            total,
+        }
+    }
+
+    /// Allows for the measured RTT. On a lossy path, datagrams would do no better than a stream.
+    pub(in crate::pipeline) fn on_path(self, rtt: Duration, is_lossy: bool) -> Self {
+        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(rtt * 5 / 4));
+        match is_lossy {
+            true => Self {
+                offer: stall.max(self.stall_max * 3 / 2),
+                stall: stall.max(self.stall_max),
+                patience: self.stall,
+                silence: self.total.saturating_mul(LOSSY_SILENCES),
+                ..self
+            },
+            false => Self { offer, stall, ..self },
+        }
+    }
+
+    /// Where replies take this long, silence is congestion, which a second attempt would add to.
+    pub(super) fn after(self, latency: Duration) -> Self {
+        let [offer, stall] = [self.offer, self.stall].map(|time| time.max(self.stall_max.min(latency * 4)));
+        let silence = self
+            .silence
+            .max(self.total.saturating_mul(LOSSY_SILENCES).min(self.total.saturating_add(latency * 8)));
+        Self { offer, stall, silence, ..self }
+    }
+}
