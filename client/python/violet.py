@@ -145,6 +145,8 @@ _NARROW_FOR, _LOSSY_FOR = 30.0, 10.0
 _OLD_SOCKETS_MAX, _OLD_SOCKET_READ_FOR = 4, 10.0
 # The calls of one lane and event loop that send datagrams or retry. Each needs a client session; further ones wait.
 _ASYNC_CALLS_MAX = 128
+# Further places for reads of values that were short, because the others may turn out to be long and slow.
+_SHORT_READS_RESERVE = 16
 # Beside so many calls of their lane, awaited reads share packets on a stream.
 _CROWD_CALLS = 4
 # Beside so many unfinished writes of its key, an awaited write takes the lane of hot keys.
@@ -212,6 +214,8 @@ _STREAM_GRACE, _STREAM_GRACE_SHARE = 0.1, 0.1
 _STREAM_FULL_WAIT_MAX = 30.0
 # A stream sends no further request while so many, or so many bytes, are unanswered.
 _STREAM_REQUESTS_MAX, _STREAM_WINDOW_BYTES = 1_024, 4 << 20
+# It starts with fewer bytes, because all that it owes is requested twice if it stalls.
+_FIRST_STREAM_WINDOW_BYTES = 256 << 10
 # It allows fewer bytes while replies take longer than so many seconds, or half the deadline, but not in its first RTTs.
 _STREAM_DELAY_MAX, _SLOW_START_ROUND_TRIPS = 1.0, 16
 # The RTTs that a cold stream needs for what one burst of datagrams carries.
@@ -911,6 +915,8 @@ class _BaseClient:
         if lane == _GUESSED_READS or _BATCH_BYTES_MIN // 2 < abs(length - expected_bytes):
             if not operation._is_write and operation._command in (_GET, _ITEM):
                 self._lengths.record(operation._key, length if self._small_bytes(time.monotonic()) < length else 0)
+        elif lane == _SMALL_READS:
+            self._lengths.record_short(operation._key)
         return operation._conclude(reply)
 
     def _tend(self, channel: "_Channel", now: float, requests: int) -> None:
@@ -1515,9 +1521,10 @@ class _Engine:
         client, channel = self.client, self.channel
         first: Union[None, _Shot, _Run] = run
         has_to_wait = _ASYNC_CALLS_MAX <= self.running
-        outage = await self.admit(started_at)
-        is_unsent = run is not None and run.stream is None and client._classify(operation, started_at)[0] == run.lane
-        if run is not None and is_unsent and has_to_wait and not outage and client._link.has_stream():
+        is_known_short = not operation._is_write and hash(operation._key) in client._lengths.short
+        outage = await self.admit(started_at, _SHORT_READS_RESERVE if is_known_short else 0)
+        may_stream = has_to_wait and not outage and client._link.has_stream()
+        if may_stream and run is not None and run.is_new() and client._classify(operation, started_at)[0] == run.lane:
             # A stream has opened in the meantime, which needs no place in the window.
             self.admit_next()
             reply = run.final_reply(client, operation) if await self.transfer(run) else None
@@ -1589,9 +1596,9 @@ class _Engine:
         finally:
             self.detach(call)
 
-    async def admit(self, started_at: float) -> Optional[TimedOut]:
+    async def admit(self, started_at: float, reserve: int = 0) -> Optional[TimedOut]:
         """Waits for a place in the window. Returns an error in an outage, so that a long queue fails together."""
-        if self.running < _ASYNC_CALLS_MAX:
+        if self.running < _ASYNC_CALLS_MAX + reserve:
             self.running += 1
             return None
         client, queued_at, admitted = self.client, time.monotonic(), self.loop.create_future()
@@ -1856,6 +1863,10 @@ class _Run:
         # An interrupt may have ended the stream while it framed these.
         del self.ids[self.count :]
 
+    def is_new(self) -> bool:
+        """Whether it was neither given to a stream nor withdrawn."""
+        return self.stream is None and 0 < self.count
+
     def is_settled(self) -> bool:
         return len(self.values) == len(self.commands) and not self.is_troubled
 
@@ -2023,8 +2034,9 @@ class _Lengths:
     """Predicts the lengths of values, so that a read starts on the right transport. Racing threads may lose one."""
 
     def __init__(self) -> None:
-        # By the hash of a key; 0 for a value that fits a datagram. A full table is cleared.
+        # By the hash of a key: the lengths above a datagram, and the other keys. A full table is cleared.
         self.known: Dict[int, int] = {}
+        self.short: Set[int] = set()
         # The length that an unknown key is assumed to have, until so many more have had short values.
         self.guess = self.guesses = 0
         # The same for the mean of a `get_many`.
@@ -2035,16 +2047,25 @@ class _Lengths:
         length = self.known.get(hash(key))
         if length:
             return _READS if length <= _TURN_BYTES else _BULK_READS, length
-        return (_GUESSED_READS, self.guess) if length is None and 0 < self.guesses else (_SMALL_READS, 0)
+        return (_GUESSED_READS, self.guess) if 0 < self.guesses and hash(key) not in self.short else (_SMALL_READS, 0)
 
     def record(self, key: bytes, length: int) -> None:
-        if hash(key) not in self.known:
-            if not length:
-                self.guesses -= 1
-            elif length <= _TURN_BYTES:
-                # A node sends no datagrams of a much longer value, so asking for that by UDP wastes little.
-                self.guess, self.guesses = length, _GUESSES_MAX
+        """`length` is 0 for a value that fits a datagram."""
+        is_new = hash(key) not in self.known and hash(key) not in self.short
+        if not length:
+            self.guesses -= is_new
+            self.known.pop(hash(key), None)
+            return self.record_short(key)
+        if is_new and length <= _TURN_BYTES:
+            # A node sends no datagrams of a much longer value, so asking for that by UDP wastes little.
+            self.guess, self.guesses = length, _GUESSES_MAX
+        self.short.discard(hash(key))
         self.store(hash(key), length)
+
+    def record_short(self, key: bytes) -> None:
+        if _KNOWN_LENGTHS_MAX <= len(self.short):
+            self.short.clear()
+        self.short.add(hash(key))
 
     def mean_of_many(self, first_key: bytes) -> int:
         return self.known.get(~hash(first_key), self.mean)
@@ -2694,7 +2715,8 @@ class _Call:
         for request in requests:
             if request.command in (_GET, _ITEM) and not request.is_streamed and not request.has_fallen_back:
                 request.prefers_stream = True
-        if self.lane == _SMALL_READS:
+        is_known_short = len(requests) == 1 and hash(requests[0].key) in self.client._lengths.short
+        if self.lane == _SMALL_READS and not is_known_short:
             self.lane = _GUESSED_READS
         self.use_streams().want(time.monotonic())
 
@@ -3706,7 +3728,7 @@ class _Stream:
         self.attempts: Deque[_Run] = collections.deque()
         self.window_bytes = 0
         # The current limit of that weight, and the time that a further request should have left.
-        self.window_bytes_max, self.delay = _STREAM_WINDOW_BYTES, 0.0
+        self.window_bytes_max, self.delay = _FIRST_STREAM_WINDOW_BYTES, 0.0
         # It numbers the writes of first attempts.
         self.session = _Session()
         # Its users in the order in which they came, and their lane.
@@ -3723,6 +3745,8 @@ class _Stream:
         self.timed_at: Optional[float] = None
         # It is blocked if the socket did not take all of the last output.
         self.is_connected = self.is_ready = self.is_stalled = self.is_blocked = False
+        # It has received more than its handshake.
+        self.is_proven = False
         self.socket = _connect(server)
 
     def is_idle(self) -> bool:
@@ -3917,7 +3941,7 @@ class _Stream:
             raise EOFError("the node closed the connection")
         if self.timed_at is not None and not self.is_stalled:
             self.link.add(now - self.timed_at)
-        self.progress_at, self.is_stalled, self.timed_at = now, False, None
+        self.progress_at, self.is_stalled, self.timed_at, self.is_proven = now, False, None, self.is_ready
         self.input.append(data)
         self.missing_bytes -= len(data)
         if self.missing_bytes <= 0:
@@ -4135,7 +4159,7 @@ class _StreamPool:
             if _is_fit(stream, client, now):
                 if not stream.users and not stream.attempts:
                     return stream
-                if best is None or stream.window_bytes < best.window_bytes:
+                if best is None or (len(stream.queue), stream.window_bytes) < (len(best.queue), best.window_bytes):
                     best = stream
         return best
 
@@ -4829,6 +4853,9 @@ class _Streams(_StreamUser):
         self.call.finish(request, answer)
 
     def end(self) -> None:
+        if any(one.is_ready and one.is_stalled for one in self.open) and not any(one.is_proven for one in self.open):
+            # The path may pass handshakes and nothing longer, which must not fail every write that pieces can carry.
+            self.client._link.streams_from = time.monotonic() + _STREAM_RETRY_INTERVAL
         for stream in list(self.open):
             self.pool.run(functools.partial(self.leave, stream))
 

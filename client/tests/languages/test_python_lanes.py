@@ -55,7 +55,9 @@ class FirstAttempts(Warm):
         node = StreamNode(self, lambda frame: response(frame, value=VALUE if b"long" in frame.command else b""))
         node.udp.script = lambda one: [reply(one, value=STORED + (VALUE if b"long" in one else b""))]
         client = self.warm(node)
+        client.get("short")
         self.assertEqual([client.get("long"), client.get_item("long").value, len(node.frames)], [VALUE, VALUE, 1])
+        self.assertEqual([client.get("short"), len(node.frames)], [b"", 1])
         for key in KEYS * 2:
             client.get(key)
         self.assertEqual([client.get("long"), len(node.frames)], [VALUE, 2 + violet._GUESSES_MAX])
@@ -64,7 +66,8 @@ class FirstAttempts(Warm):
         lengths = violet._Lengths()
         for number in range(violet._KNOWN_LENGTHS_MAX + 1):
             lengths.record(b"%d" % number, 2_000)
-        self.assertEqual(len(lengths.known), 1)
+            lengths.record(b"short %d" % number, 0)
+        self.assertEqual([len(lengths.known), len(lengths.short)], [1, 1])
 
     def test_unanswered_writes_move_to_another_stream_with_their_ids(self) -> None:
         bad = StreamNode(self, lambda one: None if bad.frames[9:] else b"" if bad.frames[4:] else response(one))
@@ -148,6 +151,15 @@ class Fallbacks(Warm):
         self.assertEqual(self.warm(node, waits=(0.001, 20)).set("k", VALUE), 7)
         self.assertEqual([node.frames[0].id, node.connections], [node.frames[1].id, 2])
 
+    def test_writes_avoid_streams_that_carry_only_their_handshake(self) -> None:
+        client = self.warm(StreamNode(self, lambda _: b""), waits=(0.001, 20))
+        client._stream_pool().streams[0].is_proven = False
+        self.patch(_STREAM_TRANSFER_WAIT_MIN=0, _STREAM_RETRY_INTERVAL=600, _STREAM_GRACE=0)
+        self.assertEqual(client.get_many(KEYS), [b"v"] * 100)
+        client._stream_pool().streams[0].error = EOFError()
+        with mock.patch.object(violet, "_connect", side_effect=AssertionError):
+            self.assertEqual(client.set("k", VALUE), 7)
+
     def test_a_full_node_extends_the_patience_for_a_while(self) -> None:
         client = self.client(StreamNode(self), waits=None)
         call = violet._Call(client, client._take_channel(), [], violet._READS, 0)
@@ -192,6 +204,14 @@ class Lanes(Warm):
             lambda client: client.get_many(KEYS),
         )
 
+    def test_a_key_that_was_short_does_not_wait_for_keys_of_unknown_length(self) -> None:
+        def slow(client: violet.AsyncClient) -> list[Awaitable]:
+            client._lengths.record_short(b"k")
+            client._link.streams_from = math.inf
+            return [client.get("slow") for _ in range(40)]
+
+        self.check(slow, lambda client: client.get("k"))
+
     def test_other_keys_do_not_wait_for_a_hot_one(self) -> None:
         self.check(lambda client: [client.increment("slow") for _ in range(200)], lambda client: client.set("k", "v"))
 
@@ -201,6 +221,17 @@ class Lanes(Warm):
             lambda client: client.set("k", VALUE),
             lambda client: client.get_many(KEYS),
         )
+
+    def test_queued_reads_whose_stream_ends_before_they_leave_still_run(self) -> None:
+        async def read() -> list[bytes]:
+            tasks = asyncio.gather(*map(client.get, KEYS))
+            await asyncio.sleep(0)
+            client._per_thread.engines.running[violet._SMALL_READS].transfers[0].end(violet.time.monotonic())
+            return await asyncio.wait_for(tasks, 15)
+
+        self.patch(_ASYNC_CALLS_MAX=8)
+        client = self.warm(StreamNode(self), kind=violet.AsyncClient)
+        self.assertEqual(asyncio.run(read()), [b"v"] * 100)
 
     def test_a_queued_call_ends_at_its_deadline(self) -> None:
         self.patch(_ASYNC_CALLS_MAX=0)
@@ -232,13 +263,17 @@ class Windows(Case):
         self.stream.pump(0, reads=False)
         self.assertEqual(len(run.ids), violet._STREAM_REQUESTS_MAX)
 
-    def test_bytes_are_limited_and_calls_take_turns(self) -> None:
+    def test_calls_take_turns_in_a_window_that_grows_to_its_limit(self) -> None:
         runs = [self.submit(1_000, violet._TURN_BYTES) for _ in range(2)]
         self.stream.pump(0, reads=False)
-        self.assertEqual([len(run.ids) * violet._TURN_BYTES for run in runs], [violet._STREAM_WINDOW_BYTES // 2] * 2)
+        self.assertEqual(self.stream.window_bytes, violet._FIRST_STREAM_WINDOW_BYTES)
+        for _ in range(6):
+            self.answer(len(self.stream.attempts), 0)
+        self.assertEqual([self.stream.window_bytes, len(runs[0].ids)], [violet._STREAM_WINDOW_BYTES, len(runs[1].ids)])
 
     def test_slow_replies_narrow_the_window_and_hopeless_requests_stay_unsent(self) -> None:
         run, late = self.submit(1_000, violet._TURN_BYTES), 2 * violet._STREAM_DELAY_MAX
+        self.stream.window_bytes_max = violet._STREAM_WINDOW_BYTES
         self.stream.pump(0, reads=False)
         self.stream.timed_at = None
         self.answer(60, late)
