@@ -78,8 +78,12 @@ class Traffic:
             batch = Planted(60, SMALL_BYTES)
             with self._phase("batch writes", "request frame", batch.key, batch.value):
                 client.put_many(batch.pairs.items())
-            with self._phase("batch reads", "reply frame", batch.value):
-                expect(client.get_many(batch.pairs) == [*batch.pairs.values()], "batch reads")
+            # A new client opens no stream before it knows that the servers are Violet's.
+            with cluster.connect(cluster.nodes[:1]) as new, self._phase("batch reads", "reply frame", batch.value):
+                expect(new.get_many(batch.pairs) == [*batch.pairs.values()], "batch reads")
+            if cluster.mode.value_bytes_max >= LARGE_BYTES:
+                with self._phase("streamed batch", "stream frame", batch.value):
+                    expect(client.get_many(batch.pairs) == [*batch.pairs.values()], "streamed batch")
             with self._phase("scan", "reply frame", batch.key):
                 expect({key.decode() for key in client.scan(batch.key[:4])} >= {*batch.pairs}, "scan")
         self._use_command_line()
