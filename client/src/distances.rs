@@ -50,6 +50,15 @@ pub(crate) struct Distances {
     round_at: Option<Duration>,
     paused_at: Duration,
     resumed_at: Duration,
+    reader: Reader,
+}
+
+/// Which of a blocking client's sockets is in use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reader {
+    #[default]
+    Exchanges,
+    Pipeline,
 }
 
 impl Distances {
@@ -155,12 +164,18 @@ impl Distances {
 
     /// Takes a sample if this is the ID of a probe. A refusal is as good as a success.
     pub(crate) fn on_reply(&mut self, now: Duration, id: MessageId) {
-        for path in self.paths.values_mut() {
-            if let Some((_, sent_at)) = path.probe.take_if(|probe| probe.0 == id) {
-                let was_unread = sent_at < self.resumed_at && now < self.resumed_at + PAUSE;
-                path.probe_at = now + path.record(now.saturating_sub(sent_at), was_unread);
-            }
-        }
+        let mut probes = self
+            .paths
+            .iter_mut()
+            .filter_map(|(&server, path)| Some((server, path.probe.take_if(|probe| probe.0 == id)?.1)));
+        let Some((server, sent_at)) = probes.next() else { return };
+        let (was_unread, path) = (self.was_unread(sent_at, now), self.paths.entry(server).or_default());
+        path.probe_at = now + path.record(now.saturating_sub(sent_at), was_unread);
+    }
+
+    /// Whether a reply may have waited in the socket for the client.
+    pub(crate) fn was_unread(&self, sent_at: Duration, now: Duration) -> bool {
+        sent_at < self.resumed_at && now < self.resumed_at + PAUSE
     }
 
     /// The client stops reading its socket.
@@ -176,9 +191,11 @@ impl Distances {
         self.paused_at = now;
     }
 
-    /// Moves this state to the owner of another socket, which has not been read meanwhile.
-    pub(crate) fn hand_over(&mut self, to: &mut Self) {
-        *to = Self { paused_at: Duration::ZERO, ..std::mem::take(self) };
+    /// A change of socket counts as a pause, because the other one has not been read meanwhile.
+    pub(crate) fn set_reader(&mut self, reader: Reader) {
+        if std::mem::replace(&mut self.reader, reader) != reader {
+            self.paused_at = Duration::ZERO;
+        }
     }
 }
 

@@ -5,6 +5,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::{End, Job, Timeouts};
 use crate::results::Error;
 use crate::wire::Status;
@@ -13,6 +15,12 @@ use crate::wire::stream::{START_WITHIN, TOO_LATE};
 
 /// The time to start for a read, and for the last attempt of a write on a slow path: 1 MiB at 140 kbit/s.
 const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
+/// The attempts of a read while streams make progress.
+const READ_ATTEMPTS_MAX: u32 = 16;
+/// A persistent read waits for this many retry schedules while nodes turn it away.
+const CROWDED_SCHEDULES: u32 = 3;
+/// The longest pause after a node has displaced its stream.
+const DISPLACED_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Transfer {
@@ -24,7 +32,11 @@ pub(super) struct Transfer {
     /// The servers that have an unanswered attempt.
     pub(super) holders: Vec<SocketAddr>,
     pub(super) attempts: u32,
+    /// How often every server has turned it away, or one has displaced its stream.
+    pub(super) refused_rounds: u32,
     pub(super) was_overloaded: bool,
+    /// It is an offered read, and the caller relies on the streams alone.
+    pub(super) reports_silence: bool,
     first_sent_at: Option<Duration>,
     may_have_executed: bool,
     /// All earlier attempts arrived too late, so the next has more time and is the last.
@@ -34,11 +46,13 @@ pub(super) struct Transfer {
 impl Transfer {
     pub(super) fn new(now: Duration, job: Job) -> Self {
         Self {
+            reports_silence: job.is_offer && job.command.kind().is_read(),
             job,
             waiting_since: now,
             round_at: now,
             holders: Vec::new(),
             attempts: 0,
+            refused_rounds: 0,
             was_overloaded: false,
             first_sent_at: None,
             may_have_executed: false,
@@ -47,7 +61,27 @@ impl Transfer {
     }
 
     fn is_read(&self) -> bool {
-        self.job.command.prepared().kind.is_read()
+        self.job.command.kind().is_read()
+    }
+
+    /// Whether it is a read that only a stream can serve, and that has time to wait for a place at a crowded node.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.is_read() && !self.job.is_offer && self.job.expires_at == Duration::MAX
+    }
+
+    /// How long it may go without a working stream.
+    pub(super) fn time_limit(&self, timeouts: Timeouts) -> Duration {
+        let is_crowded = self.is_persistent() && 0 < self.refused_rounds;
+        timeouts.total.saturating_mul(if is_crowded { CROWDED_SCHEDULES } else { 1 })
+    }
+
+    /// A node has given the place of a stream of this age to another client. If all reconnected at once, they would keep displacing
+    /// each other, so the pause is random.
+    pub(super) fn on_displaced(&mut self, now: Duration, age: Duration) {
+        self.refused_rounds += 1;
+        let share = xxh3_64_with_seed(&self.job.id.0, self.refused_rounds.into()) as u8;
+        self.round_at =
+            now + DISPLACED_PAUSE_MAX.min(age * 4 * self.refused_rounds) * share.into() / u8::MAX.into();
     }
 
     /// Whether a datagram can do the job. Nodes do not deduplicate between the two transports.
@@ -55,10 +89,14 @@ impl Transfer {
         self.attempts == 0 && !self.is_read() && self.job.command.prepared().fits_datagram()
     }
 
-    pub(super) fn may_send(&self, now: Duration, timeouts: Timeouts) -> bool {
+    /// `progress_at` is when a value last moved on any stream.
+    pub(super) fn may_send(&self, now: Duration, progress_at: Duration, timeouts: Timeouts) -> bool {
         match self.first_sent_at {
             None => now - self.waiting_since < timeouts.total,
-            Some(first) if self.is_read() => now - first < timeouts.total,
+            Some(first) if self.is_read() => {
+                let since = if self.attempts < READ_ATTEMPTS_MAX { first.max(progress_at) } else { first };
+                now - since < self.time_limit(timeouts)
+            }
             Some(first) => !self.is_slow && now - first < timeouts.total.min(START_WITHIN),
         }
     }
@@ -67,8 +105,8 @@ impl Transfer {
     pub(super) fn on_send(&mut self, now: Duration, server: SocketAddr) -> Duration {
         self.attempts += 1;
         self.holders.push(server);
-        let within = if self.is_slow || self.is_read() { SLOW_START_WITHIN } else { START_WITHIN };
-        *self.first_sent_at.get_or_insert(now) + within
+        let first = *self.first_sent_at.get_or_insert(now);
+        if self.is_slow || self.is_read() { now + SLOW_START_WITHIN } else { first + START_WITHIN }
     }
 
     /// Returns the end, unless the reply calls for a retry.
@@ -91,7 +129,7 @@ impl Transfer {
                 }
             }
             status => {
-                let kind = self.job.command.prepared().kind;
+                let kind = self.job.command.kind();
                 return Some(End::Answered(kind.item_output(server, status, reply.ok())));
             }
         }
@@ -107,7 +145,7 @@ impl Transfer {
     fn end_attempt(&mut self, now: Duration, server: SocketAddr, timeouts: Timeouts) {
         self.holders.retain(|&holder| holder != server);
         self.job.servers.sort_by_key(|&other| other == server);
-        self.round_at = now + timeouts.step * (self.attempts - 1);
+        self.round_at = now + timeouts.step * self.attempts.saturating_sub(1);
     }
 
     pub(super) fn give_up(&self) -> End {
