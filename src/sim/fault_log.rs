@@ -143,6 +143,8 @@ pub struct FaultLog {
     pub lossy_ends: Vec<(usize, Window)>,
     /// When which node's disk was lost, damaged or replaced.
     pub disk_losses: Vec<(usize, Instant)>,
+    /// When which node's disk was copied.
+    pub backups: Vec<(usize, Instant)>,
     /// When clocks moved apart, and by how much.
     pub clock_shifts: Vec<(Instant, Duration)>,
     /// A disk was lost, damaged, restored or replaced, or a member was forgotten.

@@ -38,6 +38,10 @@ fn each_broken_rule_changes_its_restart() {
     let none = Bugs::default();
     for (bugs, scenario) in [
         (
+            Bugs { expiries_need_no_receipts: true, ..none },
+            include_str!("scenarios/expiry_behind_one_cut_link.txt"),
+        ),
+        (
             Bugs { frames_end_absences: true, ..none },
             include_str!("scenarios/restart_hears_deaf_members.txt"),
         ),

@@ -26,6 +26,10 @@ const DELETE_KEPT_FOR: Duration = Duration::from_secs(5);
 /// While all members are in sync, the tombstone of an expired item stays until this long after the item was written.
 const EXPIRY_KEPT_FOR: Duration = Duration::from_secs(5);
 
+/// The same beside a release without receipts. A replica that one cut link has kept from the item gets the tombstone within three
+/// routine comparisons, and nothing would stop it from copying the replaced value back later.
+const EXPIRY_KEPT_WITHOUT_RECEIPTS: Duration = Duration::from_secs(30);
+
 /// How long tombstones are held for a returning member: at least until it shows that it is syncing, and at most.
 const HELD_FOR_MIN: Duration = Duration::from_secs(2);
 const HELD_FOR_MAX: Duration = Duration::from_secs(30);
@@ -117,14 +121,17 @@ impl Node {
         // A member that is heard may have stopped receiving long before, so any absence holds these tombstones.
         let departure = self.first_departure(turn);
         let may_advance = may_advance && departure == Instant::FAR;
-        let due = self.clock().time_at(turn.now - EXPIRY_KEPT_FOR).min(departure);
-        let untracked_until = self.replica.untracked_until().time();
-        let mut early = self.early_gc.lock();
-        early.awaits_handoff = awaits_handoff;
         let has_release_before = |frames| {
             let is_older = |it: &Member| !it.has_left() && (1..frames).contains(&it.peer.newest_frames());
             self.link.key().newest() < frames || view.members().iter().any(is_older)
         };
+        let lacks_receipts =
+            has_release_before(RECEIPTS_SINCE) && !inject!(self.replica, expiries_need_no_receipts);
+        let kept_for = if lacks_receipts { EXPIRY_KEPT_WITHOUT_RECEIPTS } else { EXPIRY_KEPT_FOR };
+        let due = self.clock().time_at(turn.now - kept_for).min(departure);
+        let untracked_until = self.replica.untracked_until().time();
+        let mut early = self.early_gc.lock();
+        early.awaits_handoff = awaits_handoff;
         early.goes_by_age =
             has_release_before(HANDOVERS_SINCE) || inject!(self.replica, tombstones_go_by_age);
         early.expiries = if may_advance { due } else { early.expiries.min(due) };

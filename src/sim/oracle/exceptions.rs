@@ -3,7 +3,7 @@
 //! Invariant: only the injected part of the [`FaultLog`] is read. Where the manual says "until the nodes have recovered", a
 //! fixed time applies.
 //!
-//! Lost and restored disks allow nothing, so a script may use them only while the other replicas are complete.
+//! Lost and restored disks allow no loss, so a script may use them only while the other replicas are complete.
 
 use super::{Reply, Verb, Write};
 use crate::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
@@ -98,7 +98,7 @@ impl Exceptions<'_> {
     pub(super) fn may_revive(&self, value: &Write, removal: &Write, writes: &[Write]) -> bool {
         let may_be_missed = self.is_disturbed(removal.window.extended(IN_FLIGHT_MAX + super::TTL));
         if self.is_strict() || !may_be_missed {
-            return false;
+            return !self.is_strict() && self.may_be_in_backup_of_fallback(value, removal);
         }
         let awaited = Duration::from_secs(AWAITED_HINT_PERIODS * self.config.hint_keep_s);
         let needs_pruning = self.absences().any(|it| awaited <= it.until.min(self.now).since(it.since))
@@ -110,7 +110,25 @@ impl Exceptions<'_> {
             && self.is_partitioned(value.window)
             && self.is_partitioned(removal.window)
             && 1 < created_apart.count();
-        is_conflict || (needs_pruning && self.may_escape_pruning(value, removal))
+        is_conflict
+            || self.may_be_in_backup_of_fallback(value, removal)
+            || (needs_pruning && self.may_escape_pruning(value, removal))
+    }
+
+    /// Whether a node may have stored the value "as a fallback replica just before the copy was taken", and started from that copy after the
+    /// tombstone was gone.
+    fn may_be_in_backup_of_fallback(&self, value: &Write, removal: &Write) -> bool {
+        let kept_for = if self.may_be_full() { 0 } else { self.config.hint_keep_s };
+        let collected_at = removal.window.since + Duration::from_secs(kept_for);
+        let is_restored = |node| self.faults.disk_losses.iter().any(|it| it.0 == node && collected_at < it.1);
+        let recent = value.window.extended(DEPARTURE_MARGIN);
+        self.replicas() < self.nodes
+            && self.absences().any(|it| it.overlaps(value.window))
+            && self
+                .faults
+                .backups
+                .iter()
+                .any(|&(node, at)| recent.overlaps(Window { since: at, until: at }) && is_restored(node))
     }
 
     /// A member keeps the keys "that it wrote around its departure or later, or whose replicas were all absent".
@@ -118,9 +136,24 @@ impl Exceptions<'_> {
         let around = value.window.extended(DEPARTURE_MARGIN + self.clock_error());
         let has_other_replicas = self.replicas() < self.nodes;
         self.absences().any(|it| self.with_recovery(it).overlaps(around))
+            || self.may_be_copied_before_departure(value, removal)
             || (has_other_replicas && self.replicas() <= self.nodes_unreachable(removal.window))
             || (has_other_replicas && self.may_delay_handoff(removal.window))
             || self.faults.has_release_before(PRUNING_SINCE)
+    }
+
+    /// Whether a node lost the value with its disk, and left again while it recovered, so that it "stored it just before its departure".
+    fn may_be_copied_before_departure(&self, value: &Write, removal: &Write) -> bool {
+        self.faults.disk_losses.iter().filter(|(_, at)| value.window.since <= *at).any(|&(node, at)| {
+            let own = || self.outages().filter(move |(other, _)| *other == node).map(|(_, window)| window);
+            let recovery =
+                own().find(|it| at <= it.until).map(|it| it.extended(RECOVERED_WITHIN + DEPARTURE_MARGIN));
+            own().any(|it| {
+                at < it.since
+                    && it.overlaps(removal.window)
+                    && recovery.is_some_and(|recovery| recovery.overlaps(it))
+            })
+        })
     }
 
     /// Whether a join or a leave has met another fault, so that "a former replica's handoff takes over 5 s".

@@ -65,6 +65,32 @@ fn a_full_node_revives_only_what_was_written_around_an_absence_and_expired_in_it
 }
 
 #[test]
+fn a_value_counts_as_stored_when_a_restored_node_copies_it() {
+    for (node, restored, claim) in [(0, 45, ""), (1, 45, NO_REVIVAL), (0, 30, NO_REVIVAL)] {
+        let mut faults = FaultLog::default();
+        faults.note_disk_loss(node, at(restored));
+        for (node, since, until) in [(node, restored, restored + 1), (0, 50, 70)] {
+            faults.begin_outage(node, OutageKind::Down, at(since));
+            faults.end_outage(node, at(until));
+        }
+        assert_eq!(claim_of(&config(32), &faults, &[(1, Set), (60, Expire)], (100, Some(0))), claim);
+    }
+}
+
+#[test]
+fn a_backup_revives_only_what_a_fallback_replica_had_just_stored() {
+    for (replicas, written, copied, claim) in
+        [(2, 48, 49, ""), (3, 48, 49, NO_REVIVAL), (2, 40, 49, NO_REVIVAL), (2, 55, 56, NO_REVIVAL)]
+    {
+        let mut faults = crashes(1);
+        faults.backups.push((1, at(copied)));
+        faults.note_disk_loss(1, at(90));
+        let config = Config { replicas, ..config(32) };
+        assert_eq!(claim_of(&config, &faults, &[(written, Set), (70, Delete)], (100, Some(0))), claim);
+    }
+}
+
+#[test]
 fn a_network_partition_excuses_a_stale_read_but_no_expired_item() {
     let (config, mut split) = (config(512), FaultLog::default());
     split.partitions.push(Partition::new([(0, 1)].into(), at(20)));

@@ -34,6 +34,7 @@ impl World {
 
     /// Copies a machine's disk.
     pub fn back_up(&mut self, node: usize) {
+        self.history.faults.backups.push((node, self.now));
         self.write_down(format!("backup n{node}"));
         self.hosts[node].back_up();
     }

@@ -465,7 +465,7 @@ pub const EPISODES: &[Episode] = &[
     },
     Episode {
         name: "short-wakeups",
-        title: "A wakeup for one request skips the code for batches and rare cases",
+        title: "A profile-guided build moves rare cases out of the code of a wakeup",
         before: Side { config: "wakeups-general", settings: &[] },
         after: Side { config: "wakeups-short", settings: &[] },
         before_commit: Some(RELEASE_0_3),
@@ -474,7 +474,8 @@ pub const EPISODES: &[Episode] = &[
         rate: 10_000,
         load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
         look_at: "Look at the part of v-listener outside system calls. Nodes that share a core find their code \
-            evicted from its caches at each wakeup, so the change is spread over many narrow frames.",
+            evicted from its caches at each wakeup, so the change is spread over many narrow frames. \
+            Record it after make pgo, with VIOLET=target/pgo/violet.",
         original: None,
     },
     #[cfg(target_os = "linux")]
