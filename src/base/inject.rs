@@ -590,6 +590,8 @@ pub struct Bugs {
     pub late_values_hide_between_checkpoints: bool,
     /// Any frame ends a member's logged absence, although it may still receive nothing.
     pub frames_end_absences: bool,
+    /// Read repair copies a value to a replica without a record, which may have collected the key's tombstone.
+    pub read_repair_fills_gaps: bool,
     /// A node executes requests that are tagged for another cluster.
     pub cluster_tags_are_ignored: bool,
     /// An old message joins the bundle of a newer one, and takes its time.

@@ -42,6 +42,10 @@ fn each_broken_rule_changes_its_restart() {
             include_str!("scenarios/expiry_behind_one_cut_link.txt"),
         ),
         (
+            Bugs { read_repair_fills_gaps: true, ..none },
+            include_str!("scenarios/read_repair_after_collection.txt"),
+        ),
+        (
             Bugs { frames_end_absences: true, ..none },
             include_str!("scenarios/restart_hears_deaf_members.txt"),
         ),

@@ -306,10 +306,10 @@ fn excess_read_repairs_are_left_to_anti_entropy() {
         for number in numbers {
             let (key, version) = (key(number), Version { time: cluster.0.now.as_nanos(), writer: 1 });
             let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request: RequestKey(0) };
-            assert_eq!(
-                node.replica().replace(node.view().partition_of(key.as_bytes()), &write),
-                WriteOutcome::Applied
-            );
+            let partition = node.view().partition_of(key.as_bytes());
+            let older = Write { version: Version { time: version.time - 1, writer: 2 }, ..write };
+            assert_eq!(node.replica().replace(partition, &write), WriteOutcome::Applied);
+            assert_eq!(cluster.node(1).replica().replace(partition, &older), WriteOutcome::Applied);
             let replies = cluster.deliver(CLIENT, vec![(address, request(number, Operation::Get { key }))]);
             assert_eq!(status(&replies), Some(Status::Success));
         }
@@ -320,7 +320,10 @@ fn excess_read_repairs_are_left_to_anti_entropy() {
         cluster.0.run_for(Duration::from_millis(100));
     }
     cluster.0.run_for(Duration::from_secs(30));
-    assert!((0..60).all(|number| cluster.0.hosts[1].record(&key(number)).is_some()));
+    let version_at = |index, key: violet_client::Key| {
+        cluster.node(index).replica().meta(node.view().partition_of(key.as_bytes()), &key).unwrap().version
+    };
+    assert!((0..60).map(key).all(|key| version_at(0, key) == version_at(1, key)));
 }
 
 #[test]

@@ -3,7 +3,10 @@
 //! It is opportunistic, since only some reads query several replicas; anti-entropy finds the rest. The holder of the
 //! newest record sends it, because the front end does not have the value.
 //!
-//! Invariant: repairs are rate-limited, so an empty replica cannot turn every read into a write.
+//! Invariants:
+//! - A repair only replaces an older record. A replica without one may have collected the key's tombstone, and only anti-entropy
+//!   has the receipts to tell.
+//! - Repairs are rate-limited, so a stale replica cannot turn every read into a write.
 
 use super::FrontEnd;
 use crate::cluster::Turn;
@@ -48,6 +51,9 @@ impl FrontEnd {
         if let Some((member, version)) = answered {
             known.retain(|other| other.member != member);
             known.push(Known { member, primary: true, version, removed: false });
+        }
+        if !inject!(self.shared.replica, read_repair_fills_gaps) {
+            known.retain(|other| other.version != Version::default());
         }
         let Some((holder, lacking)) = needed(&known) else { return };
         for member in lacking {
