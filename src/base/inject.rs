@@ -592,6 +592,18 @@ pub struct Bugs {
     pub frames_end_absences: bool,
     /// Read repair copies a value to a replica without a record, which may have collected the key's tombstone.
     pub read_repair_fills_gaps: bool,
+    /// A lost forward or relayed reply is left to the client's retry.
+    pub forwards_are_not_resent: bool,
+    /// Every copy of a resent forward is handled.
+    pub resent_forwards_run_again: bool,
+    /// A resent forward omits the time since its first copy.
+    pub resent_forwards_lose_their_age: bool,
+    /// A lost replica write is resent only after its hint.
+    pub writes_are_resent_late: bool,
+    /// Packet loss without a queue never slows a link down.
+    pub policers_are_ignored: bool,
+    /// A node returns to witnessed writes as soon as its queue is short.
+    pub write_paths_oscillate: bool,
     /// A node executes requests that are tagged for another cluster.
     pub cluster_tags_are_ignored: bool,
     /// An old message joins the bundle of a newer one, and takes its time.

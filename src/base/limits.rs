@@ -36,6 +36,8 @@ pub struct Limits {
     pub bids_per_slice: usize,
     /// In a larger cluster, most pairs of members rarely talk. They sample acknowledgements and liveness checks.
     pub small_cluster_max: usize,
+    /// If not 0, the node switches between witnesses and chains at this interval, whatever its load and RTTs.
+    pub switch_paths_ms: u64,
     /// With `backups`, the length at which a segment is closed, unless the memory allows only shorter ones.
     pub segment_bytes_max: usize,
 }
@@ -56,6 +58,7 @@ impl Limits {
         drops_per_tick: 32_768,
         bids_per_slice: 32_768,
         small_cluster_max: 16,
+        switch_paths_ms: 0,
         segment_bytes_max: 8 << 20,
     };
 }

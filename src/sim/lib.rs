@@ -34,6 +34,7 @@ pub mod many;
 pub mod message_count;
 pub mod network;
 pub mod oracle;
+pub mod policer;
 pub mod profile;
 pub mod prune_audit;
 pub mod record;

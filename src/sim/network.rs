@@ -3,6 +3,7 @@
 //! [`violet_link`] decides what becomes of a datagram, as it does for the emulator and the proxy. Here it is only told
 //! which ends are meant. Only datagrams between nodes are damaged: the raw format of clients has no checksum.
 
+use super::policer::Policer;
 use super::world::BEGIN;
 use crate::time::Instant;
 use std::collections::BTreeMap;
@@ -90,6 +91,8 @@ pub struct Network {
     pub payload_bytes_max: BTreeMap<(Place, Place), usize>,
     /// Datagrams dropped for their size.
     pub oversized: u64,
+    /// By sender.
+    pub policers: BTreeMap<Place, Policer>,
     /// When their time begins.
     begin: Instant,
     /// Clients are placed where these many of the links' clients are, in turn.
@@ -107,6 +110,7 @@ impl Network {
             links,
             begin: BEGIN,
             clients: None,
+            policers: BTreeMap::new(),
             spared: 0,
             payload_bytes_max: BTreeMap::new(),
             oversized: 0,
@@ -125,6 +129,18 @@ impl Network {
     pub fn worsen(&mut self, place: Place, change: &str) -> Result<(), String> {
         let (change, ends) = (Settings::parse_change(change)?, Ends::one(place.endpoint()));
         violet_link::Control::Bad(ends, change).apply(&mut self.links).map_err(|error| error.to_string())
+    }
+
+    /// Makes a change to the links from some nodes to others.
+    ///
+    /// # Errors
+    /// The word that is wrong, and what is allowed.
+    pub fn change_between(&mut self, from: &[usize], to: &[usize], change: &str) -> Result<(), String> {
+        let [from, to] =
+            [from, to].map(|nodes| Ends::Only(nodes.iter().map(|it| Place::Node(*it).endpoint()).collect()));
+        violet_link::Control::Set(from, to, Settings::parse_change(change)?)
+            .apply(&mut self.links)
+            .map_err(|error| error.to_string())
     }
 
     /// Cuts the links between two groups, in one direction or both.
@@ -170,7 +186,8 @@ impl Network {
         self.spared += u64::from(is_damaged && !are_nodes);
         let fits = self.payload_bytes_max.get(&(from, to)).is_none_or(|max| bytes.len() <= *max);
         self.oversized += u64::from(!fits);
-        outcome.deliveries().filter(move |_| fits).map(move |delivery| Delivery {
+        let passes = fits && self.policers.get_mut(&from).is_none_or(|it| it.passes(now, bytes.len()));
+        outcome.deliveries().filter(move |_| passes).map(move |delivery| Delivery {
             at: begin + delivery.at,
             damaged_bit: delivery.damaged_bit.filter(|_| are_nodes),
         })

@@ -150,6 +150,7 @@ impl Script {
     ///                                      'release=old' or 'release=COMMIT': an earlier release founds it
     ///                                      'geometry=small': log segments of 512 KiB, which roll over sooner
     ///                                      'small-cluster=2': more members than that behave as a large cluster
+    ///                                      'switch-paths=100ms': nodes alternate between witnesses and chains
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     ///                                      'discards-per-tick=1': outdated records are pruned slowly
     ///                                      'upgraded=2': so many nodes run this release in spite of 'release'
@@ -239,6 +240,8 @@ impl Script {
     /// sent KIND                            the kilobytes of such frames that all nodes have sent
     /// flood SIZE at BYTES/s for TIME via NODES    sets at this rate; says how many were stored
     /// offer gets|puts RATE/s for TIME via NODES    course requests for p0 to p250, without retries
+    /// police NODES at RATE bytes/s|packets/s    each one's uplink drops the excess datagrams, until 'police off'
+    /// between NODES>NODES: loss=PERCENT …  like 'set', for these links in this direction
     /// cpu CORES TIME                       all nodes share so many cores, and a datagram costs TIME
     /// idle                                 runs until traffic is at its idle rate, for at most 15 s
     /// run TIME
@@ -291,6 +294,8 @@ impl Script {
             "held" => self.list_held(rest),
             "offer" => self.offer(rest),
             "flood" => self.flood(rest),
+            "police" => self.police(rest),
+            "between" => self.change_between(rest),
             "idle" => self.await_idle(),
             "cpu" => self.share_cpu(rest),
             "sent" => self.sent(rest),
@@ -393,6 +398,10 @@ impl Script {
                 }
                 "segment-bytes" => {
                     limits.segment_bytes_max = value.parse().map_err(|_| "expected segment-bytes=COUNT")?;
+                    continue;
+                }
+                "switch-paths" => {
+                    limits.switch_paths_ms = time_of(value)?.as_millis() as u64;
                     continue;
                 }
                 "small-cluster" => {

@@ -117,6 +117,8 @@ pub const RECORD_QUERIES_SINCE: u8 = 9;
 pub const RECEIPTS_SINCE: u8 = 9;
 /// Since this version an entry of a write group may name a [`Fallback`].
 pub const GROUPED_HINTS_SINCE: u8 = 9;
+/// Since this version members report packet loss, and acknowledge a [`Message::Tracked`].
+pub const TRACKING_SINCE: u8 = 9;
 /// The first version whose nodes accept cluster tags from clients.
 pub const CLUSTER_TAGS_SINCE: u8 = 9;
 
@@ -221,8 +223,14 @@ pub fn glance(datagram: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
 /// Like [`glance`], for a frame body or reassembled [`fragments`].
 pub fn glance_body(body: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
     bundle::bodies(body).filter_map(|body| {
-        let (answered, message) = message::answered::split_answered(body)?;
-        Some((answered.count(), Message::decode(message)?))
+        let decode = |body| {
+            let (answered, message) = message::answered::split_answered(body)?;
+            Some((answered.count(), Message::decode(message)?))
+        };
+        match decode(body)? {
+            (_, Message::Tracked { body, .. }) => decode(body),
+            other => Some(other),
+        }
     })
 }
 

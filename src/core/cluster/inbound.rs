@@ -12,6 +12,8 @@ use crate::time::{Duration, Instant};
 /// Frames are reordered by thousands when a sender thread is preempted after numbering some.
 const WINDOW_WORDS: usize = 128;
 const WINDOW_BITS: u64 = WINDOW_WORDS as u64 * 64;
+/// The frames that one check for loss looks at.
+const LOSS_SAMPLE: u64 = 256;
 /// How fast the lowest seen delay may rise again: 1 ms per second. Real clocks drift a thousand times
 /// slower; a stepped clock is followed within minutes.
 const SKEW_RISE_PER_S: i64 = 1_000_000;
@@ -35,6 +37,10 @@ pub(super) struct Inbound {
     pub latest: Generation,
     peer: Window,
     gossip: Window,
+    /// The numbers of its tracked messages.
+    tracked: Option<Box<Window>>,
+    /// The highest numbers of the peer lane at the last two checks for loss; 0 where there was none.
+    checked: [u64; 2],
     /// The last number on the stream, which delivers in order.
     stream: u64,
     /// The frames of the peer lane that have come by UDP.
@@ -71,6 +77,8 @@ impl Default for Inbound {
             latest: 0,
             peer: Window::default(),
             gossip: Window::default(),
+            tracked: None,
+            checked: [0; 2],
             stream: 0,
             datagram_frames: 0,
             skew: i64::MAX,
@@ -117,6 +125,11 @@ impl Window {
         new
     }
 
+    fn lacks(&self, sequence: u64) -> bool {
+        let (word, bit) = Self::place(sequence);
+        self.highest - sequence < WINDOW_BITS && self.seen[word] & bit == 0
+    }
+
     fn place(sequence: u64) -> (usize, u64) {
         ((sequence / 64) as usize % WINDOW_WORDS, 1 << (sequence % 64))
     }
@@ -143,6 +156,20 @@ impl Inbound {
             }
             FrameLane::Gossip => self.gossip.admit(sequence),
         }
+    }
+
+    /// Whether this is the first copy of a tracked message.
+    pub fn admit_tracked(&mut self, number: u64) -> bool {
+        self.tracked.get_or_insert_default().admit(number)
+    }
+
+    /// Whether a frame that was overtaken before the previous call is still missing. The frames of an outage do not count.
+    pub fn check_loss(&mut self, is_outage: bool) -> bool {
+        let [from, until] = self.checked;
+        self.checked = if is_outage { [0; 2] } else { [until, self.peer.highest] };
+        !is_outage
+            && from != 0
+            && (from.max(until.saturating_sub(LOSS_SAMPLE))..until).any(|it| self.peer.lacks(it))
     }
 
     /// The age of a frame, or `None` if it was delayed beyond `stale_after`.

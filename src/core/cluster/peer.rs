@@ -184,6 +184,17 @@ impl Peer {
         self.inbound.lock().datagram_frames
     }
 
+    /// Whether this is the first copy of a tracked message of its process of this generation.
+    pub(crate) fn admit_tracked(&self, generation: Generation, number: u64) -> bool {
+        let mut inbound = self.inbound.lock();
+        inbound.generation == generation && inbound.admit_tracked(number)
+    }
+
+    /// See [`Inbound::check_loss`].
+    pub(super) fn check_loss(&self, is_outage: bool) -> bool {
+        self.inbound.lock().check_loss(is_outage)
+    }
+
     /// Records a reply that came before its timeout. That follows the RTT, so the reply is still late if the path adds more than
     /// `allowed` to the distance.
     #[inline]
@@ -528,10 +539,22 @@ impl Peer {
             return;
         }
         self.reachability.on_request(now);
+        self.count_silence_from(now);
+    }
+
+    /// Records a routine check. No client waits for it, so a distant member's silence counts only once the reply is late.
+    pub(super) fn note_checked(&self, now: Instant) {
+        if !self.is_backdated(now) {
+            self.reachability.on_request(now);
+            self.count_silence_from(if self.is_far() { now + self.round_trip() } else { now });
+        }
+    }
+
+    #[inline]
+    fn count_silence_from(&self, time: Instant) {
+        let earlier = |at| (at == 0 || time.as_nanos() < at).then_some(time.as_nanos());
         // Unlike a failing compare-exchange, this only reads if a request is recorded already.
-        let _ = self
-            .asked_at
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, |at| (at == 0).then_some(now.as_nanos()));
+        let _ = self.asked_at.try_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
     }
 
     /// The time since the first request that no frame has followed; zero if there is none.

@@ -48,6 +48,7 @@ impl Cluster {
             pick(seed, "eviction", &["", "forget-after-ms=2000"]),
             pick(seed, "hints", &["", "hint-keep-s=10"]),
             pick(seed, "large", &["", "", "", "small-cluster=2"]),
+            pick(seed, "paths", &["", "", "switch-paths=100ms"]),
             pick(seed, "pruning", &["", "", "", "discards-per-tick=16"]),
         ];
         if features.consistency == Consistency::Available && options.draw != Draw::Plain {

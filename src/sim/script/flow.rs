@@ -4,6 +4,8 @@ use super::{Output, Script, time_of};
 use crate::metrics::traffic::FrameKind;
 use crate::sim::flood::Flood;
 use crate::sim::idle;
+use crate::sim::network::Place;
+use crate::sim::policer::{Policer, Rate};
 
 impl Script {
     pub(super) fn flood(&mut self, rest: &str) -> Output {
@@ -24,6 +26,32 @@ impl Script {
         let (time, nodes, world) = (time_of(time)?, self.nodes(nodes)?, self.world()?);
         let (stored, sent) = flood.run(world, &nodes, world.now + time);
         Ok(vec![format!("{stored} of {sent} stored")])
+    }
+
+    pub(super) fn police(&mut self, rest: &str) -> Output {
+        const USAGE: &str = "expected 'police NODES at RATE bytes/s|packets/s' or 'police off'";
+        if rest == "off" {
+            self.world()?.network.policers.clear();
+            return Ok(Vec::new());
+        }
+        let (nodes, rate) = rest.split_once(" at ").ok_or(USAGE)?;
+        let rate = match rate.split_once(' ').map(|(rate, unit)| (rate.parse(), unit)) {
+            Some((Ok(rate @ 1..), "bytes/s")) => Rate::Bytes(rate),
+            Some((Ok(rate @ 1..), "packets/s")) => Rate::Packets(rate),
+            _ => return Err(USAGE.into()),
+        };
+        let policers = self.nodes(nodes)?.into_iter().map(|node| (Place::Node(node), Policer::new(rate)));
+        self.world()?.network.policers.extend(policers);
+        Ok(Vec::new())
+    }
+
+    /// `between n0>n1 n2: loss=5%` changes these links in that direction.
+    pub(super) fn change_between(&mut self, rest: &str) -> Output {
+        const USAGE: &str = "expected 'between NODES>NODES: name=value …'";
+        let (ends, change) = rest.split_once(": ").ok_or(USAGE)?;
+        let (from, to) = ends.split_once('>').ok_or(USAGE)?;
+        let (from, to) = (self.nodes(from)?, self.nodes(to)?);
+        self.world()?.network.change_between(&from, &to, change).map(|()| Vec::new())
     }
 
     pub(super) fn await_idle(&mut self) -> Output {

@@ -87,7 +87,8 @@ pub(crate) fn shrink_memory(config: &mut Config) {
     }
 }
 
-/// Half of the runs behave as a large cluster does. In every third run, each limit is tiny with a probability of one half.
+/// Half of the runs behave as a large cluster does, and half keep switching their write paths.
+/// In every third run, each limit is tiny with a probability of one half.
 pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
     let mut rng = Rng::of_part(seed, "limits", 0);
     let usual = match Rng::of_part(seed, "large", 0).chance(500_000) {
@@ -96,6 +97,8 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
         }
         false => Limits::DEFAULT,
     };
+    let usual =
+        Limits { switch_paths_ms: [0, 0, 100, 700][Rng::of_part(seed, "paths", 0).index(4)], ..usual };
     if rng.index(3) != 0 {
         return usual;
     }

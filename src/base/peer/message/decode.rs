@@ -177,6 +177,9 @@ impl<'a> Message<'a> {
                 queued_us: if kind == 41 { None } else { Some(reader.u32()?) },
                 received: if kind == 66 { Some(reader.u32()?) } else { None },
             },
+            80 => Self::Tracked { number: reader.u64()?, age_ms: reader.u32()?, body: reader.rest() },
+            81 => Self::Received(reader.u64()?),
+            82 => Self::FramesLost,
             67 => Self::Part(Part::decode(&mut reader)?),
             42 => Self::Fragment(Fragment {
                 whole: reader.u64()?,

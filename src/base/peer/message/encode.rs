@@ -320,6 +320,17 @@ impl Message<'_> {
                     .chain(&received)
                     .for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
             }
+            Self::Tracked { number, age_ms, body } => {
+                out.push(80);
+                push_u64(out, *number);
+                out.extend_from_slice(&age_ms.to_le_bytes());
+                out.extend_from_slice(body);
+            }
+            Self::Received(number) => {
+                out.push(81);
+                push_u64(out, *number);
+            }
+            Self::FramesLost => out.push(82),
             Self::Part(part) => {
                 out.push(67);
                 part.encode(out);

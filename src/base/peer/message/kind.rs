@@ -30,6 +30,7 @@ impl Message<'_> {
             Self::Stored { .. }
             | Self::WritesStored { .. }
             | Self::Witnessed { .. }
+            | Self::Received(_)
             | Self::Undone { .. } => (FrameKind::Ack, 0),
             Self::AskCompletion { .. }
             | Self::Completion { .. }
@@ -38,14 +39,19 @@ impl Message<'_> {
             Self::Hint { write } => (FrameKind::Hint, bytes_of(write)),
             Self::HintStored { .. } | Self::ReadRepair { .. } => (FrameKind::Hint, 0),
             Self::Compare { .. } | Self::Compared { .. } | Self::Covered { .. } => (FrameKind::Compare, 0),
-            Self::Ping | Self::Pong | Self::Status | Self::Probe { .. } | Self::Echo { .. } => {
-                (FrameKind::Liveness, 0)
-            }
+            Self::FramesLost
+            | Self::Ping
+            | Self::Pong
+            | Self::Status
+            | Self::Probe { .. }
+            | Self::Echo { .. } => (FrameKind::Liveness, 0),
             Self::Notice(bytes) => (FrameKind::Control, bytes.len()),
             Self::Strict(bytes) => (FrameKind::Bundle, bytes.len()),
-            Self::CatchUp { .. } | Self::HintsLeft { .. } | Self::Fragment(_) | Self::Part(_) => {
-                (FrameKind::Control, 0)
-            }
+            Self::Tracked { .. }
+            | Self::CatchUp { .. }
+            | Self::HintsLeft { .. }
+            | Self::Fragment(_)
+            | Self::Part(_) => (FrameKind::Control, 0),
         }
     }
 }

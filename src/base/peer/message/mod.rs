@@ -116,6 +116,19 @@ pub enum CompletionRecord {
 /// What members say to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
+    /// Since version 9: a body that its sender repeats until it gets [`Message::Received`]. It is handled at most once.
+    Tracked {
+        /// The same in all copies. It rises with each body that a process tracks.
+        number: u64,
+        /// The time since the first copy.
+        age_ms: u32,
+        /// Piggybacked acknowledgements and a message of another kind.
+        body: &'a [u8],
+    },
+    /// The answer to the [`Message::Tracked`] with this number.
+    Received(u64),
+    /// Since version 9: the sender has missed some of the receiver's frames.
+    FramesLost,
     /// A client's request, for the coordinator.
     Forward {
         /// The client that asked.
@@ -584,6 +597,9 @@ impl Message<'_> {
             | Self::Strict(_)
             | Self::Fragment(_)
             | Self::Part(_)
+            | Self::Tracked { .. }
+            | Self::Received(_)
+            | Self::FramesLost
             | Self::Status
             | Self::Pong => false,
         }

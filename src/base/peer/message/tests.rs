@@ -346,7 +346,9 @@ fn samples_9() -> Vec<Message<'static>> {
     let records =
         [Coverage::Complete, Coverage::Partial, Coverage::Lacking, Coverage::Stale, Coverage::Orphaned]
             .map(|coverage| Message::Record { token: 1, coverage, write });
-    queries.into_iter().chain(records).collect()
+    let tracking =
+        [Message::Tracked { number: 1, age_ms: 2, body: b"body" }, Message::Received(1), Message::FramesLost];
+    queries.into_iter().chain(records).chain(tracking).collect()
 }
 
 #[test]
@@ -405,6 +407,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Strict(_)
                 | Message::Fragment(_)
                 | Message::Part(_)
+                | Message::Tracked { .. }
         );
         if !open_ended {
             for end in 0..bytes.len() {

@@ -36,7 +36,9 @@ impl Link {
         contents: Option<&(FrameKind, Option<Payload>)>,
         outbox: &mut Outbox,
     ) {
-        if message.wants_answer() {
+        if matches!(message, Message::Ping | Message::Probe { .. } | Message::Compare { .. }) {
+            view.member(to).peer.note_checked(now);
+        } else if message.wants_answer() {
             view.member(to).peer.note_asked(now);
         }
         self.send_unwatched(now, (view, to), message, contents, outbox);
@@ -115,6 +117,23 @@ impl Link {
         outbox: &mut Outbox,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
+        if member.peer.flow.loss.is_recent() && self.may_track(member, message, kind) {
+            let mut body = Vec::new();
+            write(&mut body);
+            return self.send_tracked(now, member, kind, body, outbox);
+        }
+        self.send_once(now, member, (message, kind), outbox, write);
+    }
+
+    #[inline(always)]
+    pub(super) fn send_once(
+        &self,
+        now: Instant,
+        member: &Member,
+        (message, kind): (&Message<'_>, FrameKind),
+        outbox: &mut Outbox,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         let (lane, stamp) = (lane_of(message), self.stamp(now));
         // A probe counts the frames before it, and measures the time of one packet.
         if outbox.bundling() != Bundling::Off
@@ -137,6 +156,7 @@ fn lane_of(message: &Message<'_>) -> Lane {
     match message {
         Message::Forward { .. }
         | Message::Forwards { .. }
+        | Message::Tracked { .. }
         | Message::Reply { .. }
         | Message::Replies { .. } => Lane::Forwarding,
         _ => Lane::Replication,

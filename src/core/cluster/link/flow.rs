@@ -3,6 +3,7 @@
 //! Invariant: admitted work goes first. A new write needs a shorter queue than one that another member has forwarded, and
 //! the replication of a stored write is never refused for the length of the queue.
 
+use super::loss::Loss;
 use super::payload::SMALL_BYTES_MAX;
 use super::retry::{PROCESSING_TIME, Topics};
 use super::rtt::Rtt;
@@ -65,6 +66,9 @@ pub struct Flow {
     has_backlog: AtomicBool,
     /// See [`Flow::is_rarely_used`].
     pub(super) is_rarely_used: AtomicBool,
+    /// It is far, but this node's [CPU](super::cpu_load) is worth more than a hop.
+    pub(super) saves_packets: AtomicBool,
+    pub(super) loss: Loss,
     /// A reply was late since the last probe.
     pub(super) had_timeout: AtomicBool,
     /// The packets resent since the last review.
@@ -134,6 +138,34 @@ impl Flow {
         FAR_FROM <= self.rtt.least()
     }
 
+    /// Whether saving a hop is worth extra packets, as with witnesses.
+    #[must_use]
+    #[inline]
+    pub fn saves_hops(&self) -> bool {
+        self.is_far() && !self.saves_packets.load(Relaxed)
+    }
+
+    /// Whether it suits a chained write with a value of this length, which cannot take the stream.
+    #[must_use]
+    #[inline]
+    pub fn suits_chain(&self, bytes: usize) -> bool {
+        !self.is_constrained() || (self.saves_packets.load(Relaxed) && self.has_spare_room(bytes))
+    }
+
+    /// Whether it has recently lost packets without being congested.
+    #[must_use]
+    #[inline]
+    pub fn is_lossy(&self) -> bool {
+        self.loss.is_recent() && !self.is_loaded()
+    }
+
+    /// Whether packet loss is the likeliest cause of a missing reply to a small message.
+    #[must_use]
+    #[inline]
+    pub fn expects_loss(&self) -> bool {
+        self.is_lossy() || (self.is_far() && !self.is_loaded() && !self.rtt.has_standing_queue())
+    }
+
     /// Whether it leads to a nearby member of a large cluster, and has too few frames for piggybacking.
     #[must_use]
     #[inline]
@@ -168,12 +200,14 @@ impl Flow {
         !self.is_loaded() && (bytes <= SMALL_BYTES_MAX || !self.is_far() || bytes <= self.datagram_room())
     }
 
-    /// Whether the datagram window has room. Work that is `admitted` already may exceed it by a quarter.
+    /// Whether the datagram window has room. Work that is `admitted` already may exceed it: by a quarter, or far more behind a
+    /// policer, where the excess builds no queue.
     #[must_use]
     pub fn window_admits(&self, is_admitted: bool) -> bool {
-        self.window
-            .limit()
-            .is_none_or(|limit| self.window.unacknowledged() < limit + u64::from(is_admitted) * limit / 4)
+        self.window.limit().is_none_or(|limit| {
+            let excess = if self.window.is_policed() { 3 * limit } else { limit / 4 };
+            self.window.unacknowledged() < limit + u64::from(is_admitted) * excess
+        })
     }
 
     /// The queue of one class, in bytes, above which admitted work is refused.
@@ -202,6 +236,7 @@ impl Flow {
                 }
             };
             state.stream.queue.bytes_of(Class::Write) <= bytes_max
+                && (!self.window.is_policed() || self.window_admits(demand.is_forwarded))
         } else {
             self.window_admits(demand.is_forwarded)
         };

@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `probing`, `rtt` | Estimate the timeout |
 //! | [`retry`] | Decides when to send again, and how much |
-//! | `window`, `datagrams`, `bundles`, `sealing` | Send by UDP |
+//! | `loss`, `tracking` | Detect packet loss, and resend forwards |
+//! | `cpu_load` | Decides whether to save packets or hops |
+//! | `window`, `policer`, `datagrams`, `bundles`, `sealing` | Send by UDP |
 //! | `payload`, `queue`, `stream`, `streaming`, `inbox` | Send and receive by TCP |
 //! | `flow`, `pacing` | Hold one link's state, and admit work to it |
 //!
@@ -12,11 +14,14 @@
 //! load that would sustain it.
 
 mod bundles;
+mod cpu_load;
 mod datagrams;
 mod flow;
 mod inbox;
+mod loss;
 mod pacing;
 mod payload;
+mod policer;
 mod probing;
 mod queue;
 pub mod retry;
@@ -26,6 +31,7 @@ mod stream;
 mod streaming;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod window;
 
 pub use bundles::staged_body;
@@ -36,7 +42,7 @@ pub use payload::{Payload, PayloadId, SMALL_BYTES_MAX, streamed_message};
 pub use streaming::{StreamEvent, StreamStep};
 
 use super::Peer;
-use crate::config::{Config, CutFrames};
+use crate::config::{Config, CutFrames, Durability};
 use crate::ids::{Generation, MemberId};
 use crate::inject::Bugs;
 use crate::peer::{DATAGRAM_FRAME_BYTES_MAX, FrameKey, MemberStatus};
@@ -83,6 +89,11 @@ struct Common {
     suspect_after: Duration,
     /// How long a member takes to acknowledge a hint, which it fsyncs first.
     hint_stored_within: Duration,
+    patience: Duration,
+    /// Whether replies wait for an fsync or for backups.
+    holds_replies: bool,
+    tracker: tracking::Tracker,
+    cpu_load: cpu_load::CpuLoad,
     control: Budget,
     probes: Budget,
     resends: Budget,
@@ -106,6 +117,10 @@ impl Link {
             suspect_after,
             hint_stored_within: HINT_TIME
                 + Duration::from_millis(config.data.as_ref().map_or(0, |_| config.flush_ms)),
+            patience: Duration::from_millis(config.patience_ms),
+            holds_replies: config.durability == Durability::Sync || 0 < config.backups,
+            tracker: Default::default(),
+            cpu_load: Default::default(),
             control: Budget::new(CONTROL_BUDGET.0, CONTROL_BUDGET.1),
             probes: Budget::new(PROBE_BUDGET.0, PROBE_BUDGET.1),
             resends: Budget::new(RESEND_BUDGET.0, RESEND_BUDGET.1),

@@ -1,11 +1,13 @@
 //! What mechanisms ask a link before they send, and its periodic review.
 
+use super::cpu_load::WIDE_AREA_FROM;
 use super::flow::QUEUE_TIME;
 use super::retry::{PROCESSING_TIME, Topic};
 use super::stream::Connection;
 use super::{Demand, Link, PayloadId, QUEUED_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::cluster::{Peer, Turn};
 use crate::inject;
+use crate::limits::Limits;
 use crate::metrics::Metric;
 use crate::peer::FLOW_CONTROL_SINCE;
 use crate::peer::stream::Class;
@@ -143,15 +145,39 @@ impl Link {
         turn.view.member(from).peer.update_link(|state| state.topics.on_answer(turn.now, topic));
     }
 
+    /// Records how long a datagram has waited for this node's CPU.
+    #[inline]
+    pub fn note_queueing(&self, waited: Duration) {
+        self.common.cpu_load.note(waited);
+    }
+
+    /// The RTT below which far links save packets instead of hops.
+    fn saves_packets_below(&self, turn: &Turn<'_>, limits: &Limits) -> Duration {
+        if let Some(period) = turn.now.as_millis().wrapping_add(self.me.0).checked_div(limits.switch_paths_ms)
+        {
+            return if period.is_multiple_of(2) { Duration::MAX } else { Duration::ZERO };
+        }
+        let (is_busy, has_changed) =
+            self.common.cpu_load.review(turn.now, !inject!(self, write_paths_oscillate));
+        turn.outbox.count_many(Metric::WritePathSwitches, has_changed.into());
+        if is_busy { WIDE_AREA_FROM } else { Duration::ZERO }
+    }
+
     /// Expires messages, opens and closes streams, and sends probes. Call it every [`REVIEW_EVERY`](super::REVIEW_EVERY).
     /// Returns `false` if no link is busy, so that the next review may come later.
-    pub fn review(&self, turn: &mut Turn<'_>, is_large: bool) -> bool {
+    pub fn review(&self, turn: &mut Turn<'_>, limits: &Limits, fenced_at: Instant) -> bool {
+        let is_large = limits.small_cluster_max < turn.view.members().len();
+        let (saves_packets_below, mut needs_cpu_load) = (self.saves_packets_below(turn, limits), false);
         let reviewed_at = Instant::from_nanos(self.common.reviewed_at.swap(turn.now.as_nanos(), Relaxed));
         let (elapsed_ms, mut is_any_busy) = (turn.now.since(reviewed_at).as_millis().max(1) as u64, false);
         let (view, now) = (turn.view, turn.now);
         let (is_small, mut all_sent) = (view.members().len() <= WARM_MEMBERS_MAX, 0);
         for (index, member) in (0..).zip(view.members()).filter(|(index, _)| *index != view.me()) {
             let (peer, flow, is_usable) = (&*member.peer, &member.peer.flow, turn.is_usable(index));
+            needs_cpu_load |= flow.is_far() && flow.rtt.least() < WIDE_AREA_FROM;
+            flow.saves_packets.store(flow.is_far() && flow.rtt.least() < saves_packets_below, Relaxed);
+            // A fence drops the frames that have waited here.
+            self.review_loss(turn, index, !is_usable || now.since(fenced_at) < self.common.stale_after);
             let (needs_driver, is_streaming) = peer.update_link(|state| {
                 if std::mem::replace(&mut state.was_silent, !is_usable) && is_usable {
                     state.topics.reset();
@@ -163,7 +189,10 @@ impl Link {
                 all_sent += sent;
                 state.frames_per_second = (3 * state.frames_per_second + sent * 1_000 / elapsed_ms) / 4;
                 flow.is_rarely_used.store(
-                    is_large && state.frames_per_second < BUSY_FRAMES && !flow.is_constrained(),
+                    is_large
+                        && state.frames_per_second < BUSY_FRAMES
+                        && !flow.saves_hops()
+                        && flow.window.limit().is_none(),
                     Relaxed,
                 );
                 flow.resent.store(0, Relaxed);
@@ -197,6 +226,7 @@ impl Link {
                 self.probe(turn, index, false);
             }
         }
+        self.common.cpu_load.is_needed.store(needs_cpu_load, Relaxed);
         self.common.resends.earn(all_sent / FRAMES_PER_RESEND);
         is_any_busy
     }

@@ -3,6 +3,7 @@
 use super::{FAR_FROM, Link};
 use crate::cluster::ejection::PROBE_EVERY;
 use crate::cluster::{ClusterView, Peer, Turn};
+use crate::inject;
 use crate::peer::Message;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,6 +29,8 @@ impl Link {
 
     /// Takes the echo of a probe, after its RTT was noted.
     pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
+        let received =
+            received.filter(|_| !inject!(self, policers_are_ignored) || peer.flow.rtt.has_standing_queue());
         peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
     }
 
@@ -61,7 +64,10 @@ impl Link {
         let (flow, quiet_for) = (&peer.flow, now.since(peer.flow.window.probed_at()));
         let is_uncertain = || is_streaming || flow.had_timeout.load(Relaxed) || flow.rtt.wants_samples();
         let is_wanted = (PROBE_SOON <= quiet_for && is_uncertain())
-            || (PROBE_FAR_EVERY <= quiet_for && is_small && FAR_FROM <= flow.rtt.path());
+            || (PROBE_FAR_EVERY <= quiet_for
+                && is_small
+                && !flow.is_rarely_used()
+                && FAR_FROM <= flow.rtt.path());
         // On a busy machine, every link looks uncertain.
         let budget =
             if is_streaming || !flow.is_rarely_used() { &self.common.control } else { &self.common.probes };

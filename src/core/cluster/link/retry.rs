@@ -11,6 +11,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The time that a member gets to handle a message, unless a setting or an fsync determines it.
 pub const PROCESSING_TIME: Duration = Duration::from_millis(50);
+/// The same on a link where packet loss is likelier than a slow member.
+pub const RESEND_MARGIN: Duration = Duration::from_millis(5);
 /// An interval is at least this fraction (1/n) of the time since the first attempt, so it doubles every three attempts.
 const BACKOFF_SHARE: u32 = 4;
 /// The limit on backoff, which is also the delay after a network partition heals.

@@ -89,7 +89,8 @@ impl Link {
         let (is_copy, is_streamed) = peer.update_link(|state| {
             let stream = &mut state.stream;
             let is_copy = payload.id.is_some_and(|id| stream.queue.has(now, id));
-            let prefers_stream = payload.class == Class::Repair || peer.flow.datagram_room() < bytes;
+            let prefers_stream = payload.class == Class::Repair
+                || (peer.flow.datagram_room() < bytes && !peer.flow.window.is_policed());
             let is_streamed = needs_stream || (prefers_stream && self.may_choose_stream(peer, stream));
             if !is_copy && !is_streamed && 0 < payload.onward_hops {
                 stream.queue.track(&header, now + peer.flow.rtt.timeout() + header.answered_within);

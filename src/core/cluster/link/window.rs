@@ -1,17 +1,20 @@
 //! The window of unacknowledged bytes that a link has sent by UDP.
 //!
 //! The echo of a probe acknowledges everything before it, which has then arrived or is lost. So datagrams need no
-//! acknowledgements of their own. The window is unlimited until the path loses frames while it has a standing queue; loss
+//! acknowledgements of their own. The window is unlimited until the path loses frames while it has a standing queue; light loss
 //! alone is noise, and delay alone is distance. It is then set to what the path has delivered, and grows again from there.
+//!
+//! Behind a [policer](super::policer) it is a leaky bucket instead: bytes leave the window at the estimated rate.
 //!
 //! Invariant: the window delays no datagram. It only keeps new writes, retries and hints from starting.
 
+use super::policer::{Policer, Round};
 use super::rtt::Rtt;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The smallest window.
 pub(super) const WINDOW_BYTES_MIN: u64 = 64 << 10;
@@ -24,8 +27,9 @@ const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_FRAMES_MIN: u64 = 48;
 /// A link with a longer gap between two probes had little to send.
 const BUSY_GAP_MAX: Duration = Duration::from_millis(400);
-/// A round that loses more than this fraction (1/n) of its frames is lossy.
-const LOSS_SHARE: u64 = 24;
+/// Behind a policer, the window holds this much transmission time, and at least so many bytes.
+const BUCKET_MS: u64 = 100;
+const BUCKET_BYTES_MIN: u64 = 4 << 10;
 /// The window becomes unlimited when it has not been needed for this long.
 const LIMITED_FOR: Duration = Duration::from_secs(3);
 
@@ -36,6 +40,7 @@ pub(super) struct Window {
     acknowledged: AtomicU64,
     /// 0 is unlimited.
     limit: AtomicU64,
+    is_policed: AtomicBool,
     /// A leaf lock.
     probes: Mutex<Probes>,
 }
@@ -51,6 +56,8 @@ struct Probes {
     congested_at: Instant,
     /// What the last congested round delivered, in bytes per second.
     rate: u64,
+    policer: Policer,
+    drained_at: Instant,
 }
 
 /// A probe, and what was sent before it.
@@ -76,6 +83,10 @@ impl Window {
         Some(self.limit.load(Relaxed)).filter(|limit| *limit != 0)
     }
 
+    pub(super) fn is_policed(&self) -> bool {
+        self.is_policed.load(Relaxed)
+    }
+
     /// The bytes per second that a congested path delivers.
     pub(super) fn rate(&self) -> Option<u64> {
         self.limit().map(|_| self.probes.lock().rate)
@@ -87,6 +98,9 @@ impl Window {
 
     /// Whether many bytes have no probe behind them, or only one that seems lost.
     pub(super) fn needs_probe(&self, now: Instant, timeout: Duration) -> bool {
+        if self.is_policed() {
+            return self.probed_at() + ROUND_MIN <= now;
+        }
         PROBE_AFTER_BYTES <= self.unacknowledged() && {
             let last = self.probes.lock().last;
             self.limit().is_some()
@@ -112,7 +126,9 @@ impl Window {
         let Some(place) = probes.unanswered.iter().position(|marker| marker.at == stamp) else { return };
         let marker = probes.unanswered[place];
         probes.unanswered.truncate(place);
-        self.acknowledged.fetch_max(marker.bytes, Relaxed);
+        if !self.is_policed() {
+            self.acknowledged.fetch_max(marker.bytes, Relaxed);
+        }
         let Some(received) = received else { return };
         if let Some((first, before, began)) = probes.round.filter(|(first, ..)| probes.busy_since <= first.at)
         {
@@ -122,33 +138,72 @@ impl Window {
                 return;
             }
             let arrived = u64::from(received.wrapping_sub(before)).min(frames);
-            if frames / LOSS_SHARE < frames - arrived && rtt.has_standing_queue() {
-                let delivered = (marker.bytes - first.bytes) / frames * arrived;
-                (probes.congested_at, probes.rate) = (now, delivered * 1_000 / took.as_millis() as u64);
-                // This leaves half of the queue filled.
-                let cycle = (rtt.least() + rtt.path()) / 2 + super::REVIEW_EVERY;
-                self.limit
-                    .store((probes.rate * cycle.as_millis() as u64 / 1_000).max(WINDOW_BYTES_MIN), Relaxed);
-            } else if let Some(limit) = self.limit().filter(|limit| *limit <= 4 * self.unacknowledged()) {
-                self.limit.store(limit + limit / if rtt.has_standing_queue() { 32 } else { 4 }, Relaxed);
-            }
+            let round =
+                Round { frames, arrived, bytes: marker.bytes - first.bytes, millis: took.as_millis() as u64 };
+            self.end_round(now, probes, round, rtt);
         }
         probes.round = Some((marker, received, now));
     }
 
-    /// Lifts a limit that the link has not reached since `saturated_at`.
+    fn end_round(&self, now: Instant, probes: &mut Probes, round: Round, rtt: &Rtt) {
+        if round.is_lossy() && rtt.has_standing_queue() {
+            self.forget_policer(probes);
+            (probes.congested_at, probes.rate) = (now, round.delivery_rate());
+            // This leaves half of the queue filled.
+            let cycle = (rtt.least() + rtt.path()) / 2 + super::REVIEW_EVERY;
+            return self
+                .limit
+                .store((probes.rate * cycle.as_millis() as u64 / 1_000).max(WINDOW_BYTES_MIN), Relaxed);
+        }
+        let reached = self.limit().filter(|limit| *limit <= 4 * self.unacknowledged());
+        probes.policer.on_round(now, round, reached.is_some());
+        if let Some(rate) = probes.policer.rate {
+            let limit = (rate * BUCKET_MS / 1_000).max(BUCKET_BYTES_MIN);
+            if !self.is_policed.swap(true, Relaxed) {
+                // The policer's own bucket is empty now.
+                self.acknowledged.store(self.sent.load(Relaxed).saturating_sub(limit), Relaxed);
+                (probes.congested_at, probes.drained_at) = (now, now);
+            }
+            probes.rate = rate;
+            self.limit.store(limit, Relaxed);
+        } else if self.is_policed() {
+            self.lift(probes);
+        } else if let Some(limit) = reached {
+            self.limit.store(limit + limit / if rtt.has_standing_queue() { 32 } else { 4 }, Relaxed);
+        }
+    }
+
+    fn forget_policer(&self, probes: &mut Probes) {
+        probes.policer.forget();
+        self.is_policed.store(false, Relaxed);
+    }
+
+    fn lift(&self, probes: &mut Probes) {
+        self.forget_policer(probes);
+        self.limit.store(0, Relaxed);
+    }
+
+    /// Drains the bucket, and lifts a limit that the link has not reached since `saturated_at`.
     pub(super) fn review(&self, now: Instant, saturated_at: Instant) {
-        if self.limit().is_some()
-            && LIMITED_FOR <= now.since(saturated_at.max(self.probes.lock().congested_at))
-        {
-            self.limit.store(0, Relaxed);
+        let Some(limit) = self.limit() else { return };
+        let probes = &mut *self.probes.lock();
+        if LIMITED_FOR <= now.since(saturated_at.max(probes.congested_at)) {
+            self.lift(probes);
+        } else if self.is_policed() {
+            let drained = probes.rate
+                * now.since(std::mem::replace(&mut probes.drained_at, now)).as_millis() as u64
+                / 1_000;
+            // Reads bypass the window, and must not build up a debt that blocks writes long after.
+            let left = self.unacknowledged().min(8 * limit + WINDOW_BYTES_MIN).saturating_sub(drained);
+            self.acknowledged.store(self.sent.load(Relaxed) - left, Relaxed);
         }
     }
 
     /// Forgets what is in flight to a member that is silent or has restarted.
     pub(super) fn reset(&self) {
         self.acknowledged.store(self.sent.load(Relaxed), Relaxed);
-        self.limit.store(0, Relaxed);
-        self.probes.lock().round = None;
+        let probes = &mut *self.probes.lock();
+        self.lift(probes);
+        probes.round = None;
     }
 }

@@ -139,6 +139,9 @@ impl Shared {
             | Message::Pong
             | Message::Fragment(_)
             | Message::Part(_)
+            | Message::Tracked { .. }
+            | Message::Received(_)
+            | Message::FramesLost
             | Message::Probe { .. }
             | Message::Echo { .. } => return,
         }

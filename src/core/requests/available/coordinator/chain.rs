@@ -4,7 +4,8 @@
 //! its next frame to the coordinator. With three replicas that takes three datagrams instead of fan-out's five, in the
 //! same number of steps.
 //!
-//! A chain is used only if all holders are nearby replicas that support it. If a link reports a failure or the chain
+//! A chain is used only if all holders are replicas that support it, within 2 ms, or within 25 ms while the CPU is busy.
+//! If a link reports a failure or the chain
 //! times out, the coordinator falls back to fan-out with the same version.
 
 use super::Coordinator;
@@ -20,6 +21,7 @@ use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Next;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::targets::TargetState;
+use crate::time::Duration;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Status;
 
@@ -59,7 +61,7 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) -> bool {
-        if !self.may_chain(turn, op, holders) {
+        if !self.may_chain(turn, op, holders, write.value.map_or(0, |value| value.bytes.len())) {
             return false;
         }
         self.add_targets(turn, op, holders);
@@ -89,12 +91,12 @@ impl Coordinator {
         true
     }
 
-    fn may_chain(&self, turn: &Turn<'_>, op: &WriteOp, holders: &[HolderInfo]) -> bool {
+    fn may_chain(&self, turn: &Turn<'_>, op: &WriteOp, holders: &[HolderInfo], bytes: usize) -> bool {
         let (view, client) = (turn.view, &op.client);
         let is_able = |holder: &HolderInfo| {
             let peer = &view.member(holder.member).peer;
             holder.member == view.me()
-                || (!peer.flow.is_constrained()
+                || (peer.flow.suits_chain(bytes)
                     && self.shared.link.speaks(peer, CHAINS_SINCE)
                     && holder.fallback_for.is_none())
         };
@@ -131,8 +133,10 @@ impl Coordinator {
         });
         let Some((is_first_ack, removed)) = ended else { return turn.outbox.count(Metric::PeerUnexpected) };
         if let Some(sent_at) = sent_at {
-            self.usual_ack.note(turn.now.since(sent_at).saturating_sub(answered.held));
-            turn.view.member(from).peer.note_reply(turn.now, self.shared.settings.hint_after);
+            let peer = &turn.view.member(from).peer;
+            let distance = if peer.is_far() { peer.round_trip() * 3 / 2 } else { Duration::ZERO };
+            self.usual_ack.note(turn.now.since(sent_at).saturating_sub(answered.held + distance));
+            peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
         if !is_first_ack {
             return;
@@ -179,7 +183,8 @@ impl Coordinator {
         let asked = self.writes.update(token, |op| {
             let waiting = op.targets.iter_mut().filter(|target| target.state == TargetState::Waiting);
             waiting.for_each(|target| target.sent_at = turn.now);
-            (Next::WakeAt(self.retry_at(turn, op)), op.clone())
+            let late_at = self.retry_at(turn, op);
+            (Next::WakeAt(self.schedule_resend(turn, op, late_at)), op.clone())
         });
         let goes_on = |op: &WriteOp| !self.is_overtaken(turn, token, op);
         let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };

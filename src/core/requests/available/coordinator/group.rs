@@ -98,7 +98,12 @@ impl Coordinator {
             .filter_map(|it| turn.view.index_of(it.member));
         let timeout =
             streams.map(|to| turn.view.member(to).peer.flow.timeout(bytes)).fold(farthest, Duration::max);
-        self.groups.insert(token, turn.now + self.ack_timeout() + timeout, group);
+        let is_lossy = |it: &GroupTarget| {
+            turn.view.index_of(it.member).is_some_and(|to| turn.view.member(to).peer.flow.is_lossy())
+        };
+        let margin =
+            if group.targets.iter().any(is_lossy) { self.resend_margin(turn) } else { self.ack_timeout() };
+        self.groups.insert(token, turn.now + margin + timeout, group);
     }
 
     /// Commits a group at most once.
@@ -213,6 +218,7 @@ impl Coordinator {
             found: Found::at_coordinator(group.existed(place)),
             ack: group.ack,
             route: Route::FanOut,
+            late_at: Instant::ZERO,
             restarts: 0,
             waits_for: None,
             had_tombstone: write.had_tombstone,

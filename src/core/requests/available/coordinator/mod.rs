@@ -9,6 +9,7 @@ pub mod chain;
 pub mod completion;
 mod degraded;
 pub mod doubt;
+mod early_resend;
 mod fast_path;
 mod forwarded;
 pub mod group;

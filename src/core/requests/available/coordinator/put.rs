@@ -348,6 +348,7 @@ impl Coordinator {
             found: Found::Unknown,
             ack: Ack::Pending,
             route: Route::FanOut,
+            late_at: Instant::ZERO,
             restarts: 0,
             waits_for: None,
             had_tombstone: false,

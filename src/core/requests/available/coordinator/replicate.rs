@@ -212,10 +212,19 @@ impl Coordinator {
     }
 
     /// Inserts an operation and counts it as in flight at its open targets.
-    fn insert_write(&self, turn: &Turn<'_>, token: Token, op: WriteOp) {
-        let open = op.targets.iter().filter(|target| target.state.is_open());
-        let farthest = open.map(|target| count_write(turn, target.member, 1)).max().unwrap_or_default();
-        self.writes.insert(token, turn.now + self.ack_timeout() + farthest, op);
+    fn insert_write(&self, turn: &Turn<'_>, token: Token, mut op: WriteOp) {
+        let (mut farthest, mut expects_loss) = (Duration::ZERO, false);
+        for to in
+            op.targets.iter().filter(|it| it.state.is_open()).filter_map(|it| turn.view.index_of(it.member))
+        {
+            let peer = &turn.view.member(to).peer;
+            peer.count_writes(1);
+            farthest = farthest.max(peer.flow.rtt.timeout());
+            expects_loss |= peer.flow.expects_loss();
+        }
+        let late_at = turn.now + self.ack_timeout() + farthest;
+        let wake_at = if expects_loss { self.schedule_resend(turn, &mut op, late_at) } else { late_at };
+        self.writes.insert(token, wake_at, op);
     }
 
     /// One timeout for all open targets, since the client waits for the farthest anyway.
@@ -373,7 +382,7 @@ impl Coordinator {
                 return (Next::Remove, After::Undo);
             }
             // Resend it as an overwrite, so that full holders use their reserve, or drop any old value.
-            op.found = op.found.with(true);
+            (op.found, op.late_at) = (op.found.with(true), Instant::ZERO);
             for target in op.targets.iter_mut().filter(|target| target.state == TargetState::Refused) {
                 target.state = TargetState::Waiting;
             }

@@ -32,6 +32,8 @@ pub(crate) struct WriteOp {
     pub(super) found: Found,
     pub(super) ack: Ack,
     pub(super) route: Route,
+    /// A timeout before this only [resends](super::early_resend) it.
+    pub(super) late_at: Instant,
     /// How often it got a new version because a replica was wiped.
     pub(super) restarts: u8,
     /// The newer write of the key that delays retransmissions of this one.

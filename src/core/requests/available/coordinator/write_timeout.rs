@@ -30,7 +30,7 @@ use crate::time::Duration;
 impl Coordinator {
     /// Advances a write whose targets are late.
     pub(crate) fn on_write_timeout(&self, turn: &mut Turn<'_>, token: Token) {
-        if self.leave_chain(turn, token, None) {
+        if self.leave_chain(turn, token, None) || self.resend_early(turn, token) {
             return;
         }
         let Some((mut op, _)) =
@@ -89,7 +89,7 @@ impl Coordinator {
     }
 
     /// The open targets that should have answered. The timeout of one whose copy is still on its stream starts again.
-    fn late_targets(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> InlineVec<Target> {
+    pub(super) fn late_targets(&self, turn: &Turn<'_>, token: Token, op: &WriteOp) -> InlineVec<Target> {
         let held = self.shared.replica.meta(op.partition, &op.key).map(|meta| meta.version);
         let is_in_flight = |target: &Target| {
             let to = turn

@@ -12,7 +12,8 @@
 //! Invariant: the front end acknowledges only after the coordinator has accepted the version, and enough witnesses for the
 //! write rule have confirmed.
 //!
-//! This path is taken if the coordinator is at least 2 ms away, and the links have room. Coordinating at the nearest replica would be
+//! This path is taken if the coordinator is at least 2 ms away, or 25 ms while the CPU is busy, and the links have room.
+//! Coordinating at the nearest replica would be
 //! as fast, but a retry through another node would get a second version. Any other change takes the normal path, because its
 //! status depends on the stored record.
 //!
