@@ -604,6 +604,18 @@ pub struct Bugs {
     pub policers_are_ignored: bool,
     /// A node returns to witnessed writes as soon as its queue is short.
     pub write_paths_oscillate: bool,
+    /// Only the controller's tick sends hints.
+    pub hints_wait_for_ticks: bool,
+    /// A returning node lists every leaf that differs.
+    pub returns_list_all_keys: bool,
+    /// The copy of recent changes counts as a complete pull.
+    pub recent_changes_end_pulls: bool,
+    /// Healthy replicas list the keys of one that is still syncing.
+    pub syncing_replicas_are_listed: bool,
+    /// A recovery applies the pages of a partition in reverse.
+    pub replayed_pages_are_reordered: bool,
+    /// An idle node frees expired and flushed items no faster than a busy one.
+    pub idle_nodes_sweep_slowly: bool,
     /// A node executes requests that are tagged for another cluster.
     pub cluster_tags_are_ignored: bool,
     /// An old message joins the bundle of a newer one, and takes its time.

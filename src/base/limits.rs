@@ -24,8 +24,10 @@ pub struct Limits {
     pub roots_per_message: usize,
     /// Such datagrams per controller tick.
     pub compares_per_tick: usize,
-    /// Hints sent to one member per controller tick, if its link has room for them.
-    pub hints_per_tick: usize,
+    /// Unacknowledged hints for one member. Large values and large clusters get fewer.
+    pub hints_in_flight: usize,
+    /// A transfer that would list so many keys first copies the recent changes.
+    pub long_listing: usize,
     /// Handoff acknowledgements that wait for an fsync. Further ones are dropped, and the peer asks again.
     pub claims_waiting: usize,
     /// Records of an outdated data directory that are examined per controller tick.
@@ -52,7 +54,8 @@ impl Limits {
         pulls: 4,
         roots_per_message: 120,
         compares_per_tick: 48,
-        hints_per_tick: 64,
+        hints_in_flight: 512,
+        long_listing: 1_024,
         claims_waiting: 16_384,
         discards_per_tick: 32_768,
         drops_per_tick: 32_768,

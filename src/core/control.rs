@@ -264,13 +264,15 @@ impl Control {
         self.node.update_seeds(addresses, is_complete);
     }
 
-    /// Handles the result of [`Outbox::ask_bulk`], exactly once per ticket. `None` means failure: an unreachable member, a
-    /// timeout, too many requests or a wrong key.
-    pub fn on_bulk(&mut self, now: Instant, ticket: u64, response: Option<&[u8]>, outbox: &mut Outbox) {
+    /// Handles the results of bulk requests, by ticket; `None` is a failure. Their pages are applied in parallel.
+    pub fn on_bulk(&mut self, now: Instant, results: &[(u64, Option<&[u8]>)], outbox: &mut Outbox) {
         self.node.detect_pause(now, outbox);
         let (node, view) = (&self.node, self.node.view());
         let mut turn = Turn { now, view: &view, suspect_after: node.suspect_after(now), outbox };
-        node.on_bulk(&mut turn, ticket, response);
+        node.apply_pages(
+            &results.iter().filter_map(|&(ticket, response)| Some((ticket, response?))).collect::<Vec<_>>(),
+        );
+        results.iter().for_each(|&(ticket, response)| node.on_bulk(&mut turn, ticket, response));
         node.watch_bulk_asks(&turn);
     }
 

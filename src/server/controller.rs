@@ -103,6 +103,7 @@ pub(super) struct Controller {
     pub(super) shared: Arc<Shared>,
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
+    pub(super) copy_pool: Arc<super::copy_pool::CopyPool>,
     pub(super) purger: super::allocator::Purger,
     /// Otherwise only this thread ends after a planned leave.
     pub(super) exits_after_leave: bool,
@@ -208,13 +209,14 @@ impl Controller {
 
     /// Tells what became of bulk requests.
     fn read_bulk(&mut self) {
-        let Self { control, runner, .. } = self;
-        for ticket in std::mem::take(&mut self.bulk_refused) {
-            control.on_bulk(runner.clock.now(), ticket, None, &mut runner.outbox);
-        }
-        for outcome in self.bulk.outcomes() {
-            let response = outcome.response.as_deref();
-            control.on_bulk(runner.clock.now(), outcome.ticket, response, &mut runner.outbox);
+        let outcomes = self.bulk.outcomes();
+        let refused = self.bulk_refused.drain(..).map(|ticket| (ticket, None));
+        let results: Vec<_> =
+            refused.chain(outcomes.iter().map(|it| (it.ticket, it.response.as_deref()))).collect();
+        if !results.is_empty() {
+            self.control.on_bulk(self.runner.clock.now(), &results, &mut self.runner.outbox);
+            // The next pages travel during the tick.
+            self.hand_over_asks();
         }
         self.runner.flush();
     }
@@ -250,6 +252,7 @@ impl Controller {
                 self.control.hold_leave(!is_drained);
             }
             self.control.tick(now, &mut self.runner.outbox);
+            self.copy_pool.tick(now);
             self.purger.tick(now, self.node.is_near_memory_limit());
         }
         self.runner.log_events(&*self.node);

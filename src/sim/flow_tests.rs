@@ -98,3 +98,22 @@ fn each_broken_rule_of_large_clusters_changes_its_scenario() {
         );
     }
 }
+
+#[test]
+fn each_broken_rule_of_lossy_links_changes_its_scenario() {
+    let none = Bugs::default();
+    for (bugs, scenario) in [
+        (Bugs { write_paths_oscillate: true, ..none }, include_str!("scenarios/course_paths.txt")),
+        (Bugs { forwards_are_not_resent: true, ..none }, include_str!("scenarios/course_loss.txt")),
+        (Bugs { writes_are_resent_late: true, ..none }, include_str!("scenarios/course_loss.txt")),
+        (Bugs { resent_forwards_run_again: true, ..none }, include_str!("scenarios/course_loss.txt")),
+        (
+            Bugs { resent_forwards_lose_their_age: true, ..none },
+            include_str!("scenarios/course_loss_one_way.txt"),
+        ),
+        (Bugs { policers_are_ignored: true, ..none }, include_str!("scenarios/flow_policer.txt")),
+        (Bugs { policers_are_ignored: true, ..none }, include_str!("scenarios/flow_packet_policer.txt")),
+    ] {
+        check_changes(bugs, scenario);
+    }
+}

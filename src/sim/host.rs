@@ -444,7 +444,10 @@ impl Host {
     pub fn on_bulk(&mut self, now: Instant, ticket: u64, response: Option<&[u8]>) {
         let local = self.local(now);
         if let Some(process) = &mut self.process {
-            process.control.on_bulk(local, ticket, response, &mut process.outbox);
+            process
+                .outbox
+                .count_many(crate::metrics::Metric::BulkBytesIn, response.map_or(0, |it| it.len() as u64));
+            process.control.on_bulk(local, &[(ticket, response)], &mut process.outbox);
         }
     }
 

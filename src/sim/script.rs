@@ -151,6 +151,7 @@ impl Script {
     ///                                      'geometry=small': log segments of 512 KiB, which roll over sooner
     ///                                      'small-cluster=2': more members than that behave as a large cluster
     ///                                      'switch-paths=100ms': nodes alternate between witnesses and chains
+    ///                                      'long-listing=0': even small nodes first copy the recent changes
     ///                                      'drops-per-tick=2': handed-off records are freed slowly
     ///                                      'discards-per-tick=1': outdated records are pruned slowly
     ///                                      'upgraded=2': so many nodes run this release in spite of 'release'
@@ -402,6 +403,10 @@ impl Script {
                 }
                 "switch-paths" => {
                     limits.switch_paths_ms = time_of(value)?.as_millis() as u64;
+                    continue;
+                }
+                "long-listing" => {
+                    limits.long_listing = value.parse().map_err(|_| "expected long-listing=COUNT")?;
                     continue;
                 }
                 "small-cluster" => {

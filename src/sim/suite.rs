@@ -16,6 +16,7 @@ mod generator_tests;
 mod handover_tests;
 mod interleaving_tests;
 mod item_tests;
+mod large_node_tests;
 mod limit_tests;
 mod memcached_tests;
 mod receipt_tests;

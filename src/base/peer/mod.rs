@@ -119,6 +119,8 @@ pub const RECEIPTS_SINCE: u8 = 9;
 pub const GROUPED_HINTS_SINCE: u8 = 9;
 /// Since this version members report packet loss, and acknowledge a [`Message::Tracked`].
 pub const TRACKING_SINCE: u8 = 9;
+/// Since this version members list the records from a version time on (bulk request 42).
+pub const RECENT_CHANGES_SINCE: u8 = 9;
 /// The first version whose nodes accept cluster tags from clients.
 pub const CLUSTER_TAGS_SINCE: u8 = 9;
 

@@ -279,7 +279,7 @@ impl Control {
         let (states, replica) = (self.node.states(), self.node.replica());
         if event_log.resumed_at < states.resumed_at() {
             event_log.resumed_at = states.resumed_at();
-            let away = states.resumed_at().since(states.absent_since()).as_secs_f64();
+            let away = states.last_pause().as_secs_f64();
             let text = format!("paused for {away:.1} s; catching up on missed writes");
             outbox.say(Level::Warn, "away", text);
             event_log.catch_up = Some(CatchUp { since: states.resumed_at(), partitions: 0, is_logged: true });

@@ -71,6 +71,7 @@ impl Node {
         }
         self.announce_timeout(turn, from);
         self.link.on_answer(turn, from, Topic::CatchUp);
+        self.anti_entropy.expect_hints(turn, from, hints);
         let pending =
             hints + u64::from(!self.reconciler.has_history_of(turn, from, round, (seen_at, outlived)));
         let responder = if was_there { Responder::Running } else { Responder::Paused };

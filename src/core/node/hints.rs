@@ -1,8 +1,10 @@
-//! Delivers [hints](crate::replica::hint) as fast as each link takes them.
+//! Delivers [hints](crate::replica::hint) as fast as their owner acknowledges them.
+//!
+//! Invariant: the hints in flight fit both a fixed window and that of the link.
 
 use super::Node;
 use crate::cluster::Turn;
-use crate::cluster::link::{HINT_TIME, PayloadId};
+use crate::cluster::link::{HINT_TIME, HintRoom, PayloadId};
 use crate::ids::{MemberId, Version};
 use crate::metrics::Metric;
 use crate::peer::Message;
@@ -11,6 +13,14 @@ use violet_client::Key;
 
 /// The hints for an absent member that one tick checks for collected keys.
 const CHECKED_PER_TICK: usize = 1_024;
+/// In a larger cluster, the senders share this many windows, because they fill the same socket buffer.
+const SHARED_WINDOWS: usize = 4;
+/// The window is refilled in bursts of this fraction (1/n).
+const BURST_SHARE: usize = 4;
+/// No cluster size or value shrinks the window below this fraction (1/n).
+const SMALLEST_SHARE: usize = 8;
+/// Each such amount of a value counts as another hint.
+const BYTES_PER_HINT: usize = 1_024;
 
 impl Node {
     /// Sends the hints that are new or overdue. The controller calls it every tick.
@@ -24,7 +34,8 @@ impl Node {
                 .index_of(owner)
                 .filter(|to| turn.is_usable(*to) && self.reconciler.has_returned_to(owner))
             {
-                self.deliver_hints_to(turn, to);
+                let room = self.link.hint_room(&turn.view.member(to).peer).with_minimum_share();
+                self.deliver_hints_to(turn, to, room);
             } else if self.replica.is_under_pressure() {
                 let purged_until = self.replica.purged_until();
                 for (key, version) in self.replica.hints.next_versions(owner, CHECKED_PER_TICK) {
@@ -49,15 +60,54 @@ impl Node {
         is_collected && self.replica.hints.on_stored(owner, key, version)
     }
 
-    fn deliver_hints_to(&self, turn: &mut Turn<'_>, to: u16) {
+    /// The limit on the hints with such values that are in flight to one member.
+    fn hint_window(&self, turn: &Turn<'_>, bytes: usize) -> usize {
+        let senders = (turn.view.members().len() - 1).div_ceil(SHARED_WINDOWS);
+        self.replica
+            .limits()
+            .hints_in_flight
+            .div_ceil((senders * (1 + bytes / BYTES_PER_HINT)).clamp(1, SMALLEST_SHARE))
+    }
+
+    /// Refills the window after a member has acknowledged or refused a hint.
+    pub(super) fn continue_hints(&self, turn: &mut Turn<'_>, to: u16) {
+        let (member, window) = (turn.view.member(to), self.hint_window(turn, 0));
+        let (in_flight, waiting) = self.replica.hints.progress(member.id);
+        if 0 < waiting
+            && in_flight + window.div_ceil(BURST_SHARE) <= window
+            && turn.is_usable(to)
+            && self.reconciler.has_returned_to(member.id)
+            && !inject!(self.replica, hints_wait_for_ticks)
+        {
+            self.deliver_hints_to(turn, to, self.link.hint_room(&member.peer).without_stream());
+        }
+    }
+
+    /// Tells the senders of hints and partitions what has become durable here.
+    pub(super) fn send_claims(&self, turn: &mut Turn<'_>) {
+        if self.replica.hurry_claims(turn.now) {
+            turn.outbox.request_commit();
+        }
+        while let Some((to, claim)) = self.replica.take_durable_claim() {
+            if let Some(to) = turn.view.index_of(to) {
+                self.answer_peer(turn, to, &claim.message());
+            }
+        }
+    }
+
+    fn deliver_hints_to(&self, turn: &mut Turn<'_>, to: u16, mut room: HintRoom) {
         let member = turn.view.member(to);
-        let (mut room, mut count) = (self.link.hint_room(&member.peer), self.replica.limits().hints_per_tick);
+        let (mut in_flight, _) = self.replica.hints.progress(member.id);
+        let mut count = self.replica.limits().hints_in_flight.div_ceil(BURST_SHARE);
         let due = self.replica.hints.take_due(member.id, turn.now, |write, first_sent_at| {
             let retry_at = turn.retry_at(first_sent_at.unwrap_or(turn.now), HINT_TIME, [member.id]);
+            let bytes = write.value.map_or(0, |value| value.bytes.len());
+            let fits = first_sent_at.is_some() || in_flight < self.hint_window(turn, bytes);
             let id = PayloadId::of_hint(&write.key, write.version);
             if first_sent_at.is_some() && self.link.is_in_flight(turn, to, id, true) {
                 Delivery::InFlight(retry_at)
-            } else if 0 < count && room.take(write.value.map_or(0, |value| value.bytes.len())) {
+            } else if fits && 0 < count && room.take(bytes) {
+                in_flight += usize::from(first_sent_at.is_none());
                 count -= 1;
                 turn.outbox.count_many(Metric::ControlResends, first_sent_at.is_some().into());
                 Delivery::Send(retry_at)

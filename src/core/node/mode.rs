@@ -115,6 +115,13 @@ impl Node {
         }
     }
 
+    pub(crate) fn apply_pages(&self, responses: &[(u64, &[u8])]) {
+        match self.strict() {
+            Some(strict) => strict.apply_pages(responses),
+            None => self.anti_entropy.apply_pages(responses),
+        }
+    }
+
     pub(crate) fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
         if self.on_link_probe(ticket, response.is_some()) {
             return;

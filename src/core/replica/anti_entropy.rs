@@ -20,6 +20,7 @@ mod handoff;
 mod partner;
 mod proving;
 mod pulling;
+mod returning;
 mod scanning;
 mod summary;
 mod syncing;
@@ -147,6 +148,10 @@ struct State {
     sampled_roots: u64,
     /// Whether tombstones were collected by their age then.
     collected_by_age: bool,
+    /// While this node syncs after an absence: the cluster time until which it had received all writes.
+    current_until: Option<Instant>,
+    /// No pull begins before this.
+    awaits_hints_until: Instant,
     next_ticket: u64,
     /// The last sealed checkpoint, and the first one that covered every stored value then.
     sealed: Checkpoint,
@@ -217,12 +222,14 @@ impl AntiEntropy {
                     partner.note_absent(local, turn.now);
                     partner.tallying.was_apart = true;
                 }
+                partner.postponed_until.take_if(|_| status_of(turn, index).full);
                 if !turn.view.is_up(index) && !inject!(local.replica, repair_after_a_split_is_postponed) {
                     partner.down_at = turn.now;
                 }
             }
         }
         state.follow_basis(local, turn);
+        state.follow_absence(local);
         state.seal(local, turn);
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
             state.housekept_at = turn.now;

@@ -8,9 +8,16 @@ use crate::ids::{MemberId, Version};
 use crate::log::Log;
 use crate::peer::{Message, Roots};
 use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
+
+/// So many waiting claims may fill a sender's window, and are worth an fsync of their own.
+const HURRIED_FROM: usize = 48;
+/// The interval at which they are then checked.
+const POLL_EVERY: Duration = Duration::from_millis(2);
 
 /// That this node has something.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,13 +50,15 @@ pub struct Claims {
     log: Option<Arc<Log>>,
     /// For whom, and which place of the log has to be safe. A leaf lock.
     waiting: Mutex<VecDeque<(u64, MemberId, Claim)>>,
+    /// When to call [`Claims::hurry`], in nanoseconds.
+    due: AtomicU64,
 }
 
 impl Claims {
     /// None yet.
     #[must_use]
     pub fn new(log: Option<Arc<Log>>) -> Self {
-        Self { log, waiting: Mutex::default() }
+        Self { log, waiting: Mutex::default(), due: u64::MAX.into() }
     }
 
     /// Returns the claim if it can be made at once, and keeps it otherwise.
@@ -62,8 +71,25 @@ impl Claims {
         let mut waiting = self.waiting.lock();
         if waiting.len() < waiting_max {
             waiting.push_back((end, to, claim));
+            if waiting.len() == HURRIED_FROM {
+                self.due.store(0, Relaxed);
+            }
         }
         None
+    }
+
+    /// When they need attention before the next regular tick.
+    #[inline]
+    pub fn due(&self) -> Instant {
+        Instant::from_nanos(self.due.load(Relaxed))
+    }
+
+    /// Requests an fsync if many wait, and returns whether it did.
+    pub fn hurry(&self, now: Instant) -> bool {
+        let waiting = self.waiting.lock();
+        let log = self.log.as_ref().filter(|log| HURRIED_FROM <= waiting.len() && !log.is_read_only());
+        self.due.store(log.map_or(u64::MAX, |_| (now + POLL_EVERY).as_nanos()), Relaxed);
+        log.map(|log| log.request_sync()).is_some()
     }
 
     /// The next one that can be made by now.

@@ -327,7 +327,7 @@ impl Replica {
         let mut partition = self.eviction.sampled.load(Relaxed);
         for _ in 0..self.eviction.partitions {
             partition = (partition + 1) % self.eviction.partitions;
-            let scan = Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false };
+            let scan = Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false, since: 0 };
             self.engine.scan_page(partition, scan, &mut |_, meta, _| {
                 let is_dead = meta.removed || self.expiry.has_expired(meta);
                 let times = if is_dead { &mut tombstones } else { &mut values };

@@ -1,6 +1,6 @@
 //! Hinted handoff: writes stored for replicas that were unavailable (Dynamo, section 4.6).
 //!
-//! There is one hint per replica and key; the newest write wins. The controller delivers hints in bounded batches
+//! There is one hint per replica and key; the newest write wins. A window of them is in flight
 //! once the replica is reachable. Their total size is bounded. Invariant: only an acknowledgement of its version or a
 //! newer one completes a hint, and a hint is dropped (and counted) before it outlives the tombstones that could
 //! supersede it.
@@ -106,7 +106,7 @@ struct Owner {
     cursor: Option<Key>,
     /// The same for [`Hints::next_versions`].
     listed: Option<Key>,
-    /// The timers of the sent ones. One whose hint has gone or was replaced stays until it is due.
+    /// The timers of the sent ones. One whose hint was swept stays until it is due.
     timers: BTreeSet<(Instant, Key)>,
 }
 
@@ -158,7 +158,10 @@ impl Hints {
         }
         self.budget.give(freed.saturating_sub(cost));
         kept.bytes = kept.bytes - freed + cost;
-        kept.by_owner.entry(owner).or_default().hints.insert(write.key, hint);
+        let Owner { hints, timers, .. } = kept.by_owner.entry(owner).or_default();
+        if let Some((_, due)) = hints.insert(write.key, hint).and_then(|old| old.sent) {
+            timers.remove(&(due, write.key));
+        }
         true
     }
 
@@ -166,6 +169,13 @@ impl Hints {
     #[must_use]
     pub fn count_for(&self, owner: MemberId) -> usize {
         self.kept.lock().by_owner.get(&owner).map_or(0, |owner| owner.hints.len())
+    }
+
+    /// How many hints are on their way to a member, and about how many wait behind them.
+    #[must_use]
+    pub fn progress(&self, owner: MemberId) -> (usize, usize) {
+        let counts = |it: &Owner| (it.timers.len(), it.hints.len().saturating_sub(it.timers.len()));
+        self.kept.lock().by_owner.get(&owner).map(counts).unwrap_or_default()
     }
 
     /// The keys and versions of up to `count` hints for a member. Each call continues where the last one ended, and wraps around.
@@ -232,32 +242,41 @@ impl Hints {
         due
     }
 
-    /// Records that a write was sent as soon as it was kept, and when it is due again.
-    pub fn on_sent(&self, owner: MemberId, write: &Write<'_>, now: Instant, due: Instant) {
-        if let Some(Owner { hints, timers, .. }) = self.kept.lock().by_owner.get_mut(&owner)
-            && let Some(hint) =
-                hints.get_mut(&write.key).filter(|hint| hint.version == write.version && !hint.form.is_set())
+    /// Whether a write may be sent as soon as it was kept, with this limit in flight. If so, it is due again at `due`.
+    pub fn try_send(
+        &self,
+        owner: MemberId,
+        write: &Write<'_>,
+        (now, due): (Instant, Instant),
+        in_flight_max: usize,
+    ) -> bool {
+        let mut kept = self.kept.lock();
+        let Some(Owner { hints, timers, .. }) = kept.by_owner.get_mut(&owner) else { return true };
+        let has_room = timers.len() < in_flight_max;
+        if let Some(hint) = hints
+            .get_mut(&write.key)
+            .filter(|hint| has_room && hint.version == write.version && !hint.form.is_set())
         {
-            // Timers are not collected while the member waits for its check, so their number needs a bound.
-            const TIMERS_MAX: usize = 16_384;
-            if timers.len() < TIMERS_MAX {
-                hint.sent = Some((now, due));
-                timers.insert((due, write.key));
-            }
+            hint.sent = Some((now, due));
+            timers.insert((due, write.key));
         }
+        has_room
     }
 
     /// The owner keeps this version, or something newer: forgets the hint unless it has become newer
     /// meanwhile. `true` when a hint went.
     pub fn on_stored(&self, owner: MemberId, key: &Key, version: Version) -> bool {
         let mut kept = self.kept.lock();
-        let Some(hints) = kept.by_owner.get_mut(&owner).map(|owner| &mut owner.hints) else {
+        let Some(Owner { hints, timers, .. }) = kept.by_owner.get_mut(&owner) else {
             return false;
         };
         if hints.get(key).is_none_or(|hint| version < hint.version) {
             return false;
         }
-        let cost = hints.remove(key).map_or(0, |hint| hint.cost_bytes());
+        let (cost, sent) = hints.remove(key).map_or((0, None), |hint| (hint.cost_bytes(), hint.sent));
+        if let Some((_, due)) = sent {
+            timers.remove(&(due, *key));
+        }
         if hints.is_empty() {
             kept.by_owner.remove(&owner);
         }

@@ -4,8 +4,8 @@
 //!
 //! Release `5895255` cannot page, so its request fails for a leaf with more than 4,385 keys.
 
-use super::Replica;
 use super::cold::IsUnreadable;
+use super::{Replica, recent};
 use crate::log::ReadSlot;
 use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::peer::transfer::{self, ANSWER_BYTES, Answer, Copied, Listed, Request};
@@ -23,14 +23,14 @@ const PAGE_TRAILER_BYTES: usize = 16;
 #[must_use]
 pub fn is_request(request: &[u8]) -> bool {
     Summary::requested(request).is_some()
-        || PageRequest::decode(request).is_some()
+        || recent::decode(request).is_some()
         || Request::decode(request).is_some()
 }
 
 /// Whether a request asks only for keys and versions.
 #[must_use]
 pub fn is_for_keys(request: &[u8]) -> bool {
-    PageRequest::decode(request).is_some_and(|page| !page.with_values)
+    recent::decode(request).is_some_and(|(_, page)| !page.with_values)
         || matches!(Request::decode(request), Some(Request::Keys(_)))
 }
 
@@ -51,8 +51,8 @@ pub fn answer(
         }
         return true;
     }
-    if let Some(request) = PageRequest::decode(request) {
-        return page(replica, is_complete, read, &request, out).is_ok();
+    if let Some((since, request)) = recent::decode(request) {
+        return page(replica, is_complete, read, (since, &request), out).is_ok();
     }
     match Request::decode(request) {
         Some(Request::Digests(partitions)) if partitions.len() <= SUMMARIES_MAX => {
@@ -71,12 +71,12 @@ fn page(
     replica: &Replica,
     is_complete: &dyn Fn(u16) -> bool,
     read: ReadSlot<'_>,
-    request: &PageRequest,
+    (since, request): (u64, &PageRequest),
     out: &mut Vec<u8>,
 ) -> Result<(), IsUnreadable> {
     let (mut answer, mut cursor, with_values) =
         (Answer::new(out), Cursor(request.cursor), request.with_values);
-    let (mut ranges, mut all_complete) = (&request.ranges[..], true);
+    let (mut ranges, mut all_complete) = (&request.ranges[..], since == 0);
     let mut entries_left = replica.limits().entries_per_page;
     for _ in 0..SCANS_PER_PAGE {
         let Some(&(partition, leaves)) = ranges.first().filter(|_| 0 < entries_left && !answer.is_full())
@@ -86,8 +86,10 @@ fn page(
         all_complete &= is_complete(partition);
         // Values on disk are read after the scan has released its lock.
         let (mut cold_keys, mut cold_bytes) = (Vec::new(), 0);
-        let next =
-            replica.scan_page(partition, Scan { leaves, cursor, with_values }, &mut |key, meta, bytes| {
+        let next = replica.scan_page(
+            partition,
+            Scan { leaves, cursor, with_values, since },
+            &mut |key, meta, bytes| {
                 match bytes {
                     _ if replica.is_evicted(meta) => {}
                     _ if !with_values => answer.list(&listed(partition, key, meta)),
@@ -99,7 +101,8 @@ fn page(
                 }
                 entries_left -= 1;
                 0 < entries_left && answer.bytes() + cold_bytes < ANSWER_BYTES
-            });
+            },
+        );
         // Only a page with a large item is longer than what older readers accept.
         let frame_bytes_max = if FRAME_BYTES_MAX < answer.bytes() + cold_bytes + PAGE_TRAILER_BYTES {
             LARGE_FRAME_BYTES_MAX

@@ -64,6 +64,17 @@ impl Replica {
         }
     }
 
+    /// See [`Claims::due`](super::claims::Claims::due).
+    #[inline]
+    pub(crate) fn claims_due(&self) -> Instant {
+        self.claims.due()
+    }
+
+    /// See [`Claims::hurry`](super::claims::Claims::hurry).
+    pub(crate) fn hurry_claims(&self, now: Instant) -> bool {
+        self.claims.hurry(now)
+    }
+
     /// The next queued acknowledgement whose data has become durable.
     pub fn take_durable_claim(&self) -> Option<(MemberId, Claim)> {
         self.claims.take_durable()

@@ -16,9 +16,11 @@ pub mod log_scan;
 mod logging;
 pub mod names;
 pub mod numbers;
+pub mod parallel;
 pub mod proofs;
 mod pruned;
 pub mod receipts;
+pub mod recent;
 pub mod reclaim;
 pub mod reconcile;
 mod removals;
@@ -85,6 +87,7 @@ pub struct Replica {
     /// See [`Replica::declines_copies`].
     is_standing_by: AtomicBool,
     limits: std::sync::OnceLock<Limits>,
+    copy_threads: std::sync::OnceLock<Arc<dyn parallel::CopyThreads>>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
     /// Tombstones from this time on are kept, regardless of the other replicas.
@@ -119,6 +122,7 @@ impl Replica {
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
             limits: std::sync::OnceLock::new(),
+            copy_threads: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
             gc: reclaim::Gc::default(),
@@ -300,7 +304,7 @@ impl Replica {
         }
         let (mut old, mut next) = (Vec::new(), Some(Cursor::default()));
         while let Some(cursor) = next {
-            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false };
+            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false, since: 0 };
             next = self.engine.scan_page(partition, scan, &mut |key, meta, _| {
                 if meta.version.time <= time {
                     old.push((*key, meta.version));

@@ -55,7 +55,7 @@ impl NameListing {
             && let Some((partition, cursor)) = self.next_step()
         {
             let (part, mut to_read) = (self.parts.len() - 1, None);
-            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false };
+            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false, since: 0 };
             let next = replica.scan_page(partition, scan, &mut |key, meta, _| {
                 self.records += 1;
                 match meta.form {

@@ -2,12 +2,13 @@
 //!
 //! A [`Pull`] fetches the source's digests and then handles the leaves that differ. If most of a partition is missing
 //! here it streams the records. Otherwise it lists keys and versions and fetches only what is missing or older. The source
-//! keeps no state, so a failed pull is simply repeated.
+//! keeps no state, so a failed pull is simply repeated. A returning node begins with a [`RecentPass`].
 //!
 //! Invariant: a partition ends as [`Outcome::Complete`] only if its listing reached the end and no record was refused.
 
 use super::Replica;
 use super::receipts::{Match, Purpose, Statement, Wrapped};
+use super::recent::{self, RecentPass};
 use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
 use crate::peer::transfer::{self, Copied, Listed, Request};
@@ -16,6 +17,7 @@ use crate::sorted::VecMap;
 use crate::storage::Tombstone;
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
 use crate::storage::tally::Checkpoint;
+use crate::time::Instant;
 use std::collections::VecDeque;
 use violet_client::Key;
 use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
@@ -86,6 +88,9 @@ pub struct Pull {
     is_full: bool,
     /// The newest tombstone that this node had collected when the pull began.
     purged_until: u64,
+    /// The cluster time until which the local copies were current, if the source can list what has changed since.
+    pub current_until: Option<Instant>,
+    recent: Option<RecentPass>,
     /// Records applied.
     pub copied: usize,
     /// Values on disk that received sets must be merged with. The caller has them read, and the sets are fetched again.
@@ -184,6 +189,16 @@ impl Pull {
         self.to_stream.front().filter(|_| self.cursor != 0).map(|(partition, _)| *partition)
     }
 
+    /// Seals the checkpoint that a page of records calls for. Nothing may do that while other pulls store theirs.
+    pub fn prepare(&self, replica: &Replica, response: &[u8]) {
+        if self.has_statements
+            && matches!(self.stage, Stage::Stream | Stage::Records)
+            && let Some((statement, _)) = Statement::take_from(response)
+        {
+            replica.seal_for_copies(&statement);
+        }
+    }
+
     /// Processes the response to the last request.
     pub fn on_answer(&mut self, replica: &Replica, bytes: &[u8]) -> Step {
         let body = if self.has_statements { self.take_statement(replica, bytes) } else { Some(bytes) };
@@ -200,9 +215,20 @@ impl Pull {
     /// Decides on the next request.
     pub fn next_step(&mut self, replica: &Replica) -> Step {
         match self.plan_step(replica) {
+            Step::Done if self.recent.is_some() && !inject!(replica, recent_changes_end_pulls) => {
+                Step::Ask(self.begin_again())
+            }
             Step::Ask(request) if self.has_statements => Step::Ask(self.wrap(Purpose::Copy, &request)),
             step => step,
         }
+    }
+
+    /// Forgets what the pass over recent changes has found, and returns the request for new digests.
+    fn begin_again(&mut self) -> Vec<u8> {
+        (self.recent, self.first, self.stage) = (None, None, Stage::Digests);
+        self.partitions.values_mut().for_each(|transfer| transfer.outcome = Outcome::Complete);
+        let request = Summary::request(&self.partitions.keys().copied().collect::<Vec<_>>());
+        if self.has_statements { self.wrap(Purpose::Compare, &request) } else { request }
     }
 
     fn plan_step(&mut self, replica: &Replica) -> Step {
@@ -230,7 +256,7 @@ impl Pull {
         let ranges = if with_values { &self.to_stream } else { &self.to_list };
         let ranges = ranges.iter().take(limits.ranges_per_request).copied().collect();
         Step::Ask(if self.is_paged {
-            PageRequest { with_values, cursor: self.cursor, ranges }.encode()
+            recent::encode(self.recent, &PageRequest { with_values, cursor: self.cursor, ranges })
         } else {
             encode(&Request::Keys(ranges))
         })
@@ -328,6 +354,14 @@ impl Pull {
             } else {
                 self.to_list.push_back((partition, needed));
             }
+        }
+        let ranges = self.to_list.iter().copied();
+        self.recent =
+            self.current_until.take().and_then(|until| RecentPass::before_listing(replica, ranges, until));
+        if let Some(pass) = self.recent {
+            let streams = pass.with_values && self.partitions.values().all(|transfer| transfer.may_stream);
+            // Whole partitions are left to the second pass.
+            self.to_stream = if streams { std::mem::take(&mut self.to_list) } else { VecDeque::new() };
         }
         Some(())
     }

@@ -49,6 +49,7 @@ impl Cluster {
             pick(seed, "hints", &["", "hint-keep-s=10"]),
             pick(seed, "large", &["", "", "", "small-cluster=2"]),
             pick(seed, "paths", &["", "", "switch-paths=100ms"]),
+            pick(seed, "listing", &["", "long-listing=0"]),
             pick(seed, "pruning", &["", "", "", "discards-per-tick=16"]),
         ];
         if features.consistency == Consistency::Available && options.draw != Draw::Plain {

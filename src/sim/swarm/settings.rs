@@ -113,7 +113,8 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
         pulls: tiny(2, usual.pulls),
         roots_per_message: tiny(6, usual.roots_per_message),
         compares_per_tick: tiny(4, usual.compares_per_tick),
-        hints_per_tick: tiny(1, usual.hints_per_tick),
+        hints_in_flight: tiny(6, usual.hints_in_flight),
+        long_listing: 0,
         claims_waiting: tiny(4, usual.claims_waiting),
         // A prune examines every record once for each voucher, which must fit the deadlines of the checks.
         discards_per_tick: tiny(16, usual.discards_per_tick),

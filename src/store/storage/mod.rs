@@ -162,6 +162,8 @@ pub struct Scan {
     pub cursor: Cursor,
     /// Pass the value's bytes to the visitor, too.
     pub with_values: bool,
+    /// The oldest version time to visit.
+    pub since: u64,
 }
 
 /// A page of the engine's memory. Any number is a valid start for [`Engine::list_expired`].

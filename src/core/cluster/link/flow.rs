@@ -315,11 +315,11 @@ impl Flow {
     }
 
     /// How many partition transfers keep it busy. Each has one request in flight. Beside clients that need the whole link, one
-    /// is their minimum share.
+    /// is their minimum share. A nearby member gets as many as the caller can apply in `parallel`.
     #[must_use]
-    pub fn transfers_max(&self, now: Instant) -> usize {
+    pub fn transfers_max(&self, now: Instant, parallel: usize) -> usize {
         const RTT_PER_TRANSFER_MS: usize = 8;
-        let wanted = 1 + self.rtt.least().as_millis() as usize / RTT_PER_TRANSFER_MS;
+        let wanted = parallel.max(1 + self.rtt.least().as_millis() as usize / RTT_PER_TRANSFER_MS);
         if self.is_saturated(now) { 1 } else { wanted.min(super::TRANSFERS_MAX) }
     }
 

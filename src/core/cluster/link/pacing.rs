@@ -39,6 +39,18 @@ pub struct HintRoom {
 }
 
 impl HintRoom {
+    /// Adds what hints may take of a full link, once per review.
+    #[must_use]
+    pub fn with_minimum_share(self) -> Self {
+        Self { datagram_bytes: self.datagram_bytes.max(HINT_BYTES_MIN), ..self }
+    }
+
+    /// Leaves out the stream, whose queue does not show yet what this pass has added.
+    #[must_use]
+    pub fn without_stream(self) -> Self {
+        Self { stream_bytes: 0, ..self }
+    }
+
     /// Takes the room for a value, if any is left on its route.
     pub fn take(&mut self, bytes: usize) -> bool {
         const OVERHEAD_BYTES: usize = 160;
@@ -72,11 +84,7 @@ impl Link {
             return HintRoom { datagram_bytes: usize::MAX, stream_bytes: 0, datagram_value_max: usize::MAX };
         }
         peer.update_link(|state| HintRoom {
-            datagram_bytes: if flow.is_constrained() {
-                flow.datagram_room().max(HINT_BYTES_MIN)
-            } else {
-                usize::MAX
-            },
+            datagram_bytes: if flow.is_constrained() { flow.datagram_room() } else { usize::MAX },
             stream_bytes: (1 + flow.new_bytes_max(&state.stream))
                 .saturating_sub(state.stream.queue.bytes_of(Class::Repair)),
             datagram_value_max: match self.may_choose_stream(peer, &state.stream) {

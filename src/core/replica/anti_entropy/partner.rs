@@ -32,6 +32,10 @@ pub(super) struct Partner {
     pub(super) running: Vec<Running>,
     /// When one of those pulls last had a response. They share a connection, and wait for each other.
     pub(super) responded_at: Instant,
+    /// When it last sent a long page.
+    pub(super) long_page_at: Instant,
+    /// See [`Partner::is_postponed`].
+    pub(super) postponed_until: Option<Instant>,
     pub(super) scanning: Option<Scanning>,
     /// The syncing partitions that it was asked to scan.
     pub(super) offered: VecSet<u16>,

@@ -14,7 +14,8 @@ use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, PartitionSet, RECEIPTS_SINCE, Roots};
+use crate::peer::{Message, NOTICES_SINCE, PartitionSet, RECEIPTS_SINCE, RECENT_CHANGES_SINCE, Roots};
+use crate::replica::parallel::{Job, LONG_PAGE_BYTES};
 use crate::replica::proofs::Proof;
 use crate::replica::transfer::{Outcome, Pull, Step};
 use crate::sorted::{CompactSort, VecSet};
@@ -64,6 +65,8 @@ pub(super) struct Running {
     pub(super) pull: Pull,
     /// It has applied a record.
     has_copied: bool,
+    /// The result of [`AntiEntropy::apply_pages`].
+    applied: Option<Step>,
 }
 
 impl Partner {
@@ -76,6 +79,25 @@ impl Partner {
 }
 
 impl AntiEntropy {
+    /// Applies the responses of several pulls in parallel. Each must be passed to [`Self::on_bulk`] next.
+    pub fn apply_pages(&self, responses: &[(u64, &[u8])]) {
+        let (replica, mut state) = (&*self.local.replica, self.state.lock());
+        let (mut taken, mut bytes, mut jobs) = (VecSet::new(), 0, Vec::<Job<'_>>::new());
+        for running in state.partners.values_mut().flat_map(|partner| &mut partner.running) {
+            // A pull that had stalled shares its partitions with another.
+            if let Some(&(_, response)) = responses.iter().find(|(ticket, _)| *ticket == running.ticket)
+                && running.pull.partitions().keys().all(|partition| taken.insert(*partition))
+            {
+                running.pull.prepare(replica, response);
+                bytes += response.len();
+                jobs.push(Box::new(move || {
+                    running.applied = Some(running.pull.on_answer(replica, response))
+                }));
+            }
+        }
+        replica.run_in_parallel(bytes, jobs);
+    }
+
     /// Handles the response to a bulk request, or its failure.
     pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
         let mut state = self.state.lock();
@@ -85,8 +107,11 @@ impl AntiEntropy {
                 continue;
             };
             partner.responded_at = turn.now;
-            let step =
-                response.map_or(Step::Broken, |bytes| running.pull.on_answer(&self.local.replica, bytes));
+            if response.is_some_and(|bytes| LONG_PAGE_BYTES <= bytes.len()) {
+                partner.long_page_at = turn.now;
+            }
+            let apply = || Some(running.pull.on_answer(&self.local.replica, response?));
+            let step = running.applied.take().or_else(apply).unwrap_or(Step::Broken);
             partner.proceed(&self.local, turn, *member, running, step);
         }
         state.on_scan_response(&self.local, turn, ticket, response);
@@ -138,7 +163,7 @@ impl State {
 
     /// Starts pulls. A partition is pulled from one source at a time, so that its records cross the network once.
     pub(super) fn begin_pulls(&mut self, local: &Local, turn: &mut Turn<'_>) {
-        while self.begin_one_pull_each(local, turn) {}
+        while self.awaits_hints_until <= turn.now && self.begin_one_pull_each(local, turn) {}
     }
 
     /// Starts a pull from each source whose link has room for another. Returns whether more may fit.
@@ -154,7 +179,10 @@ impl State {
         for (member, partner) in sources {
             let Some(index) = usable_index(turn, *member) else { continue };
             let (flow, is_first) = (&turn.view.member(index).peer.flow, partner.running.is_empty());
-            let pulls_max = if partner.has_failed { 1 } else { flow.transfers_max(turn.now) };
+            let is_copying =
+                turn.now.since(partner.long_page_at) < STALLED_AFTER && !local.link.member_status().full;
+            let parallel = if is_copying { local.replica.parallel_transfers() } else { 1 };
+            let pulls_max = if partner.has_failed { 1 } else { flow.transfers_max(turn.now, parallel) };
             if pulls_max <= partner.running.len()
                 || partner.active_pulls(turn.now).count() < partner.running.len()
             {
@@ -182,9 +210,13 @@ impl State {
                     }))
             });
             let unoffered = partner.unoffered(local, turn, *member);
+            let is_postponed = partner.is_postponed(local, turn, index);
+            let may_wait = |partition| {
+                is_postponed && local.states.is_current(partition) && !completeness.is_lacking(partition)
+            };
             let free = partner
                 .wanted
-                .extract_if(|partition| !unoffered.contains(partition) && in_transfer.insert(*partition));
+                .extract_if(|it| !unoffered.contains(it) && !may_wait(*it) && in_transfer.insert(*it));
             let partitions = free
                 .take(limits.partitions_per_pull)
                 .map(|partition| (partition, local.may_stream(partition)));
@@ -196,6 +228,9 @@ impl State {
             if local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE) {
                 request = pull.with_statements(&request);
             }
+            pull.current_until = self
+                .current_until
+                .filter(|_| local.link.speaks(&turn.view.member(index).peer, RECENT_CHANGES_SINCE));
             pull.skip_deleted(local.replica.purged_until(), |partition| {
                 let until = partner
                     .copied_until
@@ -217,6 +252,7 @@ impl State {
                 stalled_after: STALLED_AFTER + 8 * flow.rtt.least() + flow.transfer_time(FRAME_BYTES_MAX),
                 pull,
                 has_copied: false,
+                applied: None,
             };
             partner.proceed(local, turn, *member, running, Step::Ask(request));
         }

@@ -347,7 +347,7 @@ impl Local {
 
     /// The checkpoints for which a listing of these partitions uses up the budget of one of so many members.
     fn listing_time(&self, partitions: impl Iterator<Item = u16>, sources: usize) -> u32 {
-        let records: usize = partitions.map(|partition| self.replica.records_in(partition)).sum();
+        let records: usize = partitions.map(|partition| self.replica.size(partition).records).sum();
         ((records * sources + LISTED_PER_CHECKPOINT / 2) / LISTED_PER_CHECKPOINT) as u32
     }
 

@@ -28,7 +28,7 @@ impl AntiEntropy {
             shared.filter(|(_, partition, wiped_at)| own < *wiped_at && 0 < replica.size(*partition).records);
         suspects.take(SAMPLED_MAX).find_map(|(member, partition, wiped_at)| {
             let (scan, mut is_refused) =
-                (Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false }, false);
+                (Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false, since: 0 }, false);
             replica.scan_page(partition, scan, &mut |_, meta, _| {
                 is_refused = !meta.removed && meta.version.time <= wiped_at;
                 !is_refused

@@ -192,6 +192,11 @@ impl Replica {
         losses.into_iter().for_each(|(partition, _)| self.engine.restart_tally(partition));
     }
 
+    /// The part of [`Self::expect_copies`] that must precede all pages that are stored in parallel.
+    pub(super) fn seal_for_copies(&self, source: &Statement) {
+        drop(self.sealed_book(source.checkpoint()));
+    }
+
     /// Accounts for a page of a transfer, before its records are [stored](Self::store_copy). `None` if it is invalid.
     pub(super) fn expect_copies(&self, page: &[u8], source: Option<&Statement>) -> Option<()> {
         let mut oldest: VecMap<u16, Checkpoint> = VecMap::new();
@@ -230,7 +235,7 @@ impl Replica {
     fn oldest_value_after(&self, partition: u16, bound: Checkpoint) -> Option<Checkpoint> {
         let (mut oldest, mut next) = (Checkpoint::MAX, Some(Cursor::default()));
         while let Some(cursor) = next.filter(|_| bound < oldest) {
-            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false };
+            let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false, since: 0 };
             next = self.scan_page(partition, scan, &mut |_, meta, _| {
                 if !meta.removed {
                     oldest = oldest.min(Checkpoint::before(meta.version.time));

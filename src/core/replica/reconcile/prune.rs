@@ -198,7 +198,7 @@ impl Prune {
                 return false;
             }
             let (partition, mut unlisted) = (listing.partition, Vec::new());
-            let scan = Scan { leaves: ALL_LEAVES, cursor: self.scan_cursor, with_values: false };
+            let scan = Scan { leaves: ALL_LEAVES, cursor: self.scan_cursor, with_values: false, since: 0 };
             let next = replica.scan_page(partition, scan, &mut |key, meta, _| {
                 unlisted.extend((!meta.removed && !listing.has(key)).then_some((*key, meta.version)));
                 budget -= 1;

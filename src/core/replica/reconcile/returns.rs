@@ -28,8 +28,6 @@ pub(super) struct Returns {
     pub(super) prune: Option<Prune>,
     /// A reachable member has not answered, or the prune is running.
     is_checking: bool,
-    /// The end of the last pause that was recorded, in local time.
-    resumed_at: Instant,
     /// The last period in which this node was not in sync; it has no end while that lasts.
     gap: (Instant, Option<Instant>),
     /// When a partition of this node was last syncing, and when any member's was.
@@ -47,7 +45,7 @@ impl Reconciler {
         let returns = &self.state.lock().returns;
         !returns.is_checking
             && returns.absences.0.get(&member).is_none_or(Absence::is_checked)
-            && returns.unrecorded_pause(&self.local).is_none()
+            && self.local.unrecorded_pause().is_none()
     }
 
     /// From when on a member may have accepted writes that this node has not received yet.
@@ -153,6 +151,14 @@ impl Reconciler {
 }
 
 impl Local {
+    /// When a pause began that is long enough to count, if it is not recorded yet. Catching up between pauses is no absence.
+    fn unrecorded_pause(&self) -> Option<Instant> {
+        let pauses = self.states.unrecorded_pauses()?;
+        let began = self.clock.time_at(pauses.began);
+        let is_long = OUTAGE_MIN + pauses.running <= self.clock.latest(pauses.ended).since(began);
+        (is_long && self.tracks_absences()).then_some(began)
+    }
+
     /// Strict mode, which has no tombstones, keeps no receipts.
     fn tracks_absences(&self) -> bool {
         self.replica.receipts.are_kept()
@@ -162,22 +168,15 @@ impl Local {
 }
 
 impl Returns {
-    /// When a pause began that is long enough to count, if it is not recorded yet.
-    fn unrecorded_pause(&self, local: &Local) -> Option<Instant> {
-        let (paused_at, resumed_at) = local.states.last_pause()?;
-        let began = local.clock.time_at(paused_at);
-        let is_long = OUTAGE_MIN <= local.clock.latest(resumed_at).since(began);
-        (self.resumed_at < resumed_at && is_long && local.tracks_absences()).then_some(began)
-    }
-
     fn record_pause(&mut self, local: &Local, turn: &Turn<'_>) {
         let resumed_at = local.states.resumed_at();
-        if let Some(began) = self.unrecorded_pause(local) {
+        if let Some(began) = local.unrecorded_pause() {
             peers(turn).for_each(|(_, member)| self.open(local, turn, member.id, began, true));
-            (self.resumed_at, self.is_checking) = (resumed_at, true);
+            self.is_checking = true;
+            local.states.on_pauses_recorded(resumed_at);
         } else if !local.states.condition().is_fenced() {
             // The length of a pause with a frozen clock shows only during the catch-up.
-            self.resumed_at = resumed_at;
+            local.states.on_pauses_recorded(resumed_at);
         }
     }
 

@@ -71,8 +71,10 @@ struct History {
     catch_up: CatchUp,
     /// The end of the last pause, or the start.
     resumed_at: Instant,
-    /// The start of the last pause, or of the first of several without a catch-up in between.
-    paused_at: Option<Instant>,
+    /// The start of the last pause.
+    paused_at: Instant,
+    /// See [`ReplicaStates::unrecorded_pauses`].
+    pauses: Option<Pauses>,
     /// Until when the node received all writes, before the last fence or ejection.
     absent_since: Instant,
     /// While isolated: the last contact with the majority, and how long requests are held.
@@ -85,6 +87,17 @@ struct History {
     restored: Option<(Instant, Instant)>,
     /// Partitions that were synced while none of their earlier replicas was reachable.
     orphans: VecSet<u16>,
+}
+
+/// One pause, or several without a completed catch-up between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pauses {
+    /// The start of the first.
+    pub began: Instant,
+    /// The end of the last.
+    pub ended: Instant,
+    /// How long the node was running in between.
+    pub running: Duration,
 }
 
 /// Transitions.
@@ -101,7 +114,8 @@ impl ReplicaStates {
             history: Mutex::new(History {
                 catch_up: CatchUp::new(1, now),
                 resumed_at: now,
-                paused_at: None,
+                paused_at: now,
+                pauses: None,
                 absent_since: now,
                 isolation: None,
                 dropped_write_at: None,
@@ -128,8 +142,13 @@ impl ReplicaStates {
         self.heartbeats.expire_turns_before(now);
         let before = self.apply(history, Event::Fenced(reason));
         if reason == SyncReason::Pause {
-            history.resumed_at = now;
-            history.paused_at = history.paused_at.filter(|_| before.was_paused()).or(Some(since));
+            (history.paused_at, history.resumed_at) = (since, now);
+            history.pauses = Some(match history.pauses.filter(|_| before.was_paused()) {
+                Some(Pauses { began, ended, running }) => {
+                    Pauses { began, ended: now, running: running + since.since(ended) }
+                }
+                None => Pauses { began: since, ended: now, running: Duration::ZERO },
+            });
         }
         if !before.is_fenced() && !before.is_ejected() {
             history.absent_since = since;
@@ -139,6 +158,11 @@ impl ReplicaStates {
         let fenced_since = if before.is_fenced() { history.catch_up.since } else { now };
         history.catch_up = CatchUp::new(history.catch_up.round + 1, fenced_since);
         history.dropped_write_at = None;
+    }
+
+    /// The pauses up to this time are too short to matter, or have become an absence, which keeps their start until it is checked.
+    pub fn on_pauses_recorded(&self, until: Instant) {
+        self.history.lock().pauses.take_if(|pauses| pauses.ended <= until);
     }
 
     /// Advances the catch-up with the `live` members, and with the `awaited` ones however long they take.
@@ -337,11 +361,17 @@ impl ReplicaStates {
         self.history.lock().resumed_at
     }
 
-    /// When the last pause began and ended.
+    /// The length of the last pause.
     #[must_use]
-    pub fn last_pause(&self) -> Option<(Instant, Instant)> {
+    pub fn last_pause(&self) -> Duration {
         let history = self.history.lock();
-        Some((history.paused_at?, history.resumed_at))
+        history.resumed_at.since(history.paused_at)
+    }
+
+    /// The latest pauses, unless they have been [recorded](Self::on_pauses_recorded).
+    #[must_use]
+    pub fn unrecorded_pauses(&self) -> Option<Pauses> {
+        self.history.lock().pauses
     }
 
     /// Since when the node may have missed writes, as of the last fence.

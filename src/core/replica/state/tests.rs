@@ -193,3 +193,16 @@ fn a_member_whose_frames_are_stale_is_not_abandoned() {
         states.on_stale_frame(A);
     }
 }
+
+#[test]
+fn catching_up_between_two_pauses_is_no_absence() {
+    let states = ReplicaStates::new(1, Duration::from_millis(300), at(0));
+    states.fence(at(1_400), SyncReason::Pause, at(1_000));
+    states.fence(at(60_400), SyncReason::Pause, at(60_000));
+    states.on_pauses_recorded(at(1_400));
+    let both = Pauses { began: at(1_000), ended: at(60_400), running: Duration::from_millis(58_600) };
+    assert_eq!((states.unrecorded_pauses(), states.last_pause()), (Some(both), Duration::from_millis(400)));
+    states.on_pauses_recorded(at(60_400));
+    states.fence(at(70_400), SyncReason::Pause, at(70_000));
+    assert_eq!(states.unrecorded_pauses().unwrap().began, at(70_000));
+}

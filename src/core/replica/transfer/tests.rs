@@ -142,3 +142,29 @@ fn a_tombstone_that_is_not_copied_back_counts_as_reclaimed() {
     replica.agree(0, 9);
     assert_eq!((pull.lacks(&replica, &listed), replica.reclaimed_until()), (false, 8));
 }
+
+#[test]
+fn a_return_costs_what_was_missed_and_a_wrong_start_only_speed() {
+    const SECOND: u64 = 1_000_000_000;
+    let source = replica(8, 10_000);
+    for number in 0..2_000_u32 {
+        let (key, version) =
+            (Key::parse(&number.to_le_bytes()).unwrap(), Version { time: 50 * SECOND, writer: 1 });
+        let value = (number % 4 != 0).then_some(Value { bytes: b"new", version: 0 });
+        source.replace(0, &Write { key, version, value, form: Form::Plain, request: RequestKey(0) });
+    }
+    let [right, late, early] = [50, 60, 0].map(|seconds| {
+        let (target, mut bytes) = (replica(8, 10_000), 0);
+        let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
+        pull.current_until = Some(Instant::from_nanos(seconds * SECOND));
+        let mut step = Step::Ask(request);
+        while let Step::Ask(request) = step {
+            let response = respond(&source, &request).unwrap();
+            bytes += response.len();
+            step = pull.on_answer(&target, &response);
+        }
+        assert_eq!((pull.partitions()[&0].outcome, target.digest(0)), (Outcome::Complete, source.digest(0)));
+        bytes
+    });
+    assert!(5 * right < late.min(early), "{right} {late} {early}");
+}

@@ -1,7 +1,8 @@
 //! One pass of a one-way copy: it makes local partitions equal to a head's, whatever the versions are. A former member may
 //! have writes that were never committed, and lacks the deletions since.
 //!
-//! It compares digests, then streams an empty partition, or lists the keys of the leaves that differ and fetches the rest.
+//! It compares digests, then streams an empty partition, or lists the keys of the leaves that differ and fetches the rest. A long
+//! listing is preceded by a [`RecentPass`]. Deletes leave no tombstone here, so their leaves are still listed.
 //!
 //! Invariant: it changes a partition only while that is spare. Whether it has succeeded is decided by digests, not here.
 
@@ -10,8 +11,10 @@ use super::chains::Epoch;
 use crate::ids::{Form, RequestKey, Version};
 use crate::peer::transfer::{self, Copied, Request};
 use crate::peer::{Write, WriteOutcome};
+use crate::replica::recent::{self, RecentPass};
 use crate::sorted::VecMap;
 use crate::storage::digest::Digest;
+use crate::time::Instant;
 use std::collections::{BTreeSet, VecDeque};
 use violet_client::Key;
 use violet_client::members::paging::{Page, PageRequest, Summary};
@@ -51,6 +54,11 @@ pub(super) struct Mirror {
     /// The head's keys in the ranges that are being listed.
     listed: VecMap<u16, BTreeSet<Key>>,
     wanted: VecDeque<(u16, Key)>,
+    /// The cluster time until which the local copies were current, if the head can list what has changed since.
+    current_until: Option<Instant>,
+    recent: Option<RecentPass>,
+    /// The result of the last response, if that was applied in parallel with others.
+    pub(super) applied: Option<Result<(), Failure>>,
     /// Records stored since the caller last took the count.
     pub(super) copied: u64,
 }
@@ -60,9 +68,26 @@ impl Mirror {
         Self { partitions, ..Self::default() }
     }
 
+    /// The first pass over copies that were current until this cluster time.
+    pub(super) fn after_absence(partitions: VecMap<u16, Epoch>, current_until: Option<Instant>) -> Self {
+        Self { current_until, ..Self::new(partitions) }
+    }
+
+    /// Ends the pass over recent changes.
+    fn begin_again(&mut self) {
+        *self = Self { copied: self.copied, ..Self::new(std::mem::take(&mut self.partitions)) };
+    }
+
     /// The next request; `None` at the end.
     pub(super) fn next_request(&mut self, strict: &Strict) -> Option<Vec<u8>> {
         let limits = strict.shared.replica.limits();
+        if self.recent.is_some()
+            && self.wanted.is_empty()
+            && self.to_list.is_empty()
+            && self.to_stream.is_empty()
+        {
+            self.begin_again();
+        }
         if !self.has_digests {
             return Some(Summary::request(&self.partitions.keys().copied().collect::<Vec<_>>()));
         }
@@ -81,7 +106,8 @@ impl Mirror {
             if with_values { (Stage::Stream, &self.to_stream) } else { (Stage::Keys, &self.to_list) };
         let ranges: Vec<_> = ranges.iter().take(limits.ranges_per_request).copied().collect();
         self.stage = stage;
-        (!ranges.is_empty()).then(|| PageRequest { with_values, cursor: self.cursor, ranges }.encode())
+        (!ranges.is_empty())
+            .then(|| recent::encode(self.recent, &PageRequest { with_values, cursor: self.cursor, ranges }))
     }
 
     /// Whether a partition is still to be fetched as a whole.
@@ -91,6 +117,17 @@ impl Mirror {
 
     /// Processes the response to the last request.
     pub(super) fn on_response(&mut self, strict: &Strict, bytes: &[u8]) -> Result<(), Failure> {
+        match self.take_response(strict, bytes) {
+            Err(Failure::NoSpace(_)) if self.recent.is_some() => {
+                // The listing frees the deleted keys first.
+                self.begin_again();
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn take_response(&mut self, strict: &Strict, bytes: &[u8]) -> Result<(), Failure> {
         match self.stage {
             Stage::Digests => self.take_digests(strict, bytes).ok_or(Failure::Broken),
             Stage::Keys => self.take_keys(strict, bytes).ok_or(Failure::Broken),
@@ -123,6 +160,12 @@ impl Mirror {
             true
         });
         self.has_digests = true;
+        let (replica, ranges) = (&strict.shared.replica, self.to_list.iter().copied());
+        self.recent = self.current_until.and_then(|until| RecentPass::before_listing(replica, ranges, until));
+        if let Some(pass) = self.recent {
+            self.to_stream =
+                if pass.with_values { std::mem::take(&mut self.to_list) } else { VecDeque::new() };
+        }
         Some(())
     }
 
@@ -140,6 +183,9 @@ impl Mirror {
         self.cursor = page.cursor;
         for (partition, leaves) in take_finished(&mut self.to_list, finished, page.cursor)? {
             let (listed, mut extra) = (self.listed.remove(&partition).unwrap_or_default(), Vec::new());
+            if self.recent.is_some() {
+                continue;
+            }
             replica.scan(partition, leaves, &mut |key, meta| {
                 extra.extend((!listed.contains(key)).then_some((*key, meta.version)))
             });

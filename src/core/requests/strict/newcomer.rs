@@ -4,7 +4,8 @@
 //! A batch of partitions is copied while its head serves, then frozen and copied again until the digests match. Its
 //! completion records and sessions follow. After an fsync this node offers the copies, and the head proposes the longer chains.
 //!
-//! Several batches of a distant head overlap. They freeze only after all have been copied once, because a freeze must not wait
+//! Several batches overlap if their head is distant or their pages are long.
+//! They freeze only after all have been copied once, because a freeze must not wait
 //! behind their pages.
 //!
 //! Invariant: a copy is offered only if its digest equals that of the drained head.
@@ -24,7 +25,8 @@ use crate::cluster::Turn;
 use crate::cluster::link::retry::Retry;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
-use crate::peer::STRICT_SESSIONS_SINCE;
+use crate::peer::{RECENT_CHANGES_SINCE, STRICT_SESSIONS_SINCE};
+use crate::replica::parallel::{Job, LONG_PAGE_BYTES};
 use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
@@ -40,6 +42,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A batch goes on without the partitions that still differ after this many freeze requests.
 const ROUNDS_MAX: u32 = 24;
+/// For this long after a start or a pause, the register may still list this node in chains that have dropped it.
+const REGISTER_LAGS_FOR: Duration = Duration::from_secs(5);
+/// Batches overlap for this long after a long page.
+const OVERLAP_FOR: Duration = Duration::from_secs(2);
 /// The ticket of a request for the register.
 const REGISTER_TICKET: u64 = 0;
 
@@ -58,6 +64,9 @@ pub(super) struct Copies {
     /// Partitions that wait until this time, unless their epoch changes.
     delayed: VecMap<u16, (Epoch, Instant)>,
     preloaded: Preloaded,
+    /// The last cluster time at which this node was in all its chains.
+    current_until: Instant,
+    long_page_at: Instant,
     tickets: u64,
     register_retry: Retry,
     /// The epoch and the layout of the last scan, and when the next one is due.
@@ -124,13 +133,18 @@ impl Strict {
             copies.scanned = (chains.epoch, turn.view.layout(), turn.now + SCAN_EVERY);
             let is_current =
                 self.shared.states.condition().has_joined() && self.has_quorum.load(Ordering::Relaxed);
-            if is_current && self.chains_if_active().is_some() && targets.is_plausible() {
+            if is_current
+                && self.chains_if_active().is_some()
+                && targets.is_plausible()
+                && !self.is_resetting()
+            {
                 is_busy |= self.scan(turn, copies, &chains, &targets);
             }
         }
         is_busy |= !copies.batches.is_empty() || !copies.offers.is_empty();
         self.ramcloud.iter().for_each(|cloud| self.pump(turn, cloud));
-        copies.busy_at = is_busy.then_some(turn.now + BUSY_TICK);
+        copies.busy_at =
+            is_busy.then(|| turn.now + if self.has_pages_to_replay() { BUSY_TICK / 4 } else { BUSY_TICK });
     }
 
     /// When [`Strict::tick_control`] is due ahead of the controller's regular tick.
@@ -184,6 +198,9 @@ impl Strict {
                 self.drop_copy(turn, copies, partition, chain.epoch);
             }
         }
+        if wanted.is_empty() && REGISTER_LAGS_FOR <= now.since(self.shared.states.fenced_at()) {
+            copies.current_until = self.shared.clock.latest(now);
+        }
         // The next batch waits for the last one's epoch, so that few partitions are frozen at a time.
         let busy: VecSet<Id> = copies.batches.keys().map(|(head, _)| *head).collect();
         wanted.retain(|head, batch| {
@@ -212,14 +229,26 @@ impl Strict {
         let peer = turn.view.index_of(MemberId(head)).map(|index| &turn.view.member(index).peer);
         let has_sessions = peer.is_some_and(|peer| self.shared.link.speaks(peer, STRICT_SESSIONS_SINCE));
         let mut preload = copies.preloaded.begin(self, turn, chains, head);
-        let count = peer.filter(|_| preload.is_none()).map_or(1, |peer| peer.flow.transfers_max(turn.now));
+        let current_until =
+            Some(copies.current_until.max(self.shared.states.restored_until())).filter(|until| {
+                Instant::ZERO < *until
+                    && !self.is_full()
+                    && peer.is_some_and(|peer| self.shared.link.speaks(peer, RECENT_CHANGES_SINCE))
+            });
+        let parallel = if turn.now.since(copies.long_page_at) < OVERLAP_FOR {
+            self.shared.replica.parallel_transfers()
+        } else {
+            1
+        };
+        let count =
+            peer.filter(|_| preload.is_none()).map_or(1, |peer| peer.flow.transfers_max(turn.now, parallel));
         for (number, some) in wanted.chunks(self.partitions_per_batch()).take(count).enumerate() {
             turn.outbox.count(Metric::RepairPulls);
             let (partitions, stage) = match preload.take() {
                 Some(preload) => (preload.mirror.partitions.clone(), Stage::Preload(preload)),
                 None => (
                     some.iter().copied().collect(),
-                    Stage::Mirror(Mirror::new(some.iter().copied().collect())),
+                    Stage::Mirror(Mirror::after_absence(some.iter().copied().collect(), current_until)),
                 ),
             };
             let batch =
@@ -313,6 +342,25 @@ impl Strict {
         }
     }
 
+    /// Applies the responses of several batches in parallel. Each must be passed to [`Self::on_bulk`] next.
+    pub fn apply_pages(&self, responses: &[(u64, &[u8])]) {
+        let (copies, mut bytes) = (&mut *self.copies.lock(), 0);
+        let mut jobs = Vec::<Job<'_>>::new();
+        // Two batches may list the same partition, but at most one has its current epoch.
+        for ((head, _), batch) in
+            copies.batches.iter_mut().filter(|_| !self.is_closed.load(Ordering::Relaxed))
+        {
+            if let Some(&(_, response)) = responses.iter().find(|(ticket, _)| Some(*ticket) == batch.ticket)
+                && let Stage::Mirror(mirror) = &mut batch.stage
+                && !self.has_restarted(*head)
+            {
+                bytes += response.len();
+                jobs.push(Box::new(move || mirror.applied = Some(mirror.on_response(self, response))));
+            }
+        }
+        self.shared.replica.run_in_parallel(bytes, jobs);
+    }
+
     /// Handles the result of a bulk request; `None` is a failure.
     pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
         let copies = &mut *self.copies.lock();
@@ -320,7 +368,8 @@ impl Strict {
             return;
         }
         if self.on_backup_bulk(turn, ticket, response) {
-            return copies.busy_at = Some(copies.busy_at.unwrap_or(turn.now + BUSY_TICK));
+            let due = if self.has_pages_to_replay() { turn.now } else { turn.now + BUSY_TICK };
+            return copies.busy_at = Some(copies.busy_at.map_or(due, |at| at.min(due)));
         }
         if ticket == REGISTER_TICKET {
             let chains = response.and_then(Chains::decode);
@@ -332,6 +381,9 @@ impl Strict {
             return;
         };
         batch.ticket = None;
+        if response.is_some_and(|bytes| LONG_PAGE_BYTES <= bytes.len()) {
+            copies.long_page_at = turn.now;
+        }
         // A restarted head may have lost what only this node still has.
         let response = response.filter(|_| !self.has_restarted(id.0));
         match response.ok_or(Failure::Broken).and_then(|response| self.take_response(turn, batch, response)) {
@@ -377,7 +429,7 @@ impl Strict {
         match &mut batch.stage {
             Stage::Preload(preload) => preload.on_response(self, turn, response).map(|()| true),
             Stage::Mirror(mirror) => {
-                let taken = mirror.on_response(self, response);
+                let taken = mirror.applied.take().unwrap_or_else(|| mirror.on_response(self, response));
                 turn.outbox.count_many(Metric::RepairRecords, std::mem::take(&mut mirror.copied));
                 taken.map(|()| true)
             }

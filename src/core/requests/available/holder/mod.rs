@@ -213,13 +213,11 @@ impl Holder {
         let bytes = write.value.map_or(0, |value| value.bytes.len());
         let has_room =
             |to: &u16| turn.is_usable(*to) && turn.view.member(*to).peer.flow.has_spare_room(bytes);
-        if let Some(to) = turn.view.index_of(owner).filter(has_room) {
-            self.shared.replica.hints.on_sent(
-                owner,
-                write,
-                turn.now,
-                turn.retry_at(turn.now, HINT_TIME, [owner]),
-            );
+        let replica = &self.shared.replica;
+        if let Some(to) = turn.view.index_of(owner).filter(has_room)
+            && let due = turn.retry_at(turn.now, HINT_TIME, [owner])
+            && replica.hints.try_send(owner, write, (turn.now, due), replica.limits().hints_in_flight)
+        {
             self.shared.send(turn, to, &Message::Hint { write: *write });
         }
         kept

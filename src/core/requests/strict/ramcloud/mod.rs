@@ -70,6 +70,8 @@ pub struct RamCloud {
 /// The controller's state.
 #[derive(Debug, Default)]
 struct Control {
+    /// See [`Strict::is_resetting`].
+    is_resetting: bool,
     asks: Asks,
     /// Set while this node has a log.
     upkeep: Option<upkeep::Upkeep>,
@@ -223,9 +225,10 @@ impl Strict {
         const REVIEW_EVERY: Duration = Duration::from_millis(50);
         let control = &mut *cloud.control.lock();
         if cloud.master.lock().take_reset() {
-            self.reset_data(turn, cloud, control, copies);
+            self.reset_data(turn, control, copies);
         }
-        if control.upkeep.is_none() {
+        control.is_resetting = control.is_resetting && self.continue_reset(cloud);
+        if control.upkeep.is_none() && !control.is_resetting {
             control.upkeep = self.begin_log(turn, cloud);
         }
         // A request to a member that has failed may take long to time out.
@@ -247,12 +250,13 @@ impl Strict {
             self.exchange_rooms(turn, cloud, &mut control.room, chains);
             self.report_damage(turn, cloud, &mut control.damage_told_at);
         }
+        control.recovery.replay.iter_mut().for_each(|replay| self.apply_fetched(turn, cloud, replay));
         let is_busy = self.continue_backups(turn, cloud, control, chains);
         if is_due {
             self.publish_report(turn, cloud, control, chains);
         }
         // The register's changes do not wake the controller, so it polls when one is likely.
-        is_busy || self.space.is_anyone_overdue()
+        is_busy || control.is_resetting || self.space.is_anyone_overdue()
     }
 
     fn continue_backups(

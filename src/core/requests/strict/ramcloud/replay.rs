@@ -1,5 +1,6 @@
 //! Replays some partitions of a dead log into the engine, and so into this node's own log. It fetches the next segments from
 //! several backups at once, and applies them in order: a deletion leaves no tombstone that could outrank an older entry.
+//! Responses only trigger the next request. The controller's tick applies the pages, different partitions in parallel.
 //!
 //! Invariant: a partition is changed only while it is spare in the epoch of its assignment.
 
@@ -12,6 +13,7 @@ use crate::cluster::Turn;
 use crate::ids::{RequestKey, Version};
 use crate::log::Entry;
 use crate::metrics::Metric;
+use crate::replica::parallel::Job;
 use crate::requests::strict::Strict;
 use crate::requests::strict::chains::{Chains, Epoch};
 use crate::requests::strict::logs::DeadLog;
@@ -29,6 +31,18 @@ const AHEAD_MAX: usize = 64;
 /// A failed request is repeated after this long, at the next holder. After so many failures the log is surveyed again.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const FAILURES_MAX: usize = 8;
+/// Pages of this fraction (1/n) of a segment are applied together, and a tick takes at most so many such rounds.
+const ROUND_SHARE: usize = 8;
+const ROUNDS_PER_TICK: usize = 4;
+
+/// Consecutive entries of one partition.
+struct Run<'a> {
+    partition: u16,
+    epoch: Epoch,
+    entries: &'a [u8],
+    /// Clients may still retry their requests.
+    is_recent: bool,
+}
 
 /// What became of a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +122,23 @@ impl Replay {
         }
     }
 
+    /// Takes the next pages in log order, up to about this length, each with whether it is recent.
+    fn take_pages(&mut self, bytes_max: usize) -> Vec<(Vec<u8>, bool)> {
+        let (mut pages, mut bytes) = (Vec::new(), 0);
+        while let Some(fetch) = self.fetches.front_mut() {
+            if let Some(page) = fetch.pages.pop_front_if(|_| bytes <= bytes_max) {
+                bytes += page.len();
+                pages.push((page, self.recent <= fetch.part.segment));
+            } else if fetch.pages.is_empty() && fetch.cursor.is_none() {
+                self.fetches.pop_front();
+                self.segments.0 += 1;
+            } else {
+                break;
+            }
+        }
+        pages
+    }
+
     /// Returns whether every segment in reach can still be had.
     fn fetch(
         &mut self,
@@ -175,7 +206,68 @@ impl Strict {
         is_spare
     }
 
-    /// Applies the pages that are next, as far as the log takes them, and requests further ones.
+    /// Whether [`Self::apply_fetched`] has work.
+    pub(in super::super) fn has_pages_to_replay(&self) -> bool {
+        self.ramcloud.as_ref().is_some_and(|cloud| {
+            let control = cloud.control.lock();
+            let next = control.recovery.replay.as_ref().and_then(|replay| replay.fetches.front());
+            next.is_some_and(|fetch| !fetch.pages.is_empty())
+        })
+    }
+
+    /// Applies the pages that are next, as far as the log takes them.
+    pub(super) fn apply_fetched(&self, turn: &Turn<'_>, cloud: &RamCloud, replay: &mut Replay) {
+        for _ in (0..ROUNDS_PER_TICK).take_while(|_| cloud.log.admits_repair()) {
+            let pages = replay.take_pages(self.segment_bytes(cloud) / ROUND_SHARE);
+            let bytes: usize = pages.iter().map(|(page, _)| page.len()).sum();
+            turn.outbox.count_many(Metric::RecoveredBytes, bytes as u64);
+            replay.replayed_bytes += bytes as u64;
+            for partition in self.apply_by_shard(turn.now, replay, &pages, bytes) {
+                replay.abandoned.extend(replay.partitions.remove_entry(&partition));
+            }
+        }
+    }
+
+    /// Returns the partitions that did not fit.
+    fn apply_by_shard(
+        &self,
+        now: Instant,
+        replay: &Replay,
+        pages: &[(Vec<u8>, bool)],
+        bytes: usize,
+    ) -> Vec<u16> {
+        let (replica, mut shards) = (&self.shared.replica, VecMap::<usize, (Vec<Run<'_>>, Vec<u16>)>::new());
+        for (bytes, is_recent) in pages {
+            let is_recent = *is_recent && !inject!(self, completions_are_not_recovered);
+            for (partition, entries) in page(bytes).unwrap_or_default().0 {
+                let run = replay.partitions.get(&partition).map(|&epoch| Run {
+                    partition,
+                    epoch,
+                    entries,
+                    is_recent,
+                });
+                shards.entry(replica.shard_of(partition)).or_default().0.extend(run);
+            }
+        }
+        // This node's own data has fit before, but overwrites may have taken it into the memory reserve.
+        let may_use_reserve = replay.log.master == self.me;
+        let jobs = shards.values_mut().map(|(runs, unfit)| -> Job<'_> {
+            if inject!(self, replayed_pages_are_reordered) {
+                runs.reverse();
+            }
+            Box::new(move || {
+                for run in runs {
+                    if !unfit.contains(&run.partition) && !self.apply_run(now, run, may_use_reserve) {
+                        unfit.push(run.partition);
+                    }
+                }
+            })
+        });
+        replica.run_in_parallel(bytes, jobs.collect());
+        shards.into_iter().flat_map(|(_, (_, unfit))| unfit).collect()
+    }
+
+    /// Requests further pages.
     pub(super) fn continue_replay(
         &self,
         turn: &mut Turn<'_>,
@@ -183,24 +275,6 @@ impl Strict {
         replay: &mut Replay,
         (asks, chains): (&mut Asks, &Chains),
     ) -> Progress {
-        while let Some(fetch) = replay.fetches.front_mut().filter(|_| cloud.log.admits_repair()) {
-            let is_recent =
-                replay.recent <= fetch.part.segment && !inject!(self, completions_are_not_recovered);
-            if let Some(bytes) = fetch.pages.pop_front() {
-                turn.outbox.count_many(Metric::RecoveredBytes, bytes.len() as u64);
-                replay.replayed_bytes += bytes.len() as u64;
-                page(&bytes)
-                    .unwrap_or_default()
-                    .0
-                    .into_iter()
-                    .for_each(|run| self.apply_run(turn.now, replay, run, is_recent));
-            } else if fetch.cursor.is_none() {
-                replay.fetches.pop_front();
-                replay.segments.0 += 1;
-            } else {
-                break;
-            }
-        }
         if replay.fetches.is_empty() || replay.partitions.is_empty() {
             Progress::Complete
         } else if replay.fetch(turn, asks, (self, chains), self.segment_bytes(cloud)) {
@@ -210,25 +284,18 @@ impl Strict {
         }
     }
 
-    fn apply_run(
-        &self,
-        now: Instant,
-        replay: &mut Replay,
-        (partition, mut entries): (u16, &[u8]),
-        is_recent: bool,
-    ) {
-        let Some(&epoch) = replay.partitions.get(&partition) else { return };
+    /// Returns whether the run fits. If not, the partition is emptied.
+    fn apply_run(&self, now: Instant, run: &Run<'_>, may_use_reserve: bool) -> bool {
+        let Run { partition, epoch, mut entries, is_recent } = *run;
         let slot = &mut *self.slots.lock(partition);
-        // This node's own data has fit before, but overwrites may have taken it into the memory reserve.
-        let may_use_reserve = replay.log.master == self.me;
         while slot.link.is_spare(epoch) && !entries.is_empty() {
             let apply = |entry| self.apply_entry(now, (partition, slot), &entry, is_recent, may_use_reserve);
             if !Entry::decode(&mut entries).is_ok_and(|entry| entry.is_none_or(apply)) {
                 self.shared.replica.forget_partition(partition);
-                replay.abandoned.extend(replay.partitions.remove_entry(&partition));
-                return;
+                return false;
             }
         }
+        true
     }
 
     /// Returns whether the entry fits.

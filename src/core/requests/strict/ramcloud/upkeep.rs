@@ -56,11 +56,10 @@ impl Strict {
         cloud.control.lock().upkeep.as_ref().map(|upkeep| upkeep.log)
     }
 
-    /// Drops the data of a log that has ended, and all work on it.
+    /// Ends all work on a log that has ended, and begins to drop its data.
     pub(super) fn reset_data(
         &self,
         turn: &mut Turn<'_>,
-        cloud: &RamCloud,
         control: &mut Control,
         copies: &mut newcomer::Copies,
     ) {
@@ -78,8 +77,21 @@ impl Strict {
             slot.link.withdraw(slot.link.epoch());
             self.pacing.change(&mut slot.completions, |completions| *completions = Completions::default());
         }
-        replica.partitions_held().into_iter().for_each(|partition| replica.forget_partition(partition));
+        control.is_resetting = true;
+    }
+
+    /// Frees as much of that data as one tick may. Returns whether some is left.
+    pub(super) fn continue_reset(&self, cloud: &RamCloud) -> bool {
+        let replica = &self.shared.replica;
+        let is_empty =
+            replica.partitions_held().into_iter().all(|partition| replica.drop_partition(partition));
         cloud.log.discard();
+        !is_empty
+    }
+
+    /// Whether the data of an ended log is still being freed, so that nothing may be copied here.
+    pub(in super::super) fn is_resetting(&self) -> bool {
+        self.ramcloud.as_ref().is_some_and(|cloud| cloud.control.lock().is_resetting)
     }
 
     /// Begins the log that the register lists for this process, if any.

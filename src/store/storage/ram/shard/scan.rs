@@ -13,6 +13,9 @@ use violet_client::Key;
 
 /// Index positions visited before the shard's lock is released.
 const POSITIONS_PER_PAGE: usize = 2_048;
+/// How many positions ahead a walk prefetches, and how much of a record: its header, its key and a short value.
+const LOOKAHEAD: usize = 24;
+const PREFETCHED_LINES: usize = 3;
 /// Bytes of records that log compaction copies before the lock is released.
 const COMPACTED_BYTES_PER_PAGE: usize = 64 << 10;
 
@@ -31,11 +34,14 @@ impl Shard {
     pub(in super::super) fn scan_page(&self, slot: usize, scan: Scan, visit: Visitor<'_>) -> Option<Cursor> {
         let mut value = Vec::new();
         self.walk(slot, scan.cursor, |head| {
+            let header = self.slabs.header(head);
+            if header.version.time < scan.since {
+                return true;
+            }
             let key = self.slabs.key(head);
             if !is_in(scan.leaves, &key) {
                 return true;
             }
-            let header = self.slabs.header(head);
             value.clear();
             let read = if scan.with_values { self.value(head, &header, &mut value) } else { Ok(()) };
             visit(&key, &header.meta(), read.map(|()| &value[..]))
@@ -75,7 +81,11 @@ impl Shard {
         let stamp = u64::from(self.cursor_salt.wrapping_add(partition.rehashes()));
         let first = if cursor.0 >> 32 == stamp { cursor.0 as u32 as usize } else { 0 };
         let mut continues = true;
+        let mut ahead = partition.index.positions_from(first + LOOKAHEAD);
         for (position, head) in partition.index.positions_from(first) {
+            if let Some((_, Some(later))) = ahead.next() {
+                self.slabs.prefetch(later, PREFETCHED_LINES);
+            }
             if (head.is_some() && !continues) || position == first + POSITIONS_PER_PAGE {
                 return Some(Cursor(stamp << 32 | position as u64));
             }

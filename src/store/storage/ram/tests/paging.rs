@@ -24,12 +24,16 @@ fn check(extra: u32, leaves: u32, disturb: impl Fn(&Ram, u32)) -> usize {
     let (mut seen, mut visits, mut page) = (BTreeSet::new(), 0_usize, 0);
     let mut next = Some(Cursor::default());
     while let Some(cursor) = next {
-        next = engine.scan_page(0, Scan { leaves, cursor, with_values: true }, &mut |key, _, value| {
-            assert_eq!(Ok(key.as_bytes()), value);
-            seen.insert(*key);
-            visits += 1;
-            !visits.is_multiple_of(100)
-        });
+        next = engine.scan_page(
+            0,
+            Scan { leaves, cursor, with_values: true, since: 0 },
+            &mut |key, _, value| {
+                assert_eq!(Ok(key.as_bytes()), value);
+                seen.insert(*key);
+                visits += 1;
+                !visits.is_multiple_of(100)
+            },
+        );
         disturb(&engine, page);
         page += 1;
         assert!(page < 1_000, "the scan does not end");

@@ -1,0 +1,75 @@
+//! Repeats the bounded steps of expiry, flushes and tombstone GC between the regular ticks, while they have a backlog.
+//!
+//! Invariant: requests end that after one step, so a busy node keeps its budget per tick.
+
+use super::{Node, TICK_EVERY};
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The least time from one step to the next.
+const STEP_EVERY: Duration = Duration::from_millis(1);
+/// A step that frees so many records has probably reached a limit.
+const BACKLOG_FROM: usize = 512;
+/// A node is idle with at most this many requests since the last step, which allows for monitoring.
+const IDLE_REQUESTS_MAX: u64 = 4;
+
+/// The schedule of the extra steps.
+#[derive(Debug, Default)]
+pub(super) struct IdleSweeps {
+    /// In nanoseconds; 0 if none is due.
+    due: AtomicU64,
+    /// A leaf lock.
+    last: Mutex<Progress>,
+}
+
+/// The state after the last step.
+#[derive(Debug, Default)]
+struct Progress {
+    /// A value counts twice, because it may become a tombstone first.
+    records: usize,
+    requests: u64,
+    had_backlog_at: Instant,
+}
+
+impl IdleSweeps {
+    #[inline]
+    pub(super) fn due(&self) -> Instant {
+        match self.due.load(Relaxed) {
+            0 => Instant::FAR,
+            at => Instant::from_nanos(at),
+        }
+    }
+}
+
+impl Node {
+    /// Runs one step of each sweep, and schedules the next.
+    pub(super) fn free_memory(&self, turn: &mut Turn<'_>) {
+        let Turn { now, view, suspect_after, .. } = *turn;
+        self.idle_sweeps.due.store(0, Relaxed);
+        self.sweep(turn);
+        self.with_output_commit(turn.outbox, |outbox| {
+            self.review_items(&mut Turn { now, view, suspect_after, outbox })
+        });
+        if !self.is_activated() || inject!(self.replica, idle_nodes_sweep_slowly) {
+            return;
+        }
+        let usage = self.replica.usage();
+        let records = 2 * usage.keys + usage.tombstones;
+        let requests = [Metric::Answered, Metric::Delegated, Metric::Forwarded]
+            .map(|it| self.metrics.total(it))
+            .iter()
+            .sum();
+        let last = &mut *self.idle_sweeps.last.lock();
+        if records + BACKLOG_FROM <= std::mem::replace(&mut last.records, records) {
+            last.had_backlog_at = now;
+        }
+        let is_idle = requests <= std::mem::replace(&mut last.requests, requests) + IDLE_REQUESTS_MAX;
+        // A step frees nothing while it waits for the log.
+        if is_idle && now.since(last.had_backlog_at) < TICK_EVERY {
+            self.idle_sweeps.due.store((now + STEP_EVERY).as_nanos(), Relaxed);
+        }
+    }
+}
