@@ -69,8 +69,16 @@ pub fn run(
         if limit <= begun.elapsed() {
             return Err(Failure::StillThere(name.clone(), arguments.wait_seconds));
         }
-        report.still_leaving(name, begun.elapsed().as_secs());
-        if client.ask(address, Operation::GetStats).is_ok_and(|reply| stats_of(&reply)["leaving"] == false) {
+        let current =
+            client.ask(address, Operation::GetStats).map(|reply| stats_of(&reply)).unwrap_or_default();
+        let receivers: Vec<_> =
+            client.ask_each(&others, Operation::GetStats).iter().flatten().map(stats_of).collect();
+        report.still_leaving(
+            name,
+            begun.elapsed().as_secs(),
+            &progress(&current, &receivers).unwrap_or_default(),
+        );
+        if current["leaving"] == false {
             return Err(Failure::Refused(format!(
                 "{name} did not leave: its leave was cancelled, or it restarted"
             )));
@@ -82,6 +90,15 @@ pub fn run(
         )));
     }
     report.left(name)
+}
+
+/// The remaining work. The node frees its keys only after the others have copied them.
+fn progress(node: &Value, others: &[Value]) -> Option<String> {
+    let to_copy: u64 = others.iter().filter_map(|stats| stats["repair"]["filling_partitions"].as_u64()).sum();
+    Some(format!(
+        ": the other members have {to_copy} partitions to copy, and it holds {} keys",
+        node["memory"]["keys"].as_u64()?
+    ))
 }
 
 /// The address under which members know the node and under which it accepts bulk connections.
@@ -138,6 +155,14 @@ fn is_entry_of(entry: &Value, node: &Value) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn progress_names_the_partitions_to_copy_and_the_keys_left() {
+        let others = [3, 4].map(|count| json!({ "repair": { "filling_partitions": count } }));
+        let text = progress(&json!({ "memory": { "keys": 9 } }), &others).unwrap();
+        assert_eq!(text, ": the other members have 7 partitions to copy, and it holds 9 keys");
+        assert_eq!(progress(&Value::Null, &others), None);
+    }
 
     #[test]
     fn an_earlier_member_at_the_same_address_is_not_the_leaving_node() {

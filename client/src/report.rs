@@ -394,8 +394,8 @@ impl Report {
     }
 
     /// A server that was told to leave still answers: what to read while waiting, not a result.
-    pub fn still_leaving(&self, name: &str, seconds: u64) {
-        complain(&format!("{name} is still leaving after {seconds} s"));
+    pub fn still_leaving(&self, name: &str, seconds: u64, progress: &str) {
+        complain(&format!("{name} is still leaving after {seconds} s{progress}"));
     }
 
     /// A server that was told to leave answers no more.

@@ -25,6 +25,11 @@ pub const NAME: &str = "many-keys";
 pub const KEYS: u64 = 10_000_000;
 /// The full run has this many times the keys of the baseline.
 const SCALE: u64 = 10;
+/// The writes that the killed node misses, unless the baseline has fewer keys.
+const MISSED_WRITES: u64 = 50_000;
+/// The full run may move this many times the bytes for them, which count as at least this much in the baseline.
+const RETURN_GROWTH_MAX: f64 = 3.0;
+const RETURN_BYTES_MIN: u64 = 1 << 20;
 /// The memory that a node needs for one record, index included.
 const RECORD_BYTES: f64 = 140.0;
 /// A node's memory limit before any records.
@@ -36,6 +41,8 @@ const REPLICAS_DEFAULT: usize = 3;
 struct Setup {
     label: String,
     dataset: Dataset,
+    /// The writes that the killed node misses.
+    missed: u64,
     replicas: usize,
     /// Node settings in addition to the user's.
     settings: Vec<String>,
@@ -55,6 +62,7 @@ pub fn run(trial: &mut Trial) -> StageResult {
         Some(log2) => vec![(format!("partitions-log2={log2}"), false)],
         None => vec![("default partitions".to_owned(), false), ("partitions-log2=6".to_owned(), true)],
     };
+    let missed = MISSED_WRITES.min(keys / SCALE);
     for (variant, is_extra_setting) in variants {
         let pass = |trial: &mut Trial, keys: u64, run: &str| {
             let mut settings = Vec::from_iter(is_extra_setting.then(|| variant.clone()));
@@ -64,13 +72,15 @@ pub fn run(trial: &mut Trial) -> StageResult {
             }
             let dataset = Dataset { keys, seed: trial.random.next() };
             let label = format!("{variant}, {keys} keys{run}");
-            steps::run(trial, &Setup { label, dataset, replicas, settings, client: client.clone() })
+            steps::run(trial, &Setup { label, dataset, missed, replicas, settings, client: client.clone() })
         };
-        let (mut baseline, mut full) = (pass(trial, keys / SCALE, "")?, pass(trial, keys, "")?);
+        let (mut baseline, baseline_bytes) = pass(trial, keys / SCALE, "")?;
+        let (mut full, bytes) = pass(trial, keys, "")?;
+        judge_return(trial, &variant, bytes as f64 / baseline_bytes.max(RETURN_BYTES_MIN) as f64);
         if let Some(step) = cost::first_superlinear(&baseline, &full) {
             trial.say(&format!("{variant}, {step}: above the growth limit; measuring both sizes again"));
-            cost::keep_lowest(&mut baseline, &pass(trial, keys / SCALE, ", second run")?);
-            cost::keep_lowest(&mut full, &pass(trial, keys, ", second run")?);
+            cost::keep_lowest(&mut baseline, &pass(trial, keys / SCALE, ", second run")?.0);
+            cost::keep_lowest(&mut full, &pass(trial, keys, ", second run")?.0);
         }
         for ((step, baseline), (_, full)) in baseline.iter().zip(&full) {
             judge_growth(trial, &format!("{variant}, {step}"), baseline, full);
@@ -100,6 +110,13 @@ fn data_mib(keys: u64) -> f64 {
 /// The value that the user gave with `--set`.
 fn setting<'a>(trial: &'a Trial, name: &str) -> Option<&'a str> {
     trial.options.settings.iter().find_map(|setting| setting.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn judge_return(trial: &mut Trial, variant: &str, growth: f64) {
+    let text = format!("{variant}, restart: the same missed writes moved {growth:.2} times the bytes");
+    trial.say(&text);
+    trial.figure(format!("{variant}, restart: growth of the bytes"), growth, "ratio");
+    trial.claim(growth <= RETURN_GROWTH_MAX, || format!("{text}; the limit is {RETURN_GROWTH_MAX}"));
 }
 
 fn judge_growth(trial: &mut Trial, when: &str, baseline: &Cost, full: &Cost) {

@@ -1,4 +1,4 @@
-//! One pass of `many-keys`: fill, join, kill, restart, restart of all nodes, leave, dump and load.
+//! One pass of `many-keys`: fill, join, kill, restart after missed writes, restart of all nodes, leave, dump and load.
 //!
 //! A step ends when the cluster is settled and holds exactly the expected number of copies. A dump then verifies every
 //! key and value, outside the measured time. A step that fails ends the scenario, because the later ones need its data.
@@ -17,6 +17,7 @@ use crate::cluster::{Finding, StageResult};
 use crate::endure::trial::Trial;
 use crate::servers::health::Account;
 use crate::servers::scratch::Scratch;
+use crate::workload::dataset::Dataset;
 
 /// The interval between samples.
 const POLL: Duration = Duration::from_millis(100);
@@ -39,8 +40,9 @@ struct Pass<'a> {
     costs: Costs,
 }
 
-/// Runs all steps on a fresh cluster and returns their costs. No nodes or data remain afterwards.
-pub fn run(trial: &mut Trial, setup: &Setup) -> Result<Costs, Finding> {
+/// Runs all steps on a fresh cluster and returns their costs, and the bytes that the restart has moved.
+/// No nodes or data remain afterwards.
+pub fn run(trial: &mut Trial, setup: &Setup) -> Result<(Costs, u64), Finding> {
     let all: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let (&joiner, founders) = all.split_last().expect("the scenario requires two nodes");
     let scratch = Scratch::create(trial.nodes.directory()).map_err(io_failure(trial.nodes.directory()))?;
@@ -59,14 +61,20 @@ pub fn run(trial: &mut Trial, setup: &Setup) -> Result<Costs, Finding> {
         pass.trial.nodes.kill(&[0]);
         Ok(())
     })?;
-    pass.step("restart", |pass| pass.restart(&[0]))?;
+    let received_before = pass.overwrite_some()?;
+    let returned = pass.step("restart", |pass| pass.restart(&[0]))?;
+    let return_bytes = received_bytes(&returned).saturating_sub(received_before);
+    pass.report(
+        &format!("{} missed writes", setup.missed),
+        &[("received", return_bytes as f64 / MIB, "MiB")],
+    );
     pass.step("restart-all", |pass| pass.restart(&all))?;
     pass.step("leave", |pass| pass.leave(joiner))?;
     pass.measure("dump", Pass::dump)?;
     pass.verify_dump()?;
     pass.start_empty(founders)?;
     pass.step("load", Pass::load)?;
-    Ok(std::mem::take(&mut pass.costs))
+    Ok((std::mem::take(&mut pass.costs), return_bytes))
 }
 
 impl Pass<'_> {
@@ -145,8 +153,19 @@ impl Pass<'_> {
         }
     }
 
+    /// Gives the first keys new versions. Returns what the running nodes have received until then.
+    fn overwrite_some(&mut self) -> Result<u64, Finding> {
+        let (path, some) =
+            (self.scratch.join(RECORDS), Dataset { keys: self.setup.missed, ..self.setup.dataset });
+        File::create(&path).and_then(|mut file| some.write(&mut file)).map_err(io_failure(&path))?;
+        self.load()?;
+        Ok(received_bytes(&self.await_copies(self.setup.dataset.keys)?.1))
+    }
+
     fn load(&mut self) -> StageResult {
-        self.run_client(self.command(0).arg("load").arg(self.scratch.join(RECORDS)))
+        self.run_client(
+            self.command(self.trial.nodes.running()[0]).arg("load").arg(self.scratch.join(RECORDS)),
+        )
     }
 
     fn dump(&mut self) -> StageResult {
@@ -266,6 +285,10 @@ impl Drop for Pass<'_> {
         self.trial.check_processes();
         self.trial.nodes.kill(&self.trial.nodes.running());
     }
+}
+
+fn received_bytes(accounts: &[Account]) -> u64 {
+    accounts.iter().map(|account| account.bulk_bytes_in).sum()
 }
 
 fn check_copies(accounts: &[Account], nodes: usize, expected: u64) -> Result<(), String> {
