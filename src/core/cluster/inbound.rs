@@ -158,6 +158,11 @@ impl Inbound {
         }
     }
 
+    /// The frames that the peer has sent by UDP, as far as they show that.
+    pub fn highest_sequence(&self) -> u64 {
+        self.peer.highest
+    }
+
     /// Whether this is the first copy of a tracked message.
     pub fn admit_tracked(&mut self, number: u64) -> bool {
         self.tracked.get_or_insert_default().admit(number)

@@ -190,6 +190,12 @@ impl Peer {
         inbound.generation == generation && inbound.admit_tracked(number)
     }
 
+    /// The frames that its current process has sent by UDP and those that have arrived, modulo 2^32.
+    pub(super) fn frame_counts(&self) -> [u32; 2] {
+        let inbound = self.inbound.lock();
+        [inbound.highest_sequence() as u32, inbound.datagram_frames]
+    }
+
     /// See [`Inbound::check_loss`].
     pub(super) fn check_loss(&self, is_outage: bool) -> bool {
         self.inbound.lock().check_loss(is_outage)
@@ -205,7 +211,7 @@ impl Peer {
     /// Records a late reply. On a saturated link, the cause is this node's own traffic.
     #[cold]
     pub fn note_late(&self, now: Instant) {
-        self.lateness.note(now, !self.flow.is_saturated(now));
+        self.lateness.note(now, !self.flow.explains_lateness(now));
     }
 
     /// Records that it is marked down.

@@ -179,7 +179,8 @@ impl<'a> Message<'a> {
             },
             80 => Self::Tracked { number: reader.u64()?, age_ms: reader.u32()?, body: reader.rest() },
             81 => Self::Received(reader.u64()?),
-            82 => Self::FramesLost,
+            82 => Self::FramesLost(reader.u32()?),
+            83 => Self::Repair(reader.write()?),
             67 => Self::Part(Part::decode(&mut reader)?),
             42 => Self::Fragment(Fragment {
                 whole: reader.u64()?,

@@ -330,7 +330,14 @@ impl Message<'_> {
                 out.push(81);
                 push_u64(out, *number);
             }
-            Self::FramesLost => out.push(82),
+            Self::FramesLost(arrival_rate) => {
+                out.push(82);
+                out.extend_from_slice(&arrival_rate.to_le_bytes());
+            }
+            Self::Repair(write) => {
+                out.push(83);
+                push_write(out, write);
+            }
             Self::Part(part) => {
                 out.push(67);
                 part.encode(out);

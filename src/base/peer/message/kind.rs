@@ -36,10 +36,10 @@ impl Message<'_> {
             | Self::Completion { .. }
             | Self::Finished { .. }
             | Self::Outcomes { .. } => (FrameKind::Completion, 0),
-            Self::Hint { write } => (FrameKind::Hint, bytes_of(write)),
+            Self::Hint { write } | Self::Repair(write) => (FrameKind::Hint, bytes_of(write)),
             Self::HintStored { .. } | Self::ReadRepair { .. } => (FrameKind::Hint, 0),
             Self::Compare { .. } | Self::Compared { .. } | Self::Covered { .. } => (FrameKind::Compare, 0),
-            Self::FramesLost
+            Self::FramesLost(_)
             | Self::Ping
             | Self::Pong
             | Self::Status

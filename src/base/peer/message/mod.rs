@@ -127,8 +127,11 @@ pub enum Message<'a> {
     },
     /// The answer to the [`Message::Tracked`] with this number.
     Received(u64),
-    /// Since version 9: the sender has missed some of the receiver's frames.
-    FramesLost,
+    /// Since version 9: the sender has missed some of the receiver's frames. If that loss is heavy and lasting, this is how
+    /// many arrive per second, and otherwise 0.
+    FramesLost(u32),
+    /// Since version 9: a [`Message::Hint`] of read repair, which the receiver ignores if it may have collected the key's tombstone.
+    Repair(Write<'a>),
     /// A client's request, for the coordinator.
     Forward {
         /// The client that asked.
@@ -599,7 +602,8 @@ impl Message<'_> {
             | Self::Part(_)
             | Self::Tracked { .. }
             | Self::Received(_)
-            | Self::FramesLost
+            | Self::FramesLost(_)
+            | Self::Repair(_)
             | Self::Status
             | Self::Pong => false,
         }

@@ -346,9 +346,12 @@ fn samples_9() -> Vec<Message<'static>> {
     let records =
         [Coverage::Complete, Coverage::Partial, Coverage::Lacking, Coverage::Stale, Coverage::Orphaned]
             .map(|coverage| Message::Record { token: 1, coverage, write });
-    let tracking =
-        [Message::Tracked { number: 1, age_ms: 2, body: b"body" }, Message::Received(1), Message::FramesLost];
-    queries.into_iter().chain(records).chain(tracking).collect()
+    let tracking = [
+        Message::Tracked { number: 1, age_ms: 2, body: b"body" },
+        Message::Received(1),
+        Message::FramesLost(2),
+    ];
+    queries.into_iter().chain(records).chain(tracking).chain([Message::Repair(write)]).collect()
 }
 
 #[test]

@@ -117,10 +117,13 @@ impl Link {
         outbox: &mut Outbox,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        if member.peer.flow.loss.is_recent() && self.may_track(member, message, kind) {
-            let mut body = Vec::new();
-            write(&mut body);
-            return self.send_tracked(now, member, kind, body, outbox);
+        if member.peer.flow.loss.is_recent() {
+            self.report_heavy_loss(now, member, message, outbox);
+            if self.may_track(member, message, kind) {
+                let mut body = Vec::new();
+                write(&mut body);
+                return self.send_tracked(now, member, kind, body, outbox);
+            }
         }
         self.send_once(now, member, (message, kind), outbox, write);
     }

@@ -308,6 +308,12 @@ impl Flow {
         received_at != Instant::ZERO && now.since(received_at) < slack && queued_at <= asked_at + slack
     }
 
+    /// Whether this node's own traffic may be why replies are late.
+    #[must_use]
+    pub fn explains_lateness(&self, now: Instant) -> bool {
+        self.window.is_policed() || self.is_saturated(now)
+    }
+
     /// Whether clients offer more than it carries.
     #[must_use]
     pub fn is_saturated(&self, now: Instant) -> bool {

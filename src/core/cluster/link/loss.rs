@@ -1,18 +1,57 @@
 //! Whether a link has lost packets recently, in either direction. Only then are extra acknowledgements worth their cost.
 //!
-//! The receiver finds gaps in the sequence numbers, and tells the sender.
+//! The receiver finds gaps in the sequence numbers, and tells the sender. Unlike a probe, that needs no round trip, so it also
+//! works under heavy loss. Such loss suggests a [policer](super::policer).
 
 use super::Link;
-use crate::cluster::{Peer, Turn};
+use crate::cluster::{Member, Peer, Turn};
+use crate::inject;
+use crate::outbox::{Bundling, Outbox};
+use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// A loss is forgotten after this time, or when so many further frames were sent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const REMEMBERED_FRAMES: u64 = 4_096;
-/// The shortest interval between reports to the sender. It also ends with a quarter of those frames.
+/// The shortest interval between reports of light loss. It also ends with a quarter of those frames.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Loss is heavy above this fraction (1/n) of the frames, in two rounds in a row. An outage spoils only one.
+const HEAVY_SHARE: u32 = 4;
+/// A round has at least this many frames. If that takes too long, the link has too little traffic to congest anything.
+const ROUND_FRAMES_MIN: u32 = 48;
+const ROUND_TIME: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_millis(600);
+
+/// The share of the member's frames that arrives.
+#[derive(Debug, Default)]
+struct Meter {
+    /// The start of the round, with the counts of sent and arrived frames.
+    began: (Instant, [u32; 2]),
+    was_heavy: bool,
+    /// The frames that arrive per second while the loss is heavy, and otherwise 0.
+    arrival_rate: u32,
+}
+
+impl Meter {
+    fn review(&mut self, now: Instant, counts: [u32; 2]) -> u32 {
+        let (took, [sent, arrived]) =
+            (now.since(self.began.0), [0, 1].map(|at| counts[at].wrapping_sub(self.began.1[at])));
+        if ROUND_TIME.end <= took {
+            *self = Self { began: (now, counts), ..Self::default() };
+        } else if ROUND_TIME.start <= took && ROUND_FRAMES_MIN <= sent {
+            let is_heavy = sent / HEAVY_SHARE < sent.saturating_sub(arrived);
+            let rate = arrived.saturating_mul(1_000) / took.as_millis() as u32;
+            *self = Self {
+                began: (now, counts),
+                was_heavy: is_heavy,
+                arrival_rate: if is_heavy && self.was_heavy { rate } else { 0 },
+            };
+        }
+        self.arrival_rate
+    }
+}
 
 /// An event in the traffic of a link.
 #[derive(Debug, Default)]
@@ -39,6 +78,10 @@ impl Mark {
 pub(super) struct Loss {
     seen: Mark,
     reported: Mark,
+    /// A leaf lock.
+    meter: Mutex<Meter>,
+    /// The meter's last result.
+    arrival_rate: AtomicU32,
 }
 
 impl Loss {
@@ -50,23 +93,81 @@ impl Loss {
 
 impl Link {
     /// Handles [`Message::FramesLost`].
-    pub fn on_frames_lost(&self, now: Instant, peer: &Peer) {
-        peer.flow.loss.seen.set(now, peer);
+    pub fn on_frames_lost(&self, now: Instant, peer: &Peer, arrival_rate: u32) {
+        let flow = &peer.flow;
+        flow.loss.seen.set(now, peer);
+        if 0 < arrival_rate
+            && !flow.rtt.has_standing_queue()
+            && !peer.lateness.is_accused()
+            && !inject!(self, policers_are_ignored)
+        {
+            flow.window.on_heavy_loss(now, arrival_rate.into(), peer.frames_sent());
+        }
+    }
+
+    /// Adds a report of heavy loss to the packet of the next message, because the way back may lose most packets too.
+    #[cold]
+    pub(super) fn report_heavy_loss(
+        &self,
+        now: Instant,
+        member: &Member,
+        next: &Message<'_>,
+        outbox: &mut Outbox,
+    ) {
+        if let rate @ 1.. = member.peer.flow.loss.arrival_rate.load(Relaxed)
+            && !matches!(next, Message::Probe { .. } | Message::Echo { .. } | Message::FramesLost(_))
+            && next.kind_and_bytes().1 <= super::SMALL_BYTES_MAX / 2
+            && self.speaks(&member.peer, TRACKING_SINCE)
+        {
+            if outbox.bundling() == Bundling::Off {
+                outbox.set_bundling(Bundling::Packets);
+            }
+            let report = Message::FramesLost(rate);
+            self.send_once(now, member, (&report, report.kind_and_bytes().0), outbox, |out| {
+                push_answered(out, [].into_iter());
+                report.encode(out);
+            });
+        }
     }
 
     pub(super) fn review_loss(&self, turn: &mut Turn<'_>, index: u16, is_outage: bool) {
         let (now, peer) = (turn.now, &*turn.view.member(index).peer);
-        let loss @ Loss { seen, reported } = &peer.flow.loss;
-        if peer.check_loss(is_outage) {
+        let loss @ Loss { seen, reported, meter, .. } = &peer.flow.loss;
+        let has_gap = peer.check_loss(is_outage);
+        let counts = (has_gap || loss.is_recent()).then(|| peer.frame_counts());
+        let arrival_rate = counts.map_or(0, |counts| meter.lock().review(now, counts));
+        loss.arrival_rate.store(arrival_rate, Relaxed);
+        if has_gap {
             seen.set(now, peer);
             if self.speaks(peer, TRACKING_SINCE)
-                && reported.is_older(now, peer, REPORT_EVERY, REMEMBERED_FRAMES / 4)
+                && (0 < arrival_rate || reported.is_older(now, peer, REPORT_EVERY, REMEMBERED_FRAMES / 4))
             {
                 reported.set(now, peer);
-                self.send(now, turn.view, index, &Message::FramesLost, turn.outbox);
+                self.send(now, turn.view, index, &Message::FramesLost(arrival_rate), turn.outbox);
             }
         } else if loss.is_recent() && seen.is_older(now, peer, REMEMBERED_FOR, REMEMBERED_FRAMES) {
             seen.at.store(0, Relaxed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdicts after reviews that are 100 ms apart, each with so many more sent and arrived frames.
+    fn rates<const N: usize>(rounds: [[u32; 2]; N]) -> [u32; N] {
+        let (mut meter, mut now, mut counts) = (Meter::default(), Instant::ZERO, [0; 2]);
+        rounds.map(|[sent, arrived]| {
+            (now, counts) = (now + ROUND_TIME.start, [counts[0] + sent, counts[1] + arrived]);
+            meter.review(now, counts)
+        })
+    }
+
+    #[test]
+    fn only_lasting_loss_of_over_a_quarter_on_a_busy_link_is_heavy() {
+        assert_eq!(rates([[100, 50], [100, 74], [100, 75]]), [0, 740, 0]);
+        assert_eq!(rates([[0, 0], [0, 0], [300, 10], [100, 100]]), [0; 4]);
+        assert_eq!(rates([[7, 1]; 20]), [0; 20]);
     }
 }

@@ -77,7 +77,7 @@ impl Payload {
             Message::Write { token, write, .. } => {
                 Self::new(Class::Write, Some(PayloadId::of_write(token, write.version)))
             }
-            Message::Hint { write } => {
+            Message::Hint { write } | Message::Repair(write) => {
                 Self::new(Class::Repair, Some(PayloadId::of_hint(&write.key, write.version)))
             }
             Message::Reply { client, datagram, .. } => Self::new(

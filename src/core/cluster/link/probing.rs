@@ -3,7 +3,6 @@
 use super::{FAR_FROM, Link};
 use crate::cluster::ejection::PROBE_EVERY;
 use crate::cluster::{ClusterView, Peer, Turn};
-use crate::inject;
 use crate::peer::Message;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,8 +28,6 @@ impl Link {
 
     /// Takes the echo of a probe, after its RTT was noted.
     pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
-        let received =
-            received.filter(|_| !inject!(self, policers_are_ignored) || peer.flow.rtt.has_standing_queue());
         peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
     }
 

@@ -162,6 +162,7 @@ impl Link {
                 && age < self.common.patience
                 && entry.resends < RESENDS_MAX
                 && entry.to.1 == member.peer.generation()
+                && !member.peer.flow.window.is_policed()
                 && turn.is_usable(to);
             if !is_wanted {
                 continue;

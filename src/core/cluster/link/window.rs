@@ -158,14 +158,7 @@ impl Window {
         let reached = self.limit().filter(|limit| *limit <= 4 * self.unacknowledged());
         probes.policer.on_round(now, round, reached.is_some());
         if let Some(rate) = probes.policer.rate {
-            let limit = (rate * BUCKET_MS / 1_000).max(BUCKET_BYTES_MIN);
-            if !self.is_policed.swap(true, Relaxed) {
-                // The policer's own bucket is empty now.
-                self.acknowledged.store(self.sent.load(Relaxed).saturating_sub(limit), Relaxed);
-                (probes.congested_at, probes.drained_at) = (now, now);
-            }
-            probes.rate = rate;
-            self.limit.store(limit, Relaxed);
+            self.police(now, probes, rate);
         } else if self.is_policed() {
             self.lift(probes);
         } else if let Some(limit) = reached {
@@ -173,8 +166,36 @@ impl Window {
         }
     }
 
+    /// The member reports heavy loss, and that so many frames arrive per second.
+    pub(super) fn on_heavy_loss(&self, now: Instant, arrival_rate: u64, frames_sent: u64) {
+        let probes = &mut *self.probes.lock();
+        if now.since(probes.congested_at) < LIMITED_FOR / 3 {
+            // The last limit has yet to take effect, or a queue that has just drained explains the loss.
+            return;
+        }
+        let mut markers = probes.unanswered.iter().copied().chain(probes.round.map(|(first, ..)| first));
+        // Without a recent average of the frames' length, the next report will do.
+        let Some(from) = markers.find(|it| it.frames + ROUND_FRAMES_MIN / 2 <= frames_sent) else { return };
+        let frame_bytes = (self.sent.load(Relaxed) - from.bytes) / (frames_sent - from.frames);
+        probes.policer.on_heavy_loss(now, arrival_rate * frame_bytes);
+        if let Some(rate) = probes.policer.rate {
+            self.police(now, probes, rate);
+        }
+    }
+
+    fn police(&self, now: Instant, probes: &mut Probes, rate: u64) {
+        let limit = (rate * BUCKET_MS / 1_000).max(BUCKET_BYTES_MIN);
+        if !self.is_policed.swap(true, Relaxed) {
+            // The policer's own bucket is empty now.
+            self.acknowledged.store(self.sent.load(Relaxed).saturating_sub(limit), Relaxed);
+            (probes.congested_at, probes.drained_at, probes.round) = (now, now, None);
+        }
+        probes.rate = rate;
+        self.limit.store(limit, Relaxed);
+    }
+
     fn forget_policer(&self, probes: &mut Probes) {
-        probes.policer.forget();
+        probes.policer.rate = None;
         self.is_policed.store(false, Relaxed);
     }
 

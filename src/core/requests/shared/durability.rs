@@ -141,7 +141,8 @@ impl Shared {
             | Message::Part(_)
             | Message::Tracked { .. }
             | Message::Received(_)
-            | Message::FramesLost
+            | Message::FramesLost(_)
+            | Message::Repair(_)
             | Message::Probe { .. }
             | Message::Echo { .. } => return,
         }

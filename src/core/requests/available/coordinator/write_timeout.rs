@@ -127,7 +127,7 @@ impl Coordinator {
             .index_of(target.member)
             .filter(|to| turn.view.is_available(*to, turn.now, turn.suspect_after));
         turn.now.since(op.began.max(target.sent_at)) < self.shared.settings.patience
-            && to.is_some_and(|to| turn.view.member(to).peer.flow.is_saturated(turn.now))
+            && to.is_some_and(|to| turn.view.member(to).peer.flow.explains_lateness(turn.now))
     }
 
     fn may_skip(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Result<Skip, Wait> {

@@ -4,15 +4,14 @@
 //! newest record sends it, because the front end does not have the value.
 //!
 //! Invariants:
-//! - A repair only replaces an older record. A replica without one may have collected the key's tombstone, and only anti-entropy
-//!   has the receipts to tell.
+//! - A replica without a record takes no value whose tombstone it may have collected. Only anti-entropy has the receipts to tell.
 //! - Repairs are rate-limited, so a stale replica cannot turn every read into a write.
 
 use super::FrontEnd;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, Version};
 use crate::metrics::Metric;
-use crate::peer::Message;
+use crate::peer::{Message, RECEIPTS_SINCE};
 use crate::requests::available::read_op::{Known, ReadOp};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::cold::Sender;
@@ -52,7 +51,11 @@ impl FrontEnd {
             known.retain(|other| other.member != member);
             known.push(Known { member, primary: true, version, removed: false });
         }
-        if !inject!(self.shared.replica, read_repair_fills_gaps) {
+        let is_older = |index| {
+            index != turn.view.me() && !self.shared.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE)
+        };
+        if known.iter().any(|other| turn.view.index_of(other.member).is_some_and(is_older)) {
+            // An older release would not check for a collected tombstone.
             known.retain(|other| other.version != Version::default());
         }
         let Some((holder, lacking)) = needed(&known) else { return };

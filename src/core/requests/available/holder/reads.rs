@@ -158,7 +158,12 @@ impl Holder {
         let Record { version, value, form, .. } = record;
         let write = Write { key, version, value, form, request: RequestKey(0) };
         turn.outbox.count(Metric::ReadRepairs);
-        self.shared.send(turn, to, &Message::Hint { write });
+        let is_checked = self.shared.link.speaks(&turn.view.member(to).peer, crate::peer::RECEIPTS_SINCE);
+        self.shared.send(
+            turn,
+            to,
+            &if is_checked { Message::Repair(write) } else { Message::Hint { write } },
+        );
     }
 
     /// Queues an acknowledgement for the next frame to a member, for at most `answer_hold`.
