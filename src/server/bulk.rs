@@ -121,6 +121,8 @@ pub(super) struct Identity {
     pub(super) me: MemberId,
     /// The ID that derives from its address, which is all that clients know.
     pub(super) alias: MemberId,
+    /// Its connections leave from this IP address, unless it is a wildcard.
+    pub(super) listen: SocketAddr,
     pub(super) generation: Generation,
     /// The key for a new connection. It changes if the node corrects its founding replica count.
     pub(super) key: Box<dyn Fn() -> BulkKey + Send>,

@@ -184,6 +184,15 @@ pub(super) fn ask_for_own_address(socket: &impl AsRawFd, listens_on: IpAddr) -> 
     set_option_at(socket.as_raw_fd(), level, name, &on)
 }
 
+/// Lets `connect` choose the port of a bound TCP socket, so that connections to different members can share one.
+///
+/// # Errors
+/// When the kernel has no such option.
+pub(super) fn defer_port_choice(socket: &impl AsRawFd) -> io::Result<()> {
+    let on: libc::c_int = 1;
+    set_option_at(socket.as_raw_fd(), libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, &on)
+}
+
 /// Sets a receive buffer beyond the system's limit, which needs privilege.
 ///
 /// # Errors

@@ -114,6 +114,7 @@ impl Pipe {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP)).ok()?;
         socket.set_nonblocking(true).ok()?;
         crate::acceptor::limit_segments(&socket, to);
+        bind_source(&socket, tools.identity.listen);
         let is_in_progress =
             |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error());
         if socket.connect(&to.into()).is_err_and(|error| !is_in_progress(&error)) {
@@ -277,4 +278,16 @@ impl Pipe {
         self.tls.insert(Box::new(Tls::accept(self.talk.key()))).receive(&mut bytes)?;
         Ok(true)
     }
+}
+
+/// Has a connection leave from the same IP address as the node's datagrams, which is the one that firewalls admit.
+fn bind_source(socket: &Socket, mut listen: SocketAddr) {
+    if listen.ip().is_unspecified() {
+        return;
+    }
+    listen.set_port(0);
+    #[cfg(target_os = "linux")]
+    let _ = crate::udp::defer_port_choice(socket);
+    // If the system refuses, the route chooses the address.
+    let _ = socket.bind(&listen.into());
 }

@@ -131,6 +131,7 @@ impl Host {
             identity: Identity {
                 me,
                 alias: me,
+                listen: address,
                 generation: 1,
                 key: Box::new(move || {
                     BulkKey::new(STREAMED_FRAMES.since, &key)
@@ -210,6 +211,15 @@ fn size(number: u64) -> usize {
 
 fn payload(number: u64) -> Vec<u8> {
     (0..size(number) as u64).map(|index| (index * 31 + number) as u8).collect()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_connection_leaves_from_the_listen_address() {
+    let host = Host::start_at("127.0.0.7:0".parse().expect("an address"), KEY, PATIENT);
+    let member = StdTcpListener::bind("127.0.0.1:0").expect("a free port");
+    host.ask_at(member.local_addr().expect("bound"), 1, b"x");
+    assert_eq!(member.accept().expect("a connection").1.ip(), host.address.ip());
 }
 
 #[test]
