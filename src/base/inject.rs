@@ -544,6 +544,8 @@ pub struct Bugs {
     pub scans_ignore_stamps: bool,
     /// Scan: a node that is cut off lists its own copies.
     pub scans_need_no_other_member: bool,
+    /// Scan: the start of a copy that was listed ahead counts as all of it.
+    pub scans_take_parts_for_copies: bool,
     /// A wiped replica confirms the handoff of records that it has refused.
     pub wiped_replicas_confirm_handoffs: bool,
     /// A running member that returns is not checked for keys whose tombstones are gone.

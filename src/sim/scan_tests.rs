@@ -53,6 +53,14 @@ fn a_cursor_that_outlives_its_copy_is_caught() {
 }
 
 #[test]
+fn a_copy_that_was_only_begun_ahead_is_caught() {
+    assert_caught(
+        include_str!("scenarios/scan_ahead.txt"),
+        Bugs { scans_take_parts_for_copies: true, ..Bugs::default() },
+    );
+}
+
+#[test]
 fn a_scan_on_a_node_that_is_cut_off_is_caught() {
     for scenario in [
         include_str!("scenarios/scan_partition.txt"),
@@ -109,6 +117,8 @@ fn scans_under_random_faults_miss_no_key() {
         "data=yes values=disk",
         "consistency=strict",
         "backups=2",
+        "delay=5ms",
+        "delay=5ms consistency=strict",
     ];
     for (seed, settings) in (1..).zip(modes) {
         let played = play(&random_script(seed, settings)).unwrap();

@@ -72,7 +72,7 @@ impl Script {
         Ok(if failed == 0 { Vec::new() } else { vec![format!("{failed} failed")] })
     }
 
-    /// `[prefix=P] [pages=N] [report=yes] via NODES`. Begins a scan, or continues the one that `pages` has paused.
+    /// `[prefix=P] [pages=N] [report=yes] [timed=yes] via NODES`. Begins a scan, or continues the one that `pages` has paused.
     pub(super) fn scan(&mut self, rest: &str) -> Output {
         let (options, nodes) = rest.split_once("via ").ok_or("expected 'via NODES'")?;
         let (nodes, prefix) = (self.nodes(nodes)?, option(options, "prefix").unwrap_or_default().as_bytes());
@@ -82,6 +82,7 @@ impl Script {
             expected: self.scans.written.iter().filter(|name| name.starts_with(prefix)).cloned().collect(),
             ..OpenScan::default()
         });
+        let began = self.world()?.now;
         for node in nodes.into_iter().cycle().take(number(options, "pages", PAGES_MAX)?) {
             let Some(reply) =
                 self.request_page(node, Query { cursor: &scan.cursor, prefix: &scan.prefix })?
@@ -108,7 +109,9 @@ impl Script {
             if page.cursor.is_empty() {
                 let missed: String = scan.unreachable.iter().map(|it| format!(", without {it}")).collect();
                 let result = if report.is_incomplete { "cannot be completed".into() } else { scan.summary() };
-                return Ok(vec![result + &missed]);
+                let took = format!("{:.1} s", self.world()?.now.since(began).as_secs_f64());
+                let took = (option(options, "timed") == Some("yes")).then_some(took);
+                return Ok([result + &missed].into_iter().chain(took).collect());
             }
             scan.cursor = page.cursor.to_vec();
         }

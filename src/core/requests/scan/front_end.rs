@@ -1,14 +1,16 @@
 //! Runs one page of a scan by scatter-gather: a survey, the listings that its plan asks for, and the reply.
 //!
 //! A page inside a partition skips the survey, because its cursor has the plan. If that source is gone, the partition starts over.
+//! Distant copies are [listed ahead](super::ahead) in a further step, which most pages skip.
 //!
 //! Invariant: the loss ledger counts each request once, when it leaves the table for good.
 
 use super::Scanner;
+use super::ahead::{Ahead, Found, MEMBER_LISTINGS_MAX, Slot};
 use super::cursor::{Cursor, WIDTH_MAX};
 use super::kept::Surveyed;
 use super::merge::{Listings, Merged, merge};
-use super::plan::{Obstacle, Plan, Surveys};
+use super::plan::{Obstacle, Plan, Surveys, distance_to};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::config::ScanAccess;
@@ -33,6 +35,8 @@ pub const PAGES_MAX: usize = 64;
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// A page that still waits for a member after this long is given up.
 const PAGE_MAX: Duration = Duration::from_secs(3);
+/// What a round of listing ahead may take beyond the RTT, for disk reads and the transfer.
+const ROUND_TIME: Duration = Duration::from_millis(200);
 
 /// A client's request for a page.
 #[derive(Debug)]
@@ -46,7 +50,7 @@ pub(super) struct PageOp {
     /// The survey that its plan rests on, which an earlier page may have made.
     surveyed: Option<Surveyed>,
     /// The requests of this step that have no response yet.
-    waiting: VecMap<MemberId, Request>,
+    waiting: VecMap<Slot, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
     required: u64,
     wants_report: bool,
@@ -59,6 +63,8 @@ enum Step {
     /// It is new, or has met an obstacle.
     Idle,
     Survey(Surveyed),
+    /// A round of listing ahead, with the plan that the page follows if that fails.
+    Ahead(Plan),
     List {
         plan: Plan,
         listings: Listings,
@@ -67,18 +73,21 @@ enum Step {
 }
 
 impl PageOp {
-    fn take(&mut self, from: MemberId, response: Response) {
-        if self.waiting.remove(&from).is_none() {
-            return;
-        }
+    fn take(&mut self, slot @ (from, _): Slot, response: Response) {
+        let Some(request) = self.waiting.remove(&slot) else { return };
         match (&mut self.step, response) {
             (Step::Survey(Surveyed { surveys, .. }), Response::Survey(survey)) => {
                 _ = surveys.insert(from, survey)
             }
+            (Step::Ahead(_), Response::Listed(parts)) => {
+                if let (Some(surveyed), Request::List(request)) = (&mut self.surveyed, request) {
+                    surveyed.ahead.on_listed(from, &request, &parts);
+                }
+            }
             (Step::List { listings, .. }, Response::Listed(parts)) => _ = listings.insert(from, parts),
             (Step::List { is_unreadable, .. }, Response::Unreadable) => *is_unreadable = true,
             // A response of the wrong kind counts as none.
-            (Step::Idle | Step::Survey(_) | Step::List { .. }, _) => {}
+            (Step::Idle | Step::Survey(_) | Step::Ahead(_) | Step::List { .. }, _) => {}
         }
     }
 }
@@ -136,8 +145,9 @@ impl Scanner<'_> {
 
     pub(crate) fn on_response(&self, turn: &mut Turn<'_>, from: u16, token: Token, response: Response) {
         let (member, required) = (turn.view.member(from).id, self.shared.required(turn));
-        let updated = self.scans.pages.update(token, |op| {
-            op.take(member, response);
+        let number = token % MEMBER_LISTINGS_MAX;
+        let updated = self.scans.pages.update(token - number, |op| {
+            op.take((member, number), response);
             op.required = op.required.max(required);
             (if op.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
         });
@@ -149,7 +159,7 @@ impl Scanner<'_> {
     }
 
     pub(super) fn on_page_timeout(&self, turn: &mut Turn<'_>, token: Token) {
-        let Some(((), Some(op))) = self.scans.pages.update(token, |_| (Next::Remove, ())) else { return };
+        let Some(((), Some(mut op))) = self.scans.pages.update(token, |_| (Next::Remove, ())) else { return };
         if PAGE_MAX <= turn.now.since(op.started) {
             // A master that is cut off from its backups passes the survey, but finishes no listing.
             let is_cut_off =
@@ -160,6 +170,13 @@ impl Scanner<'_> {
                 if is_cut_off { Obstacle::Incomplete } else { Obstacle::Transient },
             );
         }
+        if let (Step::Ahead(_), Some(surveyed)) = (&op.step, &mut op.surveyed) {
+            surveyed.ahead.on_timeout(op.waiting.len());
+            // Only what this page cannot do without is worth a resend.
+            let partition = op.cursor.partition;
+            op.waiting
+                .retain(|_, request| matches!(request, Request::List(it) if it.copies[0].0 == partition));
+        }
         self.ask(turn, token, op);
     }
 
@@ -168,20 +185,21 @@ impl Scanner<'_> {
         let is_inside_partition = !op.cursor.sources.is_empty();
         match std::mem::replace(&mut op.step, Step::Idle) {
             Step::Idle if is_inside_partition => {
-                let (plan, first) = (vec![op.cursor.sources.clone()], op.cursor.sources[0]);
-                let copies = vec![(op.cursor.partition, first.stamp)];
-                let request = ListRequest { prefix: op.prefix.clone(), copies, position: op.cursor.position };
-                self.begin_listings(turn, op, plan, [(first.member, request)].into());
+                let plan = vec![op.cursor.sources.clone()];
+                self.begin_page(turn, op, plan);
             }
             Step::Idle => match op
                 .surveyed
-                .take()
-                .filter(|it| it.window.contains(&op.cursor.partition) && it.layout == turn.view.layout())
+                .take_if(|it| it.window.contains(&op.cursor.partition) && it.layout == turn.view.layout())
             {
                 Some(surveyed) => self.end_survey(turn, op, surveyed),
                 None => self.begin_survey(turn, op),
             },
             Step::Survey(surveyed) => self.end_survey(turn, op, surveyed),
+            Step::Ahead(plan) => {
+                let found = self.find_ahead(turn, &mut op, &plan);
+                self.begin_listings(turn, op, plan, found);
+            }
             Step::List { plan, listings, is_unreadable } => match merge(&op.cursor, &plan, &listings) {
                 Some(page) => self.answer(turn, &mut op, page),
                 None if is_unreadable => self.on_obstacle(turn, op, Obstacle::Incomplete),
@@ -195,9 +213,8 @@ impl Scanner<'_> {
         op.unreachable = self.unreachable(turn, &surveyed.surveys);
         match self.plan(turn, op.cursor.window(surveyed.window.end), &surveyed.surveys) {
             Ok(plan) => {
-                let requests = list_requests(&op, &plan);
                 op.surveyed = Some(surveyed);
-                self.begin_listings(turn, op, plan, requests);
+                self.begin_page(turn, op, plan);
             }
             Err(obstacle) => self.on_obstacle(turn, op, obstacle),
         }
@@ -209,25 +226,52 @@ impl Scanner<'_> {
         let width = if self.keeps_surveys(turn) { WIDTH_MAX } else { op.cursor.width };
         let window = Cursor::at(op.cursor.partition, width).window(turn.view.partitions());
         let members = self.members_to_survey(turn, window.clone());
-        op.waiting = members.into_iter().map(|member| (member, Request::Survey(window.clone()))).collect();
+        op.waiting =
+            members.into_iter().map(|member| ((member, 0), Request::Survey(window.clone()))).collect();
         op.step = Step::Survey(Surveyed {
             window,
             surveys: Surveys::new(),
             layout: turn.view.layout(),
             at: turn.now,
+            ahead: op.surveyed.take().map(|earlier| Ahead::new(earlier.ahead.pace)).unwrap_or_default(),
         });
         self.ask(turn, self.new_token(), op);
     }
 
-    fn begin_listings(
-        &self,
-        turn: &mut Turn<'_>,
-        mut op: Box<PageOp>,
-        plan: Plan,
-        requests: VecMap<MemberId, ListRequest>,
-    ) {
-        op.waiting = requests.into_iter().map(|(member, request)| (member, Request::List(request))).collect();
-        op.step = Step::List { plan, listings: Listings::new(), is_unreadable: false };
+    /// Lists a page, after a round of listing ahead if it needs one.
+    fn begin_page(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>, plan: Plan) {
+        let may_list_ahead = self.may_list_ahead(turn);
+        if let Some(surveyed) = op.surveyed.as_mut().filter(|_| may_list_ahead) {
+            self.plan_ahead(turn, surveyed, op.cursor.partition);
+        }
+        let found = self.find_ahead(turn, &mut op, &plan);
+        let Some(surveyed) = op.surveyed.as_mut().filter(|_| may_list_ahead && found.is_short) else {
+            return self.begin_listings(turn, op, plan, found);
+        };
+        let requests = surveyed.ahead.begin_round(&op.cursor, &op.prefix, |member| is_far(turn, member));
+        op.waiting = requests.into_iter().map(|(slot, request)| (slot, Request::List(request))).collect();
+        op.step = Step::Ahead(plan);
+        self.ask(turn, self.new_token(), op);
+    }
+
+    fn find_ahead(&self, turn: &Turn<'_>, op: &mut PageOp, plan: &Plan) -> Found {
+        let Some(Surveyed { ahead, .. }) = &mut op.surveyed else { return Found::default() };
+        ahead.advance(&op.cursor);
+        let mut found = ahead.find(&op.cursor, plan.len(), |member| is_far(turn, member));
+        if inject!(self.shared.replica, scans_take_parts_for_copies) {
+            found.listings.values_mut().flatten().for_each(|part| part.next = None);
+        }
+        found
+    }
+
+    /// Asks for the listings that were not found ahead.
+    fn begin_listings(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>, plan: Plan, found: Found) {
+        let (plan, listings) =
+            if found.plan.is_empty() { (plan, Listings::new()) } else { (found.plan, found.listings) };
+        let requests =
+            list_requests(&op, &plan).into_iter().filter(|(member, _)| !listings.contains_key(member));
+        op.waiting = requests.map(|(member, request)| ((member, 0), Request::List(request))).collect();
+        op.step = Step::List { plan, listings, is_unreadable: false };
         self.ask(turn, self.new_token(), op);
     }
 
@@ -238,20 +282,21 @@ impl Scanner<'_> {
             Some(_) => turn.is_usable(*index),
             None => view.is_available(*index, turn.now, turn.suspect_after),
         };
-        op.waiting.retain(|member, request| {
+        op.waiting.retain(|(member, number), request| {
             let index = view.index_of(*member).filter(is_available);
-            requests.extend(index.map(|index| (index, request.clone())));
+            requests.extend(index.map(|index| (index, token + number, request.clone())));
             index.is_some()
         });
         if requests.is_empty() {
             return self.end_step(turn, op);
         }
-        if requests.iter().any(|(to, _)| (1..SCANS_SINCE).contains(&view.member(*to).peer.newest_frames())) {
+        if requests.iter().any(|(to, ..)| (1..SCANS_SINCE).contains(&view.member(*to).peer.newest_frames())) {
             return self.on_obstacle(turn, op, Obstacle::OldMember);
         }
-        let deadline = turn.retry_at(op.started, PROCESSING_TIME, op.waiting.keys().copied());
+        let processing = if matches!(op.step, Step::Ahead(_)) { ROUND_TIME } else { PROCESSING_TIME };
+        let deadline = turn.retry_at(op.started, processing, op.waiting.keys().map(|(member, _)| *member));
         self.scans.pages.insert(token, deadline, op);
-        for (to, request) in requests {
+        for (to, token, request) in requests {
             let peer = &view.member(to).peer;
             if to == view.me() {
                 self.on_request(turn, to, token, request);
@@ -314,13 +359,23 @@ impl Scanner<'_> {
         self.shared.await_replies(turn, batch);
     }
 
+    /// A request adds the number of its [`Slot`] to the token of its step.
     pub(super) fn new_token(&self) -> Token {
-        self.scans.pages.token().wrapping_add(self.scans.first_token)
+        self.scans.pages.token().wrapping_add(self.scans.first_token).wrapping_mul(MEMBER_LISTINGS_MAX)
     }
 }
 
-/// What each member must list for a new plan.
+fn is_far(turn: &Turn<'_>, member: MemberId) -> bool {
+    !distance_to(turn, member).is_zero()
+}
+
+/// What each member must list for a plan. Inside a partition, only the first source does.
 fn list_requests(op: &PageOp, plan: &Plan) -> VecMap<MemberId, ListRequest> {
+    if let Some(first) = op.cursor.sources.first() {
+        let copies = vec![(op.cursor.partition, first.stamp)];
+        let request = ListRequest { prefix: op.prefix.clone(), copies, position: op.cursor.position };
+        return [(first.member, request)].into();
+    }
     let mut requests = VecMap::new();
     for (partition, sources) in (op.cursor.partition..).zip(plan) {
         for source in sources {

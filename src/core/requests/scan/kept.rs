@@ -4,6 +4,7 @@
 //! that start is as good as a new one. Invariant: a survey is kept under an ID that only the cursors of its scan have.
 
 use super::Scanner;
+use super::ahead::Ahead;
 use super::plan::Surveys;
 use crate::cluster::Turn;
 use crate::ids::Token;
@@ -23,6 +24,7 @@ pub(super) struct Surveyed {
     pub(super) surveys: Surveys,
     pub(super) layout: u64,
     pub(super) at: Instant,
+    pub(super) ahead: Ahead,
 }
 
 impl Scanner<'_> {
@@ -38,7 +40,24 @@ impl Scanner<'_> {
             && others().all(|(_, member)| self.shared.link.speaks(&member.peer, KEPT_SURVEYS_SINCE))
     }
 
-    /// Keeps a survey if the page at this partition can use it. Returns the ID of the scan, if its cursor should have one.
+    /// Whether a page may list ahead. A page in progress has taken its survey out of the table, so it counts too.
+    pub(super) fn may_list_ahead(&self, turn: &Turn<'_>) -> bool {
+        self.scans.kept.len() + self.scans.pages.len() < KEPT_SURVEYS_MAX && self.keeps_surveys(turn)
+    }
+
+    /// Chooses the sources of a survey's further partitions, up to the first obstacle.
+    pub(super) fn plan_ahead(&self, turn: &Turn<'_>, surveyed: &mut Surveyed, mut partition: u16) {
+        while surveyed.window.contains(&partition)
+            && !surveyed.ahead.plan.contains_key(&partition)
+            && let Ok(plan) = self.plan(turn, partition..surveyed.window.end, &surveyed.surveys)
+        {
+            let first = partition;
+            partition += plan.len() as u16;
+            surveyed.ahead.plan.extend((first..).zip(plan));
+        }
+    }
+
+    /// Keeps a survey for the page at this partition. Returns the ID of the scan, if its cursor should have one.
     pub(super) fn keep_survey(
         &self,
         turn: &Turn<'_>,
@@ -47,7 +66,7 @@ impl Scanner<'_> {
         partition: u16,
     ) -> Option<Token> {
         let scan = self.keeps_surveys(turn).then(|| scan.unwrap_or_else(|| self.new_token()))?;
-        if let Some(surveyed) = surveyed.filter(|it| it.window.contains(&partition)) {
+        if let Some(surveyed) = surveyed.filter(|_| partition < turn.view.partitions()) {
             self.scans.kept.insert_new(scan, surveyed.at + KEPT_FOR, surveyed);
         }
         Some(scan)

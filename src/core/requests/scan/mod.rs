@@ -7,10 +7,12 @@
 //! | `merge` | Makes a page of their names |
 //! | [`cursor`] | All that the next page needs |
 //! | `kept` | Saves the next page a wide-area survey |
+//! | `ahead` | Saves it wide-area listings |
 //! | `holder`, `survey` | List and describe this node's copies |
 //!
 //! Invariant: a cursor passes a partition only after each chosen copy was listed to its end under the stamp of its survey.
 
+mod ahead;
 pub mod cursor;
 mod front_end;
 mod holder;

@@ -215,7 +215,7 @@ fn have_every_key(replicas: &[Option<Coverage>], rule: WriteRule) -> bool {
 }
 
 /// The RTT to a distant member, and zero for all others.
-fn distance_to(turn: &Turn<'_>, member: MemberId) -> Duration {
+pub(super) fn distance_to(turn: &Turn<'_>, member: MemberId) -> Duration {
     let peer = turn.view.index_of(member).map(|index| &turn.view.member(index).peer);
     peer.filter(|peer| peer.is_far()).map_or(Duration::ZERO, |peer| peer.round_trip())
 }

@@ -1,0 +1,321 @@
+//! Lists distant copies ahead of a scan's cursor, so that one round trip serves many pages.
+//!
+//! A *round* asks several members for several listings each. Their names wait here, with the kept survey. A scan promises only the
+//! keys that have existed since its start, so an early listing is as good as a late one. What a round misses is listed on demand.
+//!
+//! Invariant: a part is used only for the member, stamp and position that it was requested with.
+
+use super::cursor::{Cursor, Source, WIDTH_MAX};
+use super::merge::Listings;
+use super::plan::Plan;
+use crate::ids::MemberId;
+use crate::peer::scan::{ListRequest, Part, Stamp};
+use crate::replica::names::NAMES_BYTES_MAX;
+use crate::sorted::VecMap;
+use std::collections::VecDeque;
+use violet_client::wire::item::NAME_BYTES_MAX;
+
+/// The names that one scan keeps or has asked for.
+const AHEAD_BYTES_MAX: usize = 192 << 10;
+/// The listings that a round asks of one member. They arrive as one burst.
+pub(super) const MEMBER_LISTINGS_MAX: u64 = 4;
+
+const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize && MEMBER_LISTINGS_MAX.is_power_of_two());
+
+/// Names a request within its step: the member, and a number below [`MEMBER_LISTINGS_MAX`].
+pub(super) type Slot = (MemberId, u64);
+type CopyId = (u16, MemberId, Stamp);
+
+/// What a scan has listed ahead under one survey.
+#[derive(Debug, Default)]
+pub(super) struct Ahead {
+    /// The sources by partition. They are chosen once, because the nearest replica changes with the measured RTTs.
+    pub(super) plan: VecMap<u16, Vec<Source>>,
+    copies: VecMap<CopyId, ListedCopy>,
+    pub(super) pace: Pace,
+    /// The listings of this round that have reached a limit, and the whole copies in them.
+    full: (usize, usize),
+}
+
+/// What a scan has learned about its data and links. It outlives a survey.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    /// The copies that are expected to fit one listing.
+    copies: usize,
+    /// The listings that one copy may need.
+    depth: usize,
+    /// At most [`AHEAD_BYTES_MAX`], and less after a round that was too much for the links.
+    bytes: usize,
+    /// The requests of the last round.
+    asked: usize,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { copies: WIDTH_MAX.into(), depth: 1, bytes: AHEAD_BYTES_MAX, asked: 0 }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ListedCopy {
+    /// Each continues the one before it.
+    parts: VecDeque<PackedPart>,
+    /// It includes those that the cursor has passed.
+    received: usize,
+}
+
+#[derive(Debug)]
+struct PackedPart {
+    position: u64,
+    /// Each follows its length byte.
+    names: Box<[u8]>,
+    next: Option<u64>,
+}
+
+impl PackedPart {
+    fn new(position: u64, part: &Part) -> Self {
+        let names =
+            part.names.iter().flat_map(|name| [name.len() as u8].into_iter().chain(name.iter().copied()));
+        Self { position, names: names.collect(), next: part.next }
+    }
+
+    fn unpack(&self, partition: u16) -> Part {
+        let (mut names, mut rest) = (Vec::new(), &self.names[..]);
+        while let Some((name, after)) =
+            rest.split_first().and_then(|(length, it)| it.split_at_checked((*length).into()))
+        {
+            names.push(name.to_vec());
+            rest = after;
+        }
+        Part { partition, names, next: self.next }
+    }
+}
+
+/// The distant listings for one page.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) listings: Listings,
+    /// The partitions from the cursor on that they cover.
+    pub(super) plan: Plan,
+    /// The page has room for a partition that is not listed yet.
+    pub(super) is_short: bool,
+}
+
+impl Ahead {
+    pub(super) fn new(pace: Pace) -> Self {
+        Self { pace, ..Self::default() }
+    }
+
+    /// Drops what a cursor has passed.
+    pub(super) fn advance(&mut self, cursor: &Cursor) {
+        let current: Vec<_> =
+            copies_of(cursor, cursor.partition, self.sources(cursor).next().map_or(&[], |it| it.1)).collect();
+        self.copies.retain(|id, copy| {
+            let Some((_, position)) = current.iter().find(|it| it.0 == *id) else {
+                return cursor.partition < id.0;
+            };
+            while copy.parts.pop_front_if(|part| part.position != *position).is_some() {}
+            true
+        });
+    }
+
+    /// What is here of the page at a cursor, which covers at most `width` partitions.
+    pub(super) fn find(&self, cursor: &Cursor, width: usize, is_far: impl Fn(MemberId) -> bool) -> Found {
+        let (mut found, mut bytes) = (Found::default(), 0);
+        // A page inside a partition has one source.
+        let sources_max = if cursor.sources.is_empty() { usize::MAX } else { 1 };
+        for (partition, sources) in self.sources(cursor).take(width) {
+            let (mut is_whole, mut longest) = (true, 0);
+            for (id, position) in
+                copies_of(cursor, partition, sources).take(sources_max).filter(|(id, _)| is_far(id.1))
+            {
+                let part = self.copies.get(&id).and_then(|copy| copy.parts.front());
+                let Some(part) = part.filter(|part| part.position == position) else {
+                    return Found { is_short: true, ..found };
+                };
+                (is_whole, longest) = (is_whole && part.next.is_none(), longest.max(part.names.len()));
+                found.listings.entry(id.1).or_default().push(part.unpack(partition));
+            }
+            found.plan.push(sources.to_vec());
+            bytes += longest;
+            if !is_whole || NAMES_BYTES_MAX < bytes {
+                break;
+            }
+        }
+        found
+    }
+
+    /// The requests for what the scan needs next. Parts that it needs later make room for them.
+    pub(super) fn begin_round(
+        &mut self,
+        cursor: &Cursor,
+        prefix: &[u8],
+        is_far: impl Fn(MemberId) -> bool,
+    ) -> VecMap<Slot, ListRequest> {
+        self.adapt();
+        let wanted =
+            self.sources(cursor).flat_map(|(partition, sources)| copies_of(cursor, partition, sources));
+        let wanted: Vec<_> = wanted.filter(|(id, _)| is_far(id.1)).collect();
+        let (mut earlier, mut room) = (std::mem::take(&mut self.copies), self.pace.bytes);
+        let mut requests = VecMap::<MemberId, Vec<ListRequest>>::new();
+        for (id @ (partition, member, stamp), start) in wanted {
+            let copy = earlier.remove(&id).unwrap_or_default();
+            let Some(left) = room.checked_sub(copy.parts.iter().map(|part| part.names.len()).sum()) else {
+                break;
+            };
+            let (next, received) = (copy.parts.back().map_or(Some(start), |part| part.next), copy.received);
+            room = left;
+            self.copies.extend((0 < received).then_some((id, copy)));
+            let Some(position) = next else { continue };
+            let own = requests.entry(member).or_default();
+            if let Some(last) =
+                own.last_mut().filter(|last| position == 0 && last.copies.len() < self.pace.copies)
+            {
+                last.copies.push((partition, stamp));
+            } else if own.len() < MEMBER_LISTINGS_MAX as usize && NAMES_BYTES_MAX <= room {
+                own.push(ListRequest { prefix: prefix.to_vec(), copies: vec![(partition, stamp)], position });
+                // The rest of a large copy comes before any later one.
+                room = room.saturating_sub(self.pace.depth.saturating_sub(received).max(1) * NAMES_BYTES_MAX);
+            }
+        }
+        let slots = |(member, own)| (0..).map(move |number| (member, number)).zip(own);
+        let requests: VecMap<_, _> = requests.into_iter().flat_map(slots).collect();
+        self.pace.asked = requests.len();
+        requests
+    }
+
+    /// Keeps the response to one of those requests.
+    pub(super) fn on_listed(&mut self, member: MemberId, request: &ListRequest, mut parts: &[Part]) {
+        if let [whole @ .., Part { next: Some(_), .. }] = parts {
+            self.full = (self.full.0 + 1, self.full.1 + whole.len());
+            // A copy that may fit one listing is not split, which would cost pages and cause duplicates.
+            parts = if whole.is_empty() { parts } else { whole };
+        }
+        let mut position = request.position;
+        for (part, (partition, stamp)) in
+            parts.iter().zip(&request.copies).take_while(|(part, it)| part.partition == it.0)
+        {
+            let copy = self.copies.entry((*partition, member, *stamp)).or_default();
+            copy.parts.reserve_exact(1);
+            copy.parts.push_back(PackedPart::new(std::mem::take(&mut position), part));
+            copy.received += 1;
+            self.pace.depth = match part.next {
+                Some(_) => self.pace.depth.max(copy.received + 1),
+                None => copy.received,
+            };
+        }
+    }
+
+    /// The round has timed out with this many requests unanswered.
+    pub(super) fn on_timeout(&mut self, unanswered: usize) {
+        if self.pace.asked < 3 * unanswered {
+            self.pace.bytes = (self.pace.bytes / 2).max(NAMES_BYTES_MAX);
+        }
+    }
+
+    /// Aims at listings that are three quarters full, since the rest of a full one costs another round.
+    fn adapt(&mut self) {
+        let ((listings, copies), pace) = (std::mem::take(&mut self.full), &mut self.pace);
+        let fitting = (3 * copies)
+            .checked_div(4 * listings)
+            .unwrap_or(pace.copies + pace.copies / 16 + usize::from(pace.depth == 1));
+        pace.copies = fitting.clamp(1, WIDTH_MAX.into());
+        pace.bytes = (pace.bytes + NAMES_BYTES_MAX).min(AHEAD_BYTES_MAX);
+    }
+
+    /// The planned partitions from a cursor on, each with the sources that remain.
+    fn sources<'a>(&'a self, cursor: &'a Cursor) -> impl Iterator<Item = (u16, &'a [Source])> {
+        (cursor.partition..).map_while(|partition| {
+            let is_begun = partition == cursor.partition && !cursor.sources.is_empty();
+            Some((partition, if is_begun { &cursor.sources[..] } else { self.plan.get(&partition)? }))
+        })
+    }
+}
+
+/// The copies of a partition, each with the position from which the scan needs it.
+fn copies_of(cursor: &Cursor, partition: u16, sources: &[Source]) -> impl Iterator<Item = (CopyId, u64)> {
+    sources.iter().map(move |source| {
+        let is_begun = partition == cursor.partition && cursor.sources.first() == Some(source);
+        ((partition, source.member, source.stamp), if is_begun { cursor.position } else { 0 })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::requests::scan::merge::merge;
+
+    const NAME_BYTES: usize = 239;
+    const PAGE_NAMES: u64 = (NAMES_BYTES_MAX / (1 + NAME_BYTES)) as u64;
+
+    fn planned(partitions: u16, members: u64) -> Ahead {
+        let sources = |partition| vec![Source { member: MemberId(u64::from(partition) % members), stamp: 7 }];
+        Ahead { plan: (0..partitions).map(|it| (it, sources(it))).collect(), ..Ahead::default() }
+    }
+
+    /// Runs a round against copies of `keys` names.
+    fn run_round(ahead: &mut Ahead, cursor: &Cursor, keys: u64) {
+        for ((member, number), request) in ahead.begin_round(cursor, b"", |_| true) {
+            let (mut position, mut room) = (request.position, PAGE_NAMES);
+            let parts = request.copies.iter().map_while(|&(partition, _)| {
+                let start = std::mem::take(&mut position);
+                let end = keys.min(start + room);
+                room -= end - start;
+                let names = (start..end).map(|key| vec![key as u8; NAME_BYTES]).collect();
+                (start < end).then_some(Part { partition, names, next: (end < keys).then_some(end) })
+            });
+            ahead.on_listed(member, &request, &Vec::from_iter(parts));
+            assert!(number < MEMBER_LISTINGS_MAX);
+        }
+        let parts = ahead.copies.values().flat_map(|copy| &copy.parts);
+        assert!(parts.map(|part| part.names.len()).sum::<usize>() <= AHEAD_BYTES_MAX);
+    }
+
+    /// The pages that a round serves on average, in a scan that exceeds the memory limit.
+    fn pages_per_round(partitions: u16, members: u64, keys: u64) -> usize {
+        let (mut ahead, mut cursor) = (planned(partitions, members), Cursor::at(0, WIDTH_MAX));
+        let (mut listed, mut pages, mut rounds) = (Vec::new(), 0, 0);
+        while cursor.partition < partitions {
+            ahead.advance(&cursor);
+            if ahead.find(&cursor, cursor.width.into(), |_| true).is_short {
+                run_round(&mut ahead, &cursor, keys);
+                rounds += 1;
+            }
+            let found = ahead.find(&cursor, cursor.width.into(), |_| true);
+            let page = merge(&cursor, &found.plan, &found.listings).unwrap();
+            listed.extend(page.names.iter().map(|name| u64::from(name[0])));
+            (cursor, pages) = (page.next, pages + 1);
+        }
+        assert!(listed.into_iter().eq((0..partitions).flat_map(|_| 0..keys)));
+        pages / rounds
+    }
+
+    #[test]
+    fn a_round_serves_many_pages_within_its_limits() {
+        let pages = [(512, 12, 5), (512, 40, 5), (200, 1, 5), (60, 12, 70)]
+            .map(|it| pages_per_round(it.0, it.1, it.2));
+        assert_eq!(pages, [14, 10, 3, 8]);
+    }
+
+    #[test]
+    fn a_part_serves_no_other_stamp_or_position() {
+        let (mut ahead, start) = (planned(1, 1), Cursor::at(0, 1));
+        run_round(&mut ahead, &start, 1);
+        let is_found = |(stamp, position)| {
+            let cursor = Cursor { sources: vec![Source { member: MemberId(0), stamp }], position, ..start };
+            !ahead.find(&cursor, 1, |_| true).is_short
+        };
+        assert_eq!([(7, 0), (8, 0), (7, 1)].map(is_found), [true, false, false]);
+    }
+
+    #[test]
+    fn only_a_round_that_loses_much_shrinks_the_next() {
+        let mut ahead = planned(100, 100);
+        let asked = [2, 20, 0].map(|unanswered| {
+            let asked = ahead.begin_round(&Cursor::at(0, 1), b"", |_| true).len();
+            ahead.on_timeout(unanswered);
+            asked
+        });
+        assert_eq!(asked, [25, 25, 13]);
+    }
+}
