@@ -54,7 +54,9 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
         format!("too few members for all replicas, so each key has {placed} of {wanted}")
     });
     let notes = [too_few, note_on_sites(health), health.tuning_note()];
-    let notes = Vec::from_iter(notes.into_iter().flatten().chain(health.access_notes()));
+    let notes = Vec::from_iter(
+        notes.into_iter().flatten().chain(health.fallback_notes()).chain(health.access_notes()),
+    );
     text.extend(notes.iter().map(|note| format!("\nnote: {note}")));
     let object = json!({
         "outcome": if problems.is_empty() { "success" } else { "unhealthy" },

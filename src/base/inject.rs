@@ -546,6 +546,12 @@ pub struct Bugs {
     pub scans_need_no_other_member: bool,
     /// Scan: the start of a copy that was listed ahead counts as all of it.
     pub scans_take_parts_for_copies: bool,
+    /// GSO stays on although its bursts are lost.
+    pub lost_bursts_go_unnoticed: bool,
+    /// Resends, and the replies to retries, use GSO like the first attempt.
+    pub retries_leave_in_bursts: bool,
+    /// GSO is turned off although single datagrams are lost too.
+    pub any_loss_is_blamed_on_bursts: bool,
     /// A wiped replica confirms the handoff of records that it has refused.
     pub wiped_replicas_confirm_handoffs: bool,
     /// A running member that returns is not checked for keys whose tombstones are gone.

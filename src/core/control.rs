@@ -585,6 +585,7 @@ impl Control {
     fn serve_links(&mut self, now: Instant, outbox: &mut Outbox) {
         let turn =
             &mut Turn { now, view: &self.node.view(), suspect_after: self.node.suspect_after(now), outbox };
+        self.node.link().review_bursts(turn);
         self.has_busy_links =
             self.node.link().review(turn, self.node.replica().limits(), self.node.states().fenced_at());
         self.node.deliver_hints(turn);

@@ -96,7 +96,7 @@ pub(super) struct Sharing {
 
 impl Sharing {
     /// Every thread has its own.
-    const OWN: Self = Self {
+    pub(super) const OWN: Self = Self {
         replies: ReplySockets::PerWorker,
         replication: ReplicationSockets::PerWorker,
         forwarding: ForwardingSockets::Own,
@@ -312,7 +312,7 @@ fn open_shared(plan: Plan) -> Result<Sockets, OpenError> {
 fn open_steered(plan: Plan) -> Result<Sockets, OpenError> {
     let clients = closed_group_socket(plan)?;
     udp::attach_steering(&clients, PEER_MAGIC, GOSSIP_MAGIC, &[])
-        .map_err(refused("steer (try --lanes shared)", plan.address))?;
+        .map_err(refused("attach the steering program to", plan.address))?;
     bind(&clients, plan.address)?;
     let peers = bound_group_socket(plan)?;
     let gossip = bound_group_socket(plan)?;

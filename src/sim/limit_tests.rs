@@ -4,6 +4,7 @@
 
 mod batches;
 mod bundles;
+mod bursts;
 mod cluster_tags;
 mod misses;
 mod pacing;

@@ -93,6 +93,8 @@ pub struct Network {
     pub oversized: u64,
     /// By sender.
     pub policers: BTreeMap<Place, Policer>,
+    /// The nodes whose GSO bursts vanish.
+    pub losing_bursts: Vec<usize>,
     /// When their time begins.
     begin: Instant,
     /// Clients are placed where these many of the links' clients are, in turn.
@@ -114,6 +116,7 @@ impl Network {
             spared: 0,
             payload_bytes_max: BTreeMap::new(),
             oversized: 0,
+            losing_bursts: Vec::new(),
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod background;
 mod bulk;
+mod bursts;
 mod checked;
 mod cold_reads;
 mod cpu;
@@ -23,6 +24,7 @@ mod strict;
 mod tcp;
 
 pub use background::Stream;
+pub use bursts::in_bursts;
 
 use super::checker::Violation;
 use super::client::{Client, ClientDatagram};
@@ -592,7 +594,10 @@ impl World {
         let (host, mut resources) = (&hosts[node], hosts[node].resources);
         let Some(process) = &host.process else { return };
         inspect(process, hosts, history);
-        for (address, send) in process.outbox.datagrams(&Lane::ALL) {
+        let lost =
+            if network.losing_bursts.contains(&node) { in_bursts(&process.outbox) } else { Vec::new() };
+        let mut lost = lost.into_iter();
+        for (address, send) in process.outbox.datagrams(&Lane::ALL).filter(|_| lost.next() != Some(true)) {
             let Some(to) = place_of(hosts, address) else { continue };
             let bytes = process.outbox.bytes(send);
             let deliveries =

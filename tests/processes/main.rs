@@ -9,6 +9,7 @@ mod contention;
 mod dry_run;
 mod dump_and_load;
 mod encryption;
+mod fallbacks;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 #[cfg(target_os = "linux")]

@@ -3,6 +3,7 @@
 //! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning.
 
 mod access;
+mod fallbacks;
 mod warnings;
 
 pub use warnings::Warning;
@@ -54,6 +55,7 @@ struct Report {
     /// The member has answered with an error.
     lacks_statistics: bool,
     unready: Option<String>,
+    fallbacks: Vec<&'static str>,
     is_disk_full: bool,
     is_listener_bottleneck: bool,
     wiped_replica: Option<SocketAddr>,
@@ -236,6 +238,7 @@ impl Report {
             access: access::Access::parse(&stats["access"]),
             lacks_statistics: !memory.is_object(),
             unready: sentence(&stats["unready"]),
+            fallbacks: fallbacks::parse(stats),
             wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),
             is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
             is_listener_bottleneck: stats["listener_bottleneck"] == true,

@@ -32,6 +32,16 @@ fn at(seconds: u64) -> Duration {
 }
 
 #[test]
+fn a_fallback_is_a_note_and_no_problem() {
+    let mut sheet = Sheet::default();
+    let answer = answer(0, |stats| stats["fallbacks"] = ["send-segments=off", "unknown"].into());
+    sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+    let notes = sheet.health().fallback_notes();
+    assert!(notes.len() == 1 && notes[0].starts_with(&format!("UDP GSO bursts are lost on {}", address(1))));
+    assert_eq!(sheet.health().warnings(), []);
+}
+
+#[test]
 fn the_live_member_wins_a_repeated_address() {
     let told = vec![(listed(1, false), None), (listed(1, true), well(0)), (listed(1, false), None)];
     let cluster = Sheet::default().add(at(1), address(1), told);

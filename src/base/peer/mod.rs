@@ -113,6 +113,8 @@ pub const KEPT_SURVEYS_SINCE: u8 = 8;
 pub const RETAINED_SITES_SINCE: u8 = 8;
 /// Since this version members answer [`Message::AskRecord`].
 pub const RECORD_QUERIES_SINCE: u8 = 9;
+/// Since this version members answer [`notice::Notice::BurstProbe`].
+pub const BURST_PROBES_SINCE: u8 = 9;
 /// Since this version members exchange receipts, and prune only the records that those cover.
 pub const RECEIPTS_SINCE: u8 = 9;
 /// Since this version an entry of a write group may name a [`Fallback`].

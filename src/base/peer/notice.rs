@@ -92,6 +92,10 @@ pub enum Notice {
     Receipts(Vec<u8>),
     /// The receiver has values in these partitions that the sender has had and deleted. Each pull repeats it.
     Outdated(PartitionSet),
+    /// Tests whether fragments arrive. It has a token and padding.
+    BurstProbe(u64, Vec<u8>),
+    /// The answer to the [`Notice::BurstProbe`] with this token.
+    BurstEcho(u64),
 }
 
 /// A member's statement that it lacks no old write, and has none to deliver to a member that is present.

@@ -31,6 +31,11 @@ impl Node {
         self.is_listener_bottleneck.store(is_bottleneck, Ordering::Relaxed);
     }
 
+    /// Records the settings, as `name=value`, that the driver has fallen back to at startup.
+    pub fn report_fallbacks(&self, settings: Vec<&'static str>) {
+        self.fallbacks.get_or_init(|| settings);
+    }
+
     /// Whether this node is fenced or ejected, and so forwards requests.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
@@ -152,6 +157,8 @@ impl Node {
             self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": self.describe(it) }));
         stats["impairment"] = impairment.into();
         stats["access"] = self.access().to_json();
+        let without_gso = self.link.loses_bursts().then_some("send-segments=off");
+        stats["fallbacks"] = self.fallbacks.get().into_iter().flatten().copied().chain(without_gso).collect();
         stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids() && !self.is_activated()).into();

@@ -4,6 +4,7 @@
 
 use super::{Destination, Lane, Outbox};
 use crate::ids::{MemberId, OwnAddress};
+use std::cell::Cell;
 use std::ops::Range;
 
 /// How the messages of the current pass share frames.
@@ -31,6 +32,8 @@ pub(super) struct Staging {
     bundling: Bundling,
     /// The outbox may have staged messages.
     pub(super) is_pending: bool,
+    /// See [`Outbox::note_resend`].
+    has_resend: Cell<bool>,
     /// Empty between passes.
     sorted: Vec<Staged>,
 }
@@ -55,6 +58,11 @@ impl Outbox {
         self.staging.is_pending
     }
 
+    /// If the pass resends a message, its bundles leave without GSO, which may have lost the first copy.
+    pub(crate) fn note_resend(&self, resends: bool) {
+        self.staging.has_resend.update(|has| has || resends);
+    }
+
     /// Adds a message for a member's next bundle.
     #[inline]
     pub(crate) fn stage(&mut self, lane: Lane, to: MemberId, write: impl FnOnce(&mut Vec<u8>)) {
@@ -71,7 +79,11 @@ impl Outbox {
             false
         });
         sorted.sort_unstable_by_key(|staged| (staged.to, staged.range.start));
+        let first = self.sends.len();
         sorted.chunk_by(|one, next| one.to == next.to).for_each(|messages| seal(self, messages));
+        if self.staging.has_resend.take() {
+            self.send_singly(first);
+        }
         sorted.clear();
         (self.staging.sorted, self.staging.is_pending) = (sorted, false);
     }

@@ -7,6 +7,7 @@
 //! | `loss`, `tracking` | Detect packet loss, and resend forwards |
 //! | `cpu_load` | Decides whether to save packets or hops |
 //! | `window`, `policer`, `datagrams`, `bundles`, `sealing` | Send by UDP |
+//! | `bursts` | Turns GSO off where its bursts are lost |
 //! | `payload`, `queue`, `stream`, `streaming`, `inbox` | Send and receive by TCP |
 //! | `flow`, `pacing` | Hold one link's state, and admit work to it |
 //!
@@ -14,6 +15,7 @@
 //! load that would sustain it.
 
 mod bundles;
+mod bursts;
 mod cpu_load;
 mod datagrams;
 mod flow;
@@ -99,6 +101,7 @@ struct Common {
     resends: Budget,
     queued_bytes: Arc<AtomicUsize>,
     reviewed_at: AtomicU64,
+    bursts: bursts::Bursts,
     bugs: OnceLock<Bugs>,
 }
 
@@ -126,6 +129,7 @@ impl Link {
             resends: Budget::new(RESEND_BUDGET.0, RESEND_BUDGET.1),
             queued_bytes: Arc::default(),
             reviewed_at: AtomicU64::new(0),
+            bursts: bursts::Bursts::default(),
             bugs: OnceLock::new(),
         });
         Self { me, generation, key, cut_frames: config.cut_frames, member_status: Arc::default(), common }

@@ -127,6 +127,7 @@ impl Link {
             || (flow.window_admits(true) && self.common.resends.take(turn.now, packets, leaves_reserve));
         flow.note_timeout();
         flow.resent.fetch_add(if may { packets } else { 0 }, Relaxed);
+        turn.outbox.note_resend(may && !inject!(self, retries_leave_in_bursts));
         turn.outbox.count(if may { metric } else { Metric::ResendsDelayed });
         may
     }

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub const SMALL_BYTES_MAX: usize = 1_100;
 /// The start of a request that has its ID and key, and that of a reply with only its ID, in either format.
 const REQUEST_PREFIX_BYTES: usize = 512;
-const REPLY_PREFIX_BYTES: usize = 18;
+pub(super) const REPLY_PREFIX_BYTES: usize = 18;
 const HEADER_BYTES: usize = 3 + 3 * 8;
 
 /// What all copies of a message have in common.

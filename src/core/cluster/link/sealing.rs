@@ -96,6 +96,7 @@ impl Link {
         mut sent: Sent<usize>,
     ) -> Sent<usize> {
         outbox.count(Metric::FramesCut);
+        self.common.bursts.members.on_fragments(route.member.id);
         fragments::cut(id, body, route.is_encrypted, |fragment| {
             if sent.frames == usize::from(fragment.index) {
                 sent.bytes += self.seal_frame(route, outbox, |out| self.push_fragment(route, fragment, out));

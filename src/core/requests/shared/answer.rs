@@ -45,6 +45,7 @@ impl Shared {
             Some(limit) => text_parts::split(bytes, limit).for_each(|part| send(&part)),
             None => send(bytes),
         }
+        self.link.watch_reply(turn.now, turn.outbox, || Some(&client.id.0));
     }
 
     /// Sends a reply and counts the request as answered.

@@ -148,6 +148,7 @@ impl Shared {
     /// Call it every tick.
     pub(crate) fn review_lag(&self, turn: &Turn<'_>) {
         if self.lags(turn) {
+            self.link.excuse_bursts(turn.now);
             self.clients.excuse_retries(turn.now);
         }
     }

@@ -13,6 +13,9 @@ use violet_client::{Response, Status, Value};
 impl Shared {
     pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: Batch) {
         self.answer_batch(turn, &ended);
+        // The retry of a batch may have a new ID, but its requests keep theirs.
+        let first_reply = || batch::replies(&ended.replies).find(|(place, _)| *place == 0)?.1;
+        self.link.watch_reply(turn.now, turn.outbox, first_reply);
         turn.outbox.recycle_replies(ended.replies);
     }
 

@@ -1,0 +1,31 @@
+//! Notes on the settings that members have changed by themselves, because their system or network failed a test.
+
+use serde_json::Value;
+
+use super::Health;
+
+/// Each setting as a member reports it, and what that member has found.
+const FALLBACKS: [(&str, &str); 3] = [
+    ("lanes=shared", "socket steering does not work"),
+    ("cut-frames=always", "loopback drops large datagrams"),
+    ("send-segments=off", "UDP GSO bursts are lost"),
+];
+
+/// The known fallbacks in a member's statistics.
+pub(super) fn parse(stats: &Value) -> Vec<&'static str> {
+    let is_reported =
+        |setting: &&str| stats["fallbacks"].as_array().is_some_and(|all| all.iter().any(|it| it == setting));
+    FALLBACKS.iter().map(|(setting, _)| *setting).filter(is_reported).collect()
+}
+
+impl Health {
+    /// One note for each fallback in use. The members work, only slower, so these are not among the warnings.
+    #[must_use]
+    pub fn fallback_notes(&self) -> Vec<String> {
+        let note = |(setting, finding): &(&str, &str)| {
+            let members = self.affected(|report| report.fallbacks.contains(setting).then(String::new))?;
+            Some(format!("{finding} on {members}; the fallback {setting} is in use, which is slower"))
+        };
+        FALLBACKS.iter().filter_map(note).collect()
+    }
+}

@@ -1,0 +1,289 @@
+//! Infers lost bursts from the retries of clients, which cannot be probed.
+//!
+//! A reply that has left in a burst is sent singly when its request comes again. Each host also has one *trial* at a time: a burst
+//! that counts as lost if it is retried. After several losses in a row, the next trial is a *control*, which is sent singly at once.
+//! If that is not retried, GSO is at fault, and not the network or an impatient client.
+//!
+//! Invariant: memory is constant, and so is the work for a burst while no client retries.
+
+use crate::cluster::link::Link;
+use crate::cluster::link::payload::REPLY_PREFIX_BYTES;
+use crate::inject;
+use crate::outbox::{Outbox, ReplyBurst};
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A host has one slot for its short bursts and one for its long ones. Colliding hosts share them.
+const SLOTS: usize = u32::BITS as usize;
+/// The bursts that a slot remembers besides its trial.
+const RECENT_MAX: usize = 64;
+/// A trial has arrived if it is not retried within this time.
+const RETRIED_WITHIN: Duration = Duration::from_millis(1_500);
+/// The pause after a lost trial, so that one overflow of a buffer counts once.
+const TRIAL_GAP: Duration = Duration::from_millis(100);
+/// The losses in a row before a control, and the same for a host that loses single datagrams too.
+const LOSSES_MIN: u32 = 6;
+const LOSSY_LOSSES_MIN: u32 = 24;
+/// How long a retry makes a host a suspect, and that of single datagrams makes it lossy.
+const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+
+/// Identifies a request across its attempts. It is never 0.
+type Digest = u32;
+
+/// The recent bursts to all clients.
+#[derive(Debug, Default)]
+pub(super) struct Retries {
+    /// Leaf locks.
+    slots: [Mutex<Host>; SLOTS],
+    /// A bit for each slot that has seen a retry lately.
+    suspects: AtomicU32,
+    /// The digest of a suspect's trial, or 0. It is looked for in all replies, since its retry need not end a burst.
+    awaited: AtomicU32,
+    /// In nanoseconds; see [`Link::excuse_bursts`].
+    excused_until: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Host {
+    /// Direct-mapped, each with whether it was retried. Empty until the first burst.
+    recent: Vec<(Digest, bool)>,
+    trial: Option<Trial>,
+    next_trial_at: Instant,
+    losses: u32,
+    suspect_until: Instant,
+    lossy_until: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    digest: Digest,
+    to: SocketAddr,
+    ends_at: Instant,
+    is_control: bool,
+}
+
+impl Host {
+    /// Returns whether to send the burst singly.
+    fn on_burst(&mut self, now: Instant, to: SocketAddr, digest: Digest) -> bool {
+        self.recent.resize(RECENT_MAX, (0, false));
+        let is_trial = self.end_trial(now, digest);
+        let entry = &mut self.recent[digest as usize % RECENT_MAX];
+        let is_retry = is_trial || entry.0 == digest;
+        if std::mem::replace(entry, (digest, is_retry)) == (digest, true) {
+            self.lossy_until = now + REMEMBERED_FOR;
+        }
+        if is_retry {
+            self.suspect_until = now + REMEMBERED_FOR;
+            return true;
+        }
+        self.expire_trial(now);
+        if self.trial.is_none() && self.next_trial_at <= now {
+            let is_control =
+                (if now < self.lossy_until { LOSSY_LOSSES_MIN } else { LOSSES_MIN }) <= self.losses;
+            self.trial = Some(Trial { digest, to, ends_at: now + RETRIED_WITHIN, is_control });
+        }
+        self.trial.is_some_and(|trial| trial.is_control)
+    }
+
+    /// Counts the trial as lost if it has this digest, and returns whether it has.
+    fn end_trial(&mut self, now: Instant, digest: Digest) -> bool {
+        let Some(trial) = self.trial.take_if(|trial| trial.digest == digest) else { return false };
+        (self.losses, self.next_trial_at) = (self.losses + 1, now + TRIAL_GAP);
+        if trial.is_control {
+            (self.losses, self.lossy_until) = (0, now + REMEMBERED_FOR);
+        }
+        true
+    }
+
+    /// A control that has arrived stays for the review.
+    fn expire_trial(&mut self, now: Instant) {
+        if self.trial.take_if(|trial| trial.ends_at <= now && !trial.is_control).is_some() {
+            self.losses = 0;
+        }
+    }
+
+    fn is_suspect(&self, now: Instant) -> bool {
+        now < self.suspect_until || (0 < self.losses && self.trial.is_some())
+    }
+}
+
+impl Retries {
+    #[inline]
+    pub(super) fn awaits_retry(&self) -> bool {
+        self.awaited.load(Relaxed) != 0
+    }
+
+    /// Returns whether to send the burst singly.
+    fn on_burst(&self, now: Instant, burst: ReplyBurst, digest: Digest) -> bool {
+        let slot = slot_of(burst);
+        let mut host = self.slots[slot].lock();
+        let is_single = host.on_burst(now, burst.to, digest);
+        if now.as_nanos() < self.excused_until.load(Relaxed) {
+            (host.trial, host.losses) = (None, 0);
+        }
+        if host.is_suspect(now) {
+            self.suspects.fetch_or(1 << slot, Relaxed);
+            if host.trial.is_some_and(|trial| trial.digest == digest) {
+                self.awaited.store(digest, Relaxed);
+            }
+        }
+        is_single
+    }
+
+    /// Takes a reply that ends no burst.
+    fn on_reply(&self, now: Instant, digest: Digest) {
+        if self.awaited.load(Relaxed) == digest {
+            self.awaited.store(0, Relaxed);
+            self.suspect_slots().for_each(|slot| _ = self.slots[slot].lock().end_trial(now, digest));
+        }
+    }
+
+    fn suspect_slots(&self) -> impl Iterator<Item = usize> {
+        let suspects = self.suspects.load(Relaxed);
+        (0..SLOTS).filter(move |slot| suspects & 1 << slot != 0)
+    }
+
+    /// Returns a client whose control has arrived.
+    pub(super) fn review(&self, now: Instant) -> Option<SocketAddr> {
+        let mut stale = self.awaited.load(Relaxed);
+        for slot in self.suspect_slots() {
+            let mut host = self.slots[slot].lock();
+            host.expire_trial(now);
+            match host.trial {
+                Some(control) if control.ends_at <= now => return Some(control.to),
+                Some(trial) if trial.digest == stale => stale = 0,
+                _ if !host.is_suspect(now) => _ = self.suspects.fetch_and(!(1 << slot), Relaxed),
+                _ => {}
+            }
+        }
+        // A worker may have begun another trial meanwhile.
+        let _ = self.awaited.compare_exchange(stale, 0, Relaxed, Relaxed);
+        None
+    }
+
+    pub(super) fn reset(&self) {
+        self.slots.iter().for_each(|slot| *slot.lock() = Host::default());
+        self.awaited.store(0, Relaxed);
+    }
+}
+
+impl Link {
+    /// Watches the reply that was just added. `id` returns bytes that begin with the ID of a request that a retry would repeat.
+    #[inline]
+    pub(crate) fn watch_reply<'a>(
+        &self,
+        now: Instant,
+        outbox: &mut Outbox,
+        id: impl FnOnce() -> Option<&'a [u8]>,
+    ) {
+        let bursts = &self.common.bursts;
+        if !bursts.are_on.load(Relaxed) {
+            return;
+        }
+        let burst = outbox.take_reply_burst();
+        if (burst.is_some() || bursts.clients.awaits_retry())
+            && let Some(digest) = id().map(digest_of)
+        {
+            match burst {
+                Some(burst) => self.on_reply_burst(now, outbox, burst, digest),
+                None => bursts.clients.on_reply(now, digest),
+            }
+        }
+    }
+
+    /// The same for the replies to unbatched requests, of which it samples the last burst of a pass.
+    #[inline(never)]
+    pub(super) fn watch_plain_replies(&self, now: Instant, outbox: &mut Outbox) {
+        let (clients, burst) = (&self.common.bursts.clients, outbox.take_reply_burst());
+        if clients.awaits_retry() {
+            for send in outbox.sends().iter().filter(|send| send.is_unseen_reply()) {
+                clients.on_reply(now, digest_of(outbox.bytes(send)));
+            }
+        }
+        if let Some((burst, last)) = burst.zip(outbox.sends().last()) {
+            let digest = digest_of(outbox.bytes(last));
+            self.on_reply_burst(now, outbox, burst, digest);
+        }
+    }
+
+    #[inline(never)]
+    fn on_reply_burst(&self, now: Instant, outbox: &mut Outbox, burst: ReplyBurst, digest: Digest) {
+        if self.common.bursts.clients.on_burst(now, burst, digest) && !inject!(self, retries_leave_in_bursts)
+        {
+            outbox.send_last_singly(burst.to);
+        }
+    }
+
+    /// This node lags, so the next retries are no evidence.
+    pub(crate) fn excuse_bursts(&self, now: Instant) {
+        self.common.bursts.clients.excused_until.store((now + RETRIED_WITHIN).as_nanos(), Relaxed);
+    }
+}
+
+fn digest_of(reply: &[u8]) -> Digest {
+    (xxh3_64(reply.get(..REPLY_PREFIX_BYTES).unwrap_or(reply)) as Digest).max(1)
+}
+
+/// It ignores the port, because a client opens a new socket after timeouts.
+fn slot_of(burst: ReplyBurst) -> usize {
+    let hash = match burst.to.ip() {
+        IpAddr::V4(ip) => xxh3_64(&ip.octets()),
+        IpAddr::V6(ip) => xxh3_64(&ip.octets()),
+    };
+    (hash as usize ^ usize::from(burst.exceeds_packet)) % SLOTS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn burst() -> ReplyBurst {
+        ReplyBurst { to: ([127, 0, 0, 1], 1).into(), exceeds_packet: true }
+    }
+
+    /// The seconds until a verdict, within an hour. `is_retried` gets the attempt and whether its reply was sent singly.
+    fn check(retries: &Retries, mut is_retried: impl FnMut(u32, bool) -> bool) -> Option<u32> {
+        (1..36_000).find_map(|request| {
+            let now = Instant::ZERO + TRIAL_GAP * request;
+            (0..4).find(|attempt| !is_retried(*attempt, retries.on_burst(now, burst(), request)));
+            retries.review(now).map(|_| request / 10)
+        })
+    }
+
+    fn chance(percent: u64) -> impl FnMut() -> bool {
+        let mut count = 0_u64;
+        move || {
+            count += 1;
+            xxh3_64(&count.to_le_bytes()) % 100 < percent
+        }
+    }
+
+    #[test]
+    fn lost_bursts_are_found_also_among_other_loss() {
+        assert_eq!(check(&Retries::default(), |_, is_single| !is_single), Some(2));
+        let mut is_lost = chance(15);
+        assert!(check(&Retries::default(), |_, is_single| !is_single || is_lost()).is_some_and(|it| it < 10));
+    }
+
+    #[test]
+    fn loss_impatience_and_lag_are_not_blamed_on_bursts() {
+        for percent in [0, 5, 20, 50, 100] {
+            let mut is_lost = chance(percent);
+            assert_eq!(check(&Retries::default(), |_, _| is_lost()), None, "{percent}");
+        }
+        assert_eq!(check(&Retries::default(), |attempt, _| attempt == 0), None);
+        let lagging = Retries { excused_until: u64::MAX.into(), ..Retries::default() };
+        assert_eq!(check(&lagging, |_, is_single| !is_single), None);
+    }
+
+    #[test]
+    fn excess_bursts_replace_older_ones_but_not_the_trial() {
+        let (retries, last) = (Retries::default(), RECENT_MAX as u32 + 2);
+        let is_retry = |digest| retries.on_burst(Instant::ZERO, burst(), digest);
+        assert!(!(1..=last).any(is_retry));
+        assert_eq!([last, 3, 2, 1].map(is_retry), [true, true, false, true]);
+    }
+}

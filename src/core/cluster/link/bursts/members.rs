@@ -1,0 +1,181 @@
+//! Probes whether bursts reach a member that has had timeouts or was sent fragments.
+//!
+//! A probe is a message of several equal fragments. After an unanswered one, each round sends it twice: as a burst, and then singly.
+//! So loss, a queue or a size limit hits the second copy at least as hard as the first.
+//!
+//! Invariant: a node tests one link at a time, and none while it is idle.
+
+use crate::cluster::link::Link;
+use crate::cluster::link::retry::PROCESSING_TIME;
+use crate::cluster::link::sealing::{Route, count_frames};
+use crate::cluster::{Member, Turn};
+use crate::ids::MemberId;
+use crate::inject;
+use crate::outbox::Lane;
+use crate::peer::message::answered::push_answered;
+use crate::peer::notice::Notice;
+use crate::peer::{BURST_PROBES_SINCE, Message};
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The pause between two tests.
+const TEST_EVERY: Duration = Duration::from_secs(2);
+/// This makes two fragments and their parity.
+const PADDING_BYTES: usize = 1_400;
+/// A round that loses only its burst scores 1, and this score is a verdict.
+const SCORE_MAX: u32 = 8;
+/// What a round takes off the score if both copies arrive. One that loses the single datagrams ends the test.
+const ARRIVAL_CREDIT: u32 = 2;
+
+/// The probes of a node.
+#[derive(Debug, Default)]
+pub(in crate::cluster::link) struct Probing {
+    /// The members that were sent fragments since their last test; see [`bit_of`].
+    fragmented: AtomicU64,
+    /// A leaf lock.
+    state: Mutex<Schedule>,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    /// The end of the round, or of the pause.
+    due: Instant,
+    round: Option<Round>,
+    /// Members take turns, from this index on.
+    next_index: usize,
+    /// The last member was chosen for its timeouts.
+    took_late_member: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    member: MemberId,
+    /// The token of the burst. That of the single datagrams is the next.
+    token: u64,
+    score: u32,
+    has_burst_echo: bool,
+    has_single_echo: bool,
+}
+
+impl Round {
+    /// The score after it; 0 ends the test.
+    fn result(&self) -> u32 {
+        match (self.has_burst_echo, self.has_single_echo || self.score == 0) {
+            (false, true) => self.score + 1,
+            (true, true) => self.score.saturating_sub(ARRIVAL_CREDIT),
+            (_, false) => 0,
+        }
+    }
+}
+
+impl Probing {
+    #[inline]
+    pub(in crate::cluster::link) fn on_fragments(&self, member: MemberId) {
+        if !self.has_fragmented(member) {
+            self.fragmented.fetch_or(bit_of(member), Relaxed);
+        }
+    }
+
+    fn has_fragmented(&self, member: MemberId) -> bool {
+        self.fragmented.load(Relaxed) & bit_of(member) != 0
+    }
+
+    pub(super) fn reset(&self) {
+        self.state.lock().round = None;
+    }
+}
+
+impl Link {
+    /// Ends a round that is due and begins the next. Returns the member's address if it loses bursts.
+    pub(super) fn probe_bursts(&self, turn: &mut Turn<'_>) -> Option<SocketAddr> {
+        let (probing, view) = (&self.common.bursts.members, turn.view);
+        let mut schedule = probing.state.lock();
+        if turn.now < schedule.due {
+            return None;
+        }
+        let (member, score) = match schedule.round.take() {
+            None => (self.member_to_test(turn, &mut schedule)?, 0),
+            Some(mut round) => {
+                schedule.due = turn.now + TEST_EVERY;
+                round.has_single_echo |= inject!(self, any_loss_is_blamed_on_bursts);
+                (view.member(view.index_of(round.member)?), Some(round.result()).filter(|score| 0 < *score)?)
+            }
+        };
+        if SCORE_MAX <= score {
+            return Some(member.address);
+        }
+        let token = turn.now.as_nanos();
+        schedule.round =
+            Some(Round { member: member.id, token, score, has_burst_echo: false, has_single_echo: false });
+        schedule.due = turn.now + PROCESSING_TIME + member.peer.flow.rtt.timeout();
+        drop(schedule);
+        let probe = |token| Notice::BurstProbe(token, vec![0; PADDING_BYTES]);
+        self.send_alone(turn, member, &probe(token));
+        if 0 < score {
+            let first = turn.outbox.sends().len();
+            self.send_alone(turn, member, &probe(token + 1));
+            turn.outbox.send_singly(first);
+        }
+        probing.fragmented.fetch_and(!bit_of(member.id), Relaxed);
+        None
+    }
+
+    /// Every other test prefers a member with timeouts. The sender of lost replies sees none.
+    fn member_to_test<'a>(&self, turn: &Turn<'a>, schedule: &mut Schedule) -> Option<&'a Member> {
+        let (view, count) = (turn.view, turn.view.members().len());
+        let is_late = |index: &u16| view.member(*index).peer.flow.had_timeout.load(Relaxed);
+        let mut candidates =
+            (0..count).map(|step| ((schedule.next_index + step) % count) as u16).filter(|index| {
+                let member = view.member(*index);
+                (is_late(index) || self.common.bursts.members.has_fragmented(member.id))
+                    && *index != view.me()
+                    && view.is_up(*index)
+                    && self.cuts(member)
+                    && self.speaks(&member.peer, BURST_PROBES_SINCE)
+            });
+        let next = candidates.next()?;
+        let late = candidates.find(is_late).filter(|_| !is_late(&next) && !schedule.took_late_member);
+        schedule.took_late_member = late.is_some();
+        schedule.next_index = usize::from(next) + usize::from(late.is_none());
+        Some(view.member(late.unwrap_or(next)))
+    }
+
+    /// Sends a notice outside any bundle and without acknowledgements, so that its loss costs nothing else.
+    fn send_alone(&self, turn: &mut Turn<'_>, member: &Member, notice: &Notice) {
+        let (notice, mut body) = (notice.encode(), Vec::new());
+        let message = Message::Notice(&notice);
+        push_answered(&mut body, [].into_iter());
+        message.encode(&mut body);
+        let (stamp, is_encrypted) = (self.stamp(turn.now), self.encrypts_for(&member.peer));
+        let sent = self.seal_body(
+            &Route { member, lane: Lane::Replication, stamp, is_encrypted },
+            turn.outbox,
+            &body,
+        );
+        count_frames(turn.outbox, message.kind_and_bytes().0, sent);
+        member.peer.flow.window.on_sent(sent.bytes);
+    }
+
+    /// Answers a probe without GSO, since the bursts of this node may be lost too.
+    pub(crate) fn on_burst_probe(&self, turn: &mut Turn<'_>, from: u16, token: u64) {
+        let first = turn.outbox.sends().len();
+        self.send_alone(turn, turn.view.member(from), &Notice::BurstEcho(token));
+        turn.outbox.send_singly(first);
+    }
+
+    /// Takes that answer.
+    pub(crate) fn on_burst_echo(&self, from: MemberId, token: u64) {
+        let mut schedule = self.common.bursts.members.state.lock();
+        if let Some(round) = schedule.round.as_mut().filter(|round| round.member == from) {
+            round.has_burst_echo |= token == round.token;
+            round.has_single_echo |= token == round.token + 1;
+        }
+    }
+}
+
+/// Members that share a bit share their tests.
+fn bit_of(member: MemberId) -> u64 {
+    1 << (member.0 % u64::from(u64::BITS))
+}
