@@ -5,7 +5,7 @@
 //! counts, and the host's time is taken for that of the exchange's middle; so half of that round trip is the most by
 //! which the result can be wrong.
 
-use super::{Fleet, HostError, Output, failure};
+use super::{Fleet, HostError, Output, failure, login};
 use crate::inventory::Host;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
@@ -54,6 +54,7 @@ impl Fleet {
         if let Some(mut stderr) = child.stderr.take() {
             drop(stderr.read_to_end(&mut output.stderr));
         }
+        login::unframe(&mut output);
         Err(match measured {
             Err(Trouble::TimedOut) => HostError::TimedOut(deadline),
             Err(Trouble::NoTime(line)) => HostError::Failed {
@@ -72,13 +73,14 @@ enum Trouble {
     NoTime(String),
 }
 
-/// Takes the lines of a process as they come.
+/// Takes the lines of the script as they come.
 fn lines(child: &mut Child) -> Receiver<(Instant, SystemTime, String)> {
     let stdout = child.stdout.take().expect("it is piped");
     let (sender, receiver) = channel();
     thread::spawn(move || {
-        for line in BufReader::new(stdout).lines() {
-            let Ok(line) = line else { return };
+        let lines = BufReader::new(stdout).split(b'\n').map_while(Result::ok);
+        for line in lines.skip_while(|line| !line.ends_with(login::STDOUT_BEGIN.as_bytes())).skip(1) {
+            let line = String::from_utf8_lossy(&line).into_owned();
             if sender.send((Instant::now(), SystemTime::now(), line)).is_err() {
                 return;
             }
@@ -94,6 +96,7 @@ fn exchange(
 ) -> Result<ClockOffset, Trouble> {
     let begun = Instant::now();
     let mut best: Option<ClockOffset> = None;
+    stdin.write_all(&login::input(&[])).map_err(|_| Trouble::Ended)?;
     for _ in 0..EXCHANGES {
         let sent = Instant::now();
         stdin.write_all(b"\n").map_err(|_| Trouble::Ended)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Longest part of a script's last line that is shown.
 const LINE_CHARS_MAX: usize = 300;
 /// Status by which ssh says that it failed itself.
-const SSH_FAILED_STATUS: i32 = 255;
+pub(super) const SSH_FAILED_STATUS: i32 = 255;
 
 /// Why something could not be done on a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub enum HostError {
     UnknownHostKey,
     /// Its own key is not the one that is known here.
     ChangedHostKey,
+    /// Its login shell ended without starting the script. With its last line.
+    Login(String),
     /// It did not finish in time.
     TimedOut(Duration),
     /// There is no room on its disk.
@@ -51,8 +53,7 @@ impl HostError {
         if status == Some(SSH_FAILED_STATUS) && is_broken(&said) {
             return Self::Broken;
         }
-        let last_line = last_line(&said).or_else(|| last_line(&String::from_utf8_lossy(&output.stdout)));
-        let last_line = last_line.unwrap_or_else(|| "no output".into());
+        let last_line = last_words(output);
         if said.contains("No space left on device") || said.contains("Disk quota exceeded") {
             return Self::DiskFull;
         }
@@ -99,6 +100,7 @@ impl fmt::Display for HostError {
                 "changed host key: it does not match known_hosts; if this is expected, remove the old \
                  key with 'ssh-keygen -R'",
             ),
+            Self::Login(said) => write!(f, "the login shell did not run the command: {said}"),
             Self::TimedOut(after) => write!(f, "timed out: not done after {:.1} s", after.as_secs_f64()),
             Self::DiskFull => f.write_str("disk full: free up space in the host's dir"),
             Self::Locked(holder) => write!(f, "locked by {holder}; override with --force"),
@@ -126,6 +128,13 @@ fn is_broken(said: &str) -> bool {
 /// Whether a line of ssh's is about options with which it cannot work, whatever the host is like.
 fn is_about_options(line: &str) -> bool {
     ["command-line", "ControlPath ", "unix_listener: "].iter().any(|begin| line.starts_with(begin))
+}
+
+/// The last line of stderr, or else of stdout.
+pub(super) fn last_words(output: &Output) -> String {
+    let line =
+        [&output.stderr, &output.stdout].into_iter().find_map(|it| last_line(&String::from_utf8_lossy(it)));
+    line.unwrap_or_else(|| "no output".into())
 }
 
 /// The last line with something in it, cut to a length that fits into a message.

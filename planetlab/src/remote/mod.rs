@@ -18,10 +18,12 @@ mod clock;
 mod error;
 mod interrupt;
 mod lock;
+mod login;
 mod process;
 
 use crate::inventory::Host;
 use anyhow::{Context, Result, bail};
+use login::Progress;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -107,12 +109,8 @@ impl Fleet {
         stdin: &[u8],
         deadline: Duration,
     ) -> Result<Output, HostError> {
-        let ended = process::run(self.command(host, script), stdin, deadline)?;
-        let output = Output { stdout: ended.stdout, stderr: ended.stderr };
-        match ended.status {
-            Some(0) => Ok(output),
-            status => Err(failure(status, &output)),
-        }
+        let ended = process::run(self.command(host, script), login::input(stdin), deadline)?;
+        outcome(ended.status, Output { stdout: ended.stdout, stderr: ended.stderr })
     }
 
     /// Does something on all of these hosts, on at most `at_once` of them at the same time. A host that fails keeps
@@ -142,14 +140,13 @@ impl Fleet {
         hosts.iter().copied().zip(results).collect()
     }
 
-    /// The `ssh` command that runs a script on a host. For callers that need its pipes; it has no deadline but that of
-    /// the connection.
-    pub fn command(&self, host: &Host, script: &str) -> Command {
+    /// The `ssh` command that runs a script on a host. Its streams are framed as [`login`] describes.
+    fn command(&self, host: &Host, script: &str) -> Command {
         let mut reached = self.reached.lock().expect("no thread panics while it holds the lock");
         reached.entry(host.name.clone()).or_insert_with(|| host.clone());
         drop(reached);
         let mut command = self.ssh(host);
-        command.arg("--").arg(&host.host).arg(shell_command(script));
+        command.arg("--").arg(&host.host).arg(login::command(script));
         command
     }
 
@@ -198,7 +195,7 @@ impl Fleet {
                 let mut command = self.ssh(host);
                 command.args(["-O", "exit"]).arg("--").arg(&host.host);
                 // A master that does not end has lost its socket with the directory and ends when it is idle.
-                process::run(command, &[], MASTER_END_MAX)?;
+                process::run(command, Vec::new(), MASTER_END_MAX)?;
             }
             Ok(())
         });
@@ -208,6 +205,18 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         self.close();
+    }
+}
+
+/// The script's own output or error, from the status and the output of `ssh`.
+fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError> {
+    match (login::unframe(&mut output), status) {
+        (Progress::Exited(0), _) => Ok(output),
+        (Progress::Exited(status), _) => Err(failure(Some(status), &output)),
+        (Progress::Started, _) | (Progress::NotStarted, None | Some(error::SSH_FAILED_STATUS)) => {
+            Err(failure(status, &output))
+        }
+        (Progress::NotStarted, Some(_)) => Err(HostError::Login(error::last_words(&output))),
     }
 }
 
@@ -229,11 +238,6 @@ fn path_of_ssh(path: &Path) -> String {
     let text = path.display().to_string();
     let is_written = text.starts_with(['"', '\'']) || text.contains('\\');
     if is_written { text } else { format!("\"{}\"", text.replace('"', "\\\"")) }
-}
-
-/// The command by which the host's login shell, whichever it is, runs a script in the POSIX shell.
-fn shell_command(script: &str) -> String {
-    format!("exec sh -c {}", quoted(&format!("LC_ALL=C; export LC_ALL\n{script}")))
 }
 
 /// Prints what went wrong, one line a host, and says whether all went well.
@@ -288,13 +292,5 @@ mod tests {
             let known = settings.lines().find_map(|line| line.strip_prefix("identityfile "));
             assert_eq!(known, Some(file));
         }
-    }
-
-    #[test]
-    fn any_text_is_one_word_of_a_shell() {
-        let text = "it's $HOME `x` \\ \"y\"\n!";
-        let script = format!("printf %s {}", quoted(text));
-        let output = Command::new("sh").arg("-c").arg(shell_command(&script)).output().unwrap();
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), text);
     }
 }

@@ -26,15 +26,14 @@ pub struct Ended {
 }
 
 /// Runs a command to its end, or kills it at the deadline.
-pub fn run(mut command: Command, stdin: &[u8], deadline: Duration) -> Result<Ended, HostError> {
+pub fn run(mut command: Command, stdin: Vec<u8>, deadline: Duration) -> Result<Ended, HostError> {
     let begun = Instant::now();
     let input = if stdin.is_empty() { Stdio::null() } else { Stdio::piped() };
     command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| HostError::Here(format!("ssh: {error}")))?;
     if let Some(mut pipe) = child.stdin.take() {
-        let bytes = stdin.to_vec();
         // A process that does not read it all says so by other means.
-        thread::spawn(move || drop(pipe.write_all(&bytes)));
+        thread::spawn(move || drop(pipe.write_all(&stdin)));
     }
     let stdout = read(child.stdout.take().expect("it is piped"));
     let stderr = read(child.stderr.take().expect("it is piped"));
@@ -88,7 +87,8 @@ mod tests {
     #[test]
     fn large_streams_pass_both_ways() {
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| n.to_le_bytes()[1]).collect();
-        let ended = run(shell("cat; echo done >&2; exit 3"), &bytes, Duration::from_secs(60)).ok().unwrap();
+        let ended =
+            run(shell("cat; echo done >&2; exit 3"), bytes.clone(), Duration::from_secs(60)).ok().unwrap();
         assert_eq!((ended.status, ended.stderr), (Some(3), b"done\n".to_vec()));
         assert!(ended.stdout == bytes);
     }
@@ -96,10 +96,10 @@ mod tests {
     #[test]
     fn a_process_that_hangs_is_ended_at_the_deadline() {
         let deadline = Duration::from_millis(100);
-        let error = run(shell("exec sleep 1000"), b"", deadline).err().unwrap();
+        let error = run(shell("exec sleep 1000"), Vec::new(), deadline).err().unwrap();
         assert_eq!(error, HostError::TimedOut(deadline));
         // One that closes its pipes and stays is ended as well.
-        let error = run(shell("exec >&- 2>&-; exec sleep 1000"), b"", deadline).err().unwrap();
+        let error = run(shell("exec >&- 2>&-; exec sleep 1000"), Vec::new(), deadline).err().unwrap();
         assert_eq!(error, HostError::TimedOut(deadline));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It emulates 15 nodes in 15 places, starts an sshd in each of their namespaces, and then does what a user with real
 //! hosts would do, with the same commands: probe, deploy, start, check, load, measure latency and traffic, inject
-//! faults, collect logs, write a report, stop. Or it runs a command among these hosts instead, a shell for instance.
+//! faults, collect logs, stop, sweep the host count, write a report. Or it runs a command among these hosts instead.
 //! The first half ([`run`]) starts the emulator with this very program as its command; the second ([`steps`]) runs
 //! inside the emulated world. When the emulator has ended, the first half looks whether anything is left.
 //!
@@ -10,6 +10,7 @@
 
 mod commands;
 mod faults;
+mod logins;
 mod sshd;
 mod steps;
 mod traffic;

@@ -6,6 +6,8 @@
 //! the emulator's to end.
 
 use super::Node;
+use super::logins::Logins;
+use crate::remote::quoted;
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::net::TcpStream;
@@ -36,7 +38,7 @@ pub fn program() -> Result<PathBuf> {
 
 impl Servers {
     /// Starts one in each namespace and waits until all of them accept connections.
-    pub fn start(dir: &Path, nodes: &[Node]) -> Result<Self> {
+    pub fn start(dir: &Path, nodes: &[Node], logins: Option<&Logins>) -> Result<Self> {
         let program = program()?;
         let dir = dir.join("sshd");
         // Keys of an earlier trial must not be taken for this one's.
@@ -53,17 +55,25 @@ impl Servers {
         let known_hosts = dir.join("known_hosts");
         fs::write(&known_hosts, known)?;
         let mut servers = Self { children: Vec::new(), identity, known_hosts };
-        for node in nodes {
-            let child = servers.start_one(&program, &dir, &host_key, node)?;
+        for (index, node) in nodes.iter().enumerate() {
+            let login = logins.map(|logins| logins.script(index));
+            let child = servers.start_one(&program, &dir, &host_key, node, login)?;
             servers.children.push(child);
         }
         servers.wait(nodes)?;
         Ok(servers)
     }
 
-    fn start_one(&self, program: &Path, dir: &Path, host_key: &Path, node: &Node) -> Result<Child> {
+    fn start_one(
+        &self,
+        program: &Path,
+        dir: &Path,
+        host_key: &Path,
+        node: &Node,
+        login: Option<String>,
+    ) -> Result<Child> {
         let config = dir.join(format!("{}.conf", node.name));
-        let text = format!(
+        let mut text = format!(
             "ListenAddress {}:22\nHostKey {}\nAuthorizedKeysFile {}\nPidFile none\nUsePAM no\nStrictModes no\n\
              PasswordAuthentication no\nPermitRootLogin prohibit-password\nMaxStartups 100\nUseDNS no\n\
              Subsystem sftp internal-sftp\nSetEnv HOME={}\n",
@@ -72,6 +82,11 @@ impl Servers {
             self.identity.with_extension("pub").display(),
             dir.join("home").display(),
         );
+        if let Some(login) = login {
+            let file = config.with_extension("login");
+            fs::write(&file, login)?;
+            text += &format!("ForceCommand exec /bin/sh {}\n", quoted(&file.display().to_string()));
+        }
         fs::write(&config, text)?;
         let log = fs::File::create(dir.join(format!("{}.log", node.name)))?;
         let child = Command::new("nsenter")

@@ -15,6 +15,7 @@ use violet_world::control;
 
 use super::commands::{Commands, path};
 use super::faults::{Fault, RATE_LIMIT};
+use super::logins::Logins;
 use super::sshd::Servers;
 use super::traffic::{self, DRAIN_SECONDS_MAX, Reading};
 use super::{NODE_PORT, Node, Trial, World, writes};
@@ -43,8 +44,11 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
     let names: String = world.nodes.iter().map(|node| node.namespace.clone() + "\n").collect();
     fs::write(trial.dir.join("namespaces.txt"), names)?;
     let began = Instant::now();
-    let servers = Servers::start(&trial.dir, &world.nodes)?;
+    // A user's command may run scp, which a greeting breaks.
+    let logins = trial.words.is_empty().then(Logins::installed);
+    let servers = Servers::start(&trial.dir, &world.nodes, logins.as_ref())?;
     println!("✓ {} hosts accept ssh ({:.1} s)", world.nodes.len(), began.elapsed().as_secs_f64());
+    logins.iter().for_each(|logins| println!("  {}", logins.summary(world.nodes.len())));
     for node in &world.nodes {
         // The cluster of an earlier trial may have had other members.
         let _not_there = fs::remove_dir_all(trial.host_dir(node).join(STRICT_DATA));
