@@ -27,7 +27,7 @@ impl Control {
             let versions = others.map(|member| member.peer.newest_frames()).chain([self.key.newest()]);
             if self.membership.has_own_ids() {
                 self.use_own_ids();
-                let text = "a member ID differs from its address; rollback to release 5895255 is not possible from now on";
+                let text = "a member ID differs from its address; rollback to early 0.1.0 is not possible from now on";
                 outbox.say(Level::Info, "member-ids", text.to_owned());
             } else if versions.clone().any(|newest| (1..OWN_IDS_SINCE).contains(&newest)) {
                 self.identity.mode = IdMode::Derived;

@@ -534,13 +534,13 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "r64-n40",
-        what: "40 nodes, 64 clients of random nodes / 7f48d71",
+        what: "40 nodes, 64 clients of random nodes / 0.2.0",
         method: Method::Scale(40, Scale::Rate),
         goal: Some(Goal::AtLeast(1.4)),
     },
     Row {
         name: "r64-n100",
-        what: "100 nodes, 64 clients of random nodes / 7f48d71",
+        what: "100 nodes, 64 clients of random nodes / 0.2.0",
         method: Method::Scale(100, Scale::Rate),
         goal: Some(Goal::AtLeast(2.2)),
     },
@@ -552,13 +552,13 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "idle-cpu-n60",
-        what: "60 idle nodes: CPU time / 7f48d71",
+        what: "60 idle nodes: CPU time / 0.2.0",
         method: Method::Scale(60, Scale::IdleCpu),
         goal: Some(Goal::AtMost(0.5)),
     },
     Row {
         name: "idle-bytes-n60",
-        what: "60 idle nodes: bytes sent / 7f48d71",
+        what: "60 idle nodes: bytes sent / 0.2.0",
         method: Method::Scale(60, Scale::IdleBytes),
         goal: Some(Goal::AtMost(0.25)),
     },

@@ -117,7 +117,7 @@ fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Resu
         .arguments
         .other
         .as_ref()
-        .ok_or_else(|| skip("it needs the binary of 7f48d71 as --other (OTHER)"))?;
+        .ok_or_else(|| skip("it needs the binary of release 0.2.0 as --other (OTHER)"))?;
     ensure!(release.is_file(), "--other: {} not found", release.display());
     let (mut sides, mut samples) = ([(VIOLET, &runner.violet), (RELEASE, release)], Vec::new());
     for _ in 0..runner.rounds.min(ROUNDS_MAX) {

@@ -57,7 +57,7 @@ pub struct BenchArguments {
     /// Path to the violet binary. Default: next to this program.
     #[arg(long, value_name = "FILE")]
     pub violet: Option<PathBuf>,
-    /// The violet binary of release 7f48d71, with which some `scale` rows of --goals compare.
+    /// The violet binary of release 0.2.0, with which some `scale` rows of --goals compare.
     #[arg(long, requires = "goals", value_name = "FILE")]
     pub other: Option<PathBuf>,
     /// A setting for every Violet node, NAME=VALUE; see `violet serve --help`.
