@@ -113,6 +113,19 @@ fn the_command_renders_a_raw_profile_with_the_same_build_only() {
         svg.contains("<svg") && svg.contains(">Listener::run (") && !svg.contains("catch_unwind"),
         "{svg}"
     );
+    node.run(node.command("--input flamegraph.raw --format folded"));
+    for (before, after) in [("raw", "folded"), ("svg", "raw")] {
+        let diff = Command::new(Path::new(BINARY).with_file_name("violet-testclient"))
+            .args(format!("flame diff --before flamegraph.{before} --after flamegraph.{after}").split(' '))
+            .current_dir(&node.directory)
+            .output()
+            .expect("it runs");
+        let text = String::from_utf8_lossy(&diff.stdout);
+        assert!(
+            text.contains("1 node, ") && !text.contains(" more |") && !text.contains(" less |"),
+            "{diff:?}"
+        );
+    }
     for (flags, expected) in [
         ("--input flamegraph.raw --binary /bin/sh", "/bin/sh is not the profiled build"),
         ("--input flamegraph.svg", "not a raw profile"),
@@ -186,6 +199,7 @@ fn the_profiles_of_several_nodes_are_merged() {
     let (stacks, stderr) = busy.under_load(|| idle.run(command()));
     assert!(stacks.contains("recvmmsg") || stacks.contains("run_batch"), "{stacks}");
     assert!(stderr.contains("2 nodes, ") && stderr.contains("wakeups"), "{stderr}");
+    assert!(["queue p99", &idle.admin, &busy.admin].iter().all(|text| stderr.contains(text)), "{stderr}");
     let stopped = busy.admin.clone();
     drop(busy);
     assert!(refusal_of(&mut command()).contains(&stopped));

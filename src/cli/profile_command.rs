@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 use violet::admin::profile::{
-    self, CHILD_FLAG, Costs, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, TlsFiles,
+    self, CHILD_FLAG, Costs, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, Sidecar,
+    TlsFiles,
 };
 use violet::server::credentials::read_token;
 use violet_cli_support::text;
@@ -91,7 +92,11 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if let Some(warning) = profile.warning {
         eprintln!("violet: warning: {warning}");
     }
-    costs.iter().for_each(|costs| eprint!("{}", costs.table()));
+    let sidecar = costs.as_ref().map(Costs::sidecar).or_else(|| Sidecar::read(path("input")?));
+    if let Some(Err(error)) = sidecar.map(|sidecar| sidecar.write(&output)) {
+        eprintln!("violet: warning: {}: {error}", Sidecar::path(&output).display());
+    }
+    costs.iter().for_each(|costs| eprint!("{}By node:\n{}", costs.table(), costs.by_node()));
     println!("{}", output.display());
     Ok(ExitCode::SUCCESS)
 }
@@ -194,8 +199,9 @@ fn sample(
             .map(|thread| thread.join().expect("a fetch does not panic"))
             .collect::<Result<_, _>>()
     })?;
-    for ((before, began), (after, ended)) in before.iter().zip(read_all().unwrap_or_default()) {
-        costs.get_or_insert_default().add(before, &after, ended - *began);
+    let readings = before.iter().zip(read_all().unwrap_or_default());
+    for (endpoint, ((before, began), (after, ended))) in endpoints.iter().zip(readings) {
+        costs.get_or_insert_default().add(endpoint.admin(), before, &after, ended - *began);
     }
     Ok(profiles)
 }

@@ -1,8 +1,10 @@
 //! The standard `process_*` metrics of Prometheus client libraries, from `/proc`. Other systems have none.
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The unit of the times in `/proc`, which Linux fixes for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -26,6 +28,12 @@ pub(super) fn text() -> String {
             "Times that a thread has slept and woken (voluntary context switches).",
             wakeups(),
         ),
+        (
+            "run_queue_seconds_total",
+            "counter",
+            "Time that runnable threads have waited for a CPU, summed over the threads.",
+            run_queue_seconds(),
+        ),
         ("resident_memory_bytes", "gauge", "Resident set size.", bytes("VmRSS:")),
         ("virtual_memory_bytes", "gauge", "Size of the address space.", bytes("VmSize:")),
         ("open_fds", "gauge", "Open file descriptors.", open),
@@ -43,14 +51,46 @@ pub(super) fn text() -> String {
     .collect()
 }
 
-/// `/proc` loses the count of a thread that ends, but a counter must not fall.
 fn wakeups() -> Option<f64> {
-    static HIGHEST: AtomicU64 = AtomicU64::new(0);
-    let statuses = fs::read_dir("/proc/self/task")
-        .ok()?
-        .filter_map(|task| fs::read_to_string(task.ok()?.path().join("status")).ok());
-    let sum = statuses.filter_map(|status| named(&status, "voluntary_ctxt_switches:")).sum::<f64>() as u64;
-    Some(HIGHEST.fetch_max(sum, Ordering::Relaxed).max(sum) as f64)
+    static COUNTER: Mutex<ThreadSum> = Mutex::new(ThreadSum::new());
+    COUNTER.lock().update(by_thread("status", |status| named(status, "voluntary_ctxt_switches:")))
+}
+
+fn run_queue_seconds() -> Option<f64> {
+    static COUNTER: Mutex<ThreadSum> = Mutex::new(ThreadSum::new());
+    let nanos =
+        COUNTER.lock().update(by_thread("schedstat", |times| times.split(' ').nth(1)?.parse().ok()))?;
+    Some(nanos / 1e9)
+}
+
+/// A figure from a file of each thread, by thread ID.
+fn by_thread(file: &str, parse: fn(&str) -> Option<f64>) -> BTreeMap<OsString, f64> {
+    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    tasks
+        .filter_map(|task| {
+            Some((task.file_name(), parse(&fs::read_to_string(task.path().join(file)).ok()?)?))
+        })
+        .collect()
+}
+
+/// `/proc` loses the count of a thread that ends, but a counter must neither fall nor stall.
+struct ThreadSum {
+    total: f64,
+    last: BTreeMap<OsString, f64>,
+}
+
+impl ThreadSum {
+    const fn new() -> Self {
+        Self { total: 0.0, last: BTreeMap::new() }
+    }
+
+    fn update(&mut self, now: BTreeMap<OsString, f64>) -> Option<f64> {
+        let growth =
+            now.iter().map(|(thread, count)| (count - self.last.get(thread).unwrap_or(&0.0)).max(0.0));
+        self.total += growth.reduce(|a, b| a + b)?;
+        self.last = now;
+        Some(self.total)
+    }
 }
 
 /// A field by its number in proc_pid_stat(5). The second is the program's name, which may contain anything.
@@ -86,7 +126,16 @@ mod tests {
             1e6 < value("resident_memory_bytes")
                 && value("resident_memory_bytes") < value("virtual_memory_bytes")
         );
+        assert!(0.0 <= value("run_queue_seconds_total"));
         assert!(3.0 <= value("open_fds") && value("open_fds") < value("max_fds"), "{text}");
         assert!(1.0 <= value("threads") && 0.0 <= value("cpu_seconds_total"), "{text}");
+    }
+
+    #[test]
+    fn a_sum_keeps_growing_after_a_thread_ends() {
+        let mut sum = ThreadSum::new();
+        assert_eq!(sum.update([("1".into(), 5.0), ("2".into(), 90.0)].into()), Some(95.0));
+        assert_eq!(sum.update(BTreeMap::new()), None);
+        assert_eq!(sum.update([("1".into(), 7.0)].into()), Some(97.0));
     }
 }

@@ -86,7 +86,7 @@ impl Answer {
 }
 
 /// A node's own profile with our names. A node that did nothing has an empty one.
-fn shortened(folded: &str) -> Result<Stacks> {
+pub fn shortened(folded: &str) -> Result<Stacks> {
     let mut stacks = Stacks::default();
     for line in folded.lines().filter(|line| !line.is_empty()) {
         let parts = line.rsplit_once(' ').and_then(|(stack, count)| Some((stack, count.parse().ok()?)));

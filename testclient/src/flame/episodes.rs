@@ -49,7 +49,16 @@ pub struct Episode {
     /// What to look for in the graphs.
     pub look_at: &'static str,
     /// What the original of 2015 reported, if this is one of its three: an improvement, each time.
-    pub original: Option<&'static str>,
+    pub original: Option<Original>,
+}
+
+/// A tuning step of the 2015 system.
+#[derive(Clone, Copy, Debug)]
+pub struct Original {
+    /// The gain that it reported.
+    pub result: &'static str,
+    /// Why Violet may show none.
+    pub difference: &'static str,
 }
 
 impl Episode {
@@ -148,6 +157,11 @@ const RELEASE_0_2: &str = "7f48d710";
 /// The last release that has rare branches inside its request path, and allocates each waiting memcached reply.
 const RELEASE_0_3: &str = "f78e63c2";
 
+/// A configuration without settings, to tune from.
+pub const DEFAULTS: Side = Side { config: "defaults", settings: &[] };
+/// The episode whose cluster and load it uses.
+const DEFAULTS_EPISODE: &str = "fan-out";
+
 /// All episodes; `EPISODE=1` is the first.
 pub const EPISODES: &[Episode] = &[
     Episode {
@@ -162,7 +176,11 @@ pub const EPISODES: &[Episode] = &[
         load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Compare the workers' send stacks. On Linux, threads that share a UDP socket rarely contend, \
             so the two graphs should look the same.",
-        original: Some("Base: 1,430 requests/s at S16, with a reply socket per worker"),
+        original: Some(Original {
+            result: "Base: 1,430 requests/s at S16, with a reply socket per worker",
+            difference: "The 2015 system was written in Go, which locks a socket for each send. Violet's threads \
+                send on a shared socket without that lock, so there is no wait to remove.",
+        }),
     },
     Episode {
         name: "replication-sockets",
@@ -179,7 +197,11 @@ pub const EPISODES: &[Episode] = &[
         load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Look at SingleUse::open and the matching close: socket, setsockopt, bind and close for every \
             peer message. The change removes these calls.",
-        original: Some("Replication: 1,430 to 1,670 requests/s at S16"),
+        original: Some(Original {
+            result: "Replication: 1,430 to 1,670 requests/s at S16",
+            difference: "The saving is real, and shows in the group 'socket set-up'. It is smaller than the \
+                variation of the total between rounds.",
+        }),
     },
     Episode {
         name: "forwarding-sockets",
@@ -192,7 +214,11 @@ pub const EPISODES: &[Episode] = &[
         rate: 4_000,
         load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
         look_at: "Compare the send stacks for peer traffic. Neither graph shows lock contention.",
-        original: Some("Forwarding: 1,670 to 3,020 requests/s at S16"),
+        original: Some(Original {
+            result: "Forwarding: 1,670 to 3,020 requests/s at S16",
+            difference: "Here too, the shared socket has no lock in Violet, and no worker blocks on it while a \
+                forwarded request is under way.",
+        }),
     },
     Episode {
         name: "reply-lock",
@@ -513,7 +539,13 @@ pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
 /// # Errors
 /// A sentence that lists what there is.
 pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side)> {
-    let sides = || EPISODES.iter().flat_map(|episode| [(episode, episode.before), (episode, episode.after)]);
+    let defaults = (find(DEFAULTS_EPISODE)?.1, DEFAULTS);
+    let sides = || {
+        EPISODES
+            .iter()
+            .flat_map(|episode| [(episode, episode.before), (episode, episode.after)])
+            .chain([defaults])
+    };
     sides().find(|(_, side)| side.config == wanted).ok_or_else(|| {
         let mut names: Vec<&str> = sides().map(|(_, side)| side.config).collect();
         names.dedup();
@@ -562,5 +594,11 @@ mod tests {
             assert_ne!(before, after);
             assert!(EPISODES[..index].iter().all(|other| other.name != episode.name));
         }
+    }
+
+    #[test]
+    fn the_configuration_defaults_sets_nothing() {
+        let (episode, side) = find_config("defaults").unwrap();
+        assert!(episode.settings(side, &[]).is_empty() && episode.commit(side).is_none());
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::diff::{BACKWARD_FILE, FORWARD_FILE, TABLE_FILE};
-use super::episodes::{self, EPISODES, Episode};
+use super::episodes::{self, EPISODES, Episode, Original};
 use super::groups::Group;
 use super::noise::{self, NOISE};
 use super::record::{FLAME_FILE, Meta};
@@ -25,7 +25,7 @@ td:first-child, th:first-child { text-align: left; }
 @media (max-width: 46rem) { .pair { grid-template-columns: 1fr; } }
 "#;
 
-const READING: &str = r#"<p>Each episode measures one change, with the same nodes, requests and offered rate
+const READING: &str = r#"<p>The largest gains come first. Each episode measures one change, with the same nodes, requests and offered rate
 before and after. Frame width is CPU time. Click a graph to search and zoom. The lower pair are differential flame
 graphs in nanoseconds per request: red increased and blue decreased. The first uses the after profile's widths; the
 second uses the before profile's, so it shows removed frames. A change is marked as noise if the rounds of the two
@@ -46,6 +46,7 @@ pub fn write(out: &Path) -> Result<()> {
     if taken.is_empty() {
         bail!("{}: no episodes found; record one with flame take --episode", out.display());
     }
+    taken.sort_by(|one, other| other.gain().total_cmp(&one.gain()));
     let path = out.join("index.html");
     fs::write(&path, page(&taken)).with_context(|| format!("cannot write {}", path.display()))
 }
@@ -77,6 +78,13 @@ impl Pair {
     fn change(&self) -> Option<f64> {
         let us = |meta: &Meta| meta.result.cpu_us_per_request;
         Some(us(&self.after)? / us(&self.before)? - 1.0)
+    }
+
+    /// The share of CPU time that the change saved beyond noise, or zero.
+    fn gain(&self) -> f64 {
+        self.change()
+            .filter(|change| *change < 0.0 && self.is_comparable() && self.is_apart())
+            .map_or(0.0, f64::abs)
     }
 
     fn is_comparable(&self) -> bool {
@@ -127,7 +135,7 @@ impl Pair {
         );
         match &self.episode.original {
             None => result,
-            Some(original) => {
+            Some(Original { result: original, .. }) => {
                 let verdict = match (self.is_apart(), change < 0.0) {
                     (true, true) => "agrees with",
                     (true, false) => "contradicts",
@@ -152,8 +160,27 @@ fn page(taken: &[Pair]) -> String {
     html += "<div class=\"wide-table\"><table>\n<tr><th>episode<th>change<th>verdict<th>CPU us/request<th>nodes<th>offered/s<th>reached/s<th>p50 ms<th>p99 ms</tr>\n";
     taken.iter().for_each(|pair| html += &table_row(pair));
     html += "</table></div>\n";
+    html += &unreproduced(taken);
     taken.iter().for_each(|pair| html += &section(pair));
     Page { title: "Violet: flame graphs", style: STYLE, has_pictures: true, ..Page::default() }.with(&html)
+}
+
+/// Explains those of the 2015 steps that show no gain.
+fn unreproduced(taken: &[Pair]) -> String {
+    let item = |pair: &Pair| {
+        let (name, why) = (pair.episode.name, escape(pair.episode.original?.difference));
+        let (number, cores) = (pair.number, pair.after.machine.cores);
+        Some(format!("<li><a href=\"#{name}\">{number}. {name}</a>, on {cores} cores. {why}</li>\n"))
+    };
+    let items: String = taken.iter().filter(|pair| pair.gain() == 0.0).filter_map(item).collect();
+    if items.is_empty() {
+        return items;
+    }
+    format!(
+        "<h2>Why the steps of 2015 show no gain here</h2>\n<p>They raised the throughput of 16 clients that each wait \
+         for their reply, so any shorter wait counted. An episode measures CPU time at a fixed rate, and a waiting \
+         thread uses none. With few cores, threads also rarely send at the same moment.</p>\n<ul>\n{items}</ul>\n"
+    )
 }
 
 /// What came of all episodes, in one sentence.

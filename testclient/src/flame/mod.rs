@@ -10,8 +10,11 @@ mod built_in;
 mod check;
 mod diff;
 mod episodes;
+#[path = "../../../src/server/admin/profile/names.rs"]
+mod graph_names;
 mod groups;
 mod index;
+mod input;
 mod names;
 mod noise;
 mod picture;
@@ -20,6 +23,7 @@ mod pipelines;
 mod record;
 mod sampler;
 mod stacks;
+mod svg;
 pub mod take;
 
 use std::path::PathBuf;
@@ -46,7 +50,7 @@ pub enum FlameCommand {
     Take(take::TakeArguments),
     /// Profiles all episodes and writes index.html.
     All(AllArguments),
-    /// Compares two profiles.
+    /// Compares two profiles of `flame take` or `violet profile`.
     Diff(diff::DiffArguments),
     /// Writes index.html from the existing profiles.
     Index(IndexArguments),
@@ -80,7 +84,11 @@ pub struct IndexArguments {
 pub fn run(arguments: &FlameArguments) -> Result<bool> {
     match &arguments.command {
         FlameCommand::List => {
-            println!("{}", list().text());
+            println!(
+                "{}\n\nThe configuration `{}` changes no setting.",
+                list().text(),
+                episodes::DEFAULTS.config
+            );
             Ok(true)
         }
         FlameCommand::Take(arguments) => take::run(arguments),

@@ -24,7 +24,7 @@ pub fn draw(stacks: &Stacks, title: &str, subtitle: &str, path: &Path) -> Result
 }
 
 /// Draws what has changed from one to the other, in the shape of the other: red has grown, blue has
-/// shrunk. Counts are nanoseconds per request. `is_reversed` is for the way back, whose colours shall
+/// shrunk. Counts are in `unit`. `is_reversed` is for the way back, whose colours shall
 /// mean the same.
 ///
 /// # Errors
@@ -34,14 +34,14 @@ pub fn draw_difference(
     to: &Stacks,
     is_reversed: bool,
     title: &str,
-    subtitle: &str,
+    unit: &str,
     path: &Path,
 ) -> Result<()> {
     let mut lines = Vec::new();
     let plain = differential::Options::default();
     differential::from_readers(plain, from.text().as_bytes(), to.text().as_bytes(), &mut lines)
         .context("cannot compare")?;
-    let mut options = options(title, subtitle, "ns per request");
+    let mut options = options(title, &format!("CPU time in {unit}; red: increased, blue: decreased"), unit);
     options.negate_differentials = is_reversed;
     write(&mut options, &lines, path)
 }
@@ -79,7 +79,7 @@ mod tests {
         assert!(
             ["A title", "and more", "v-worker-1 (30 samples", ">b"].iter().all(|text| svg.contains(text))
         );
-        draw_difference(&before, &after, false, "Change", "", &path).expect("drawn");
+        draw_difference(&before, &after, false, "Change", "ns per request", &path).expect("drawn");
         let svg = fs::read_to_string(&path).expect("written");
         assert!(svg.contains("ns per request") && svg.contains(">c"));
         fs::remove_file(path).expect("it was written");

@@ -15,7 +15,7 @@ use super::names::UNKNOWN;
 /// Subtrees with fewer samples than one in this many are cut off.
 const SHARE_MIN_INVERSE: u64 = 400;
 /// Longest file of stacks.
-const BYTES_MAX: usize = 1 << 30;
+pub const BYTES_MAX: usize = 1 << 30;
 
 /// Samples by stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

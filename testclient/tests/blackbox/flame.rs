@@ -110,6 +110,8 @@ fn the_index_says_first_what_came_of_the_episodes() {
     assert!(at(verdict) < at("<table").min(at("<img")));
     assert!(at("<tr class=\"noise\"><td><a href=\"#reply-sockets\">") < at("<td>+0 %<td>noise<td>"));
     assert!(at("<tr><td><a href=\"#replication-sockets\">") < at("<td>-60 %<td>less<td>"));
+    assert!(at("#replication-sockets") < at("#reply-sockets"), "gains come first");
+    assert!(at("Why the steps of 2015") < at("written in Go") && !page.contains("The saving is real"));
     assert!(at("<meta name=\"viewport\"") < at("prefers-color-scheme: dark"));
 }
 
@@ -145,5 +147,29 @@ fn a_comparison_is_in_shares_and_in_time_per_request() {
     for file in ["table.md", "before-to-after.svg", "after-to-before.svg"] {
         let text = fs::read_to_string(folder.0.join("a-to-b").join(file)).unwrap();
         assert!(text.contains("socket") || file.starts_with("before"), "{file}");
+    }
+}
+
+#[test]
+fn files_of_violet_profile_are_compared_by_time_if_both_have_costs_and_otherwise_by_share() {
+    let folder = Folder::new("files");
+    let out = folder.0.display();
+    for (name, us) in [("a", 20), ("b", 10)] {
+        fs::write(folder.0.join(name), "t;sendmmsg 900\n").unwrap();
+        let costs = format!(
+            r#"{{"profile_bytes": 15, "nodes": 3, "requests_per_second": 9, "cpu_us_per_request": {us}}}"#
+        );
+        fs::write(folder.0.join(format!("{name}.costs.json")), costs).unwrap();
+    }
+    let diff = format!("flame diff --out {out} --before {out}/a --after {out}/b");
+    ends_with(&diff, 0, "CPU time per request: 20.0 to 10.0 us, -50.0 %.");
+    for (text, code, expected) in [
+        ("t;overwritten 900\n", 0, "Only shares are compared"),
+        ("t;x 0\n", 2, "/b: the profile has no samples"),
+        ("<svg><title>", 2, "/b: not a complete flame graph"),
+        ("hello", 2, "/b: line 1 is not a stack"),
+    ] {
+        fs::write(folder.0.join("b"), text).unwrap();
+        ends_with(&diff, code, expected);
     }
 }

@@ -1,55 +1,63 @@
 //! What a request cost during a profile, from the nodes' counters before and after it.
 
+use super::growth::Growth;
+use super::{Sidecar, waits};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// With fewer requests per node and second, the costs are those of an idle cluster.
 const LOADED_FROM: f64 = 1.0;
 const FRAMES: &str = "violet_frames_sent_total{kind=\"";
 
-/// The growth of each series per second, summed over the nodes.
+/// The growth of each node's counters.
 #[derive(Debug, Default)]
 pub struct Costs {
-    nodes: u32,
-    rates: BTreeMap<String, f64>,
-}
-
-fn series(metrics: &str) -> BTreeMap<&str, f64> {
-    let samples =
-        metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
-    samples.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect()
+    nodes: Vec<(SocketAddr, Growth)>,
 }
 
 impl Costs {
     /// Adds a node's `/metrics` from two moments that are this far apart.
-    pub fn add(&mut self, before: &str, after: &str, time: Duration) {
-        let before = series(before);
-        for (name, value) in series(after) {
-            *self.rates.entry(name.to_owned()).or_default() +=
-                (value - before.get(name).unwrap_or(&0.0)) / time.as_secs_f64();
-        }
-        self.nodes += 1;
+    pub fn add(&mut self, admin: SocketAddr, before: &str, after: &str, time: Duration) {
+        self.nodes.push((admin, Growth::between(before, after, time)));
     }
 
-    /// `None` if the nodes' release lacks the metric.
+    /// Summed over the nodes; `None` if their release lacks the metric.
     fn rate(&self, prefix: &str) -> Option<f64> {
-        self.rates
-            .iter()
-            .filter(|(name, _)| name.starts_with(prefix))
-            .map(|(_, rate)| *rate)
-            .reduce(|a, b| a + b)
+        self.nodes.iter().filter_map(|(_, growth)| growth.rate(prefix)).reduce(|a, b| a + b)
+    }
+
+    fn requests(&self) -> f64 {
+        self.rate("violet_requests_total").unwrap_or(0.0)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.requests() < LOADED_FROM * self.nodes.len() as f64
+    }
+
+    /// What a comparison needs besides the stacks.
+    #[must_use]
+    pub fn sidecar(&self) -> Sidecar {
+        let cpu = self.rate("process_cpu_seconds_total").filter(|cpu| 0.0 < *cpu && !self.is_idle());
+        Sidecar::new(self.nodes.len(), self.requests(), cpu.map(|cpu| 1e6 * cpu / self.requests()))
+    }
+
+    /// A row for each node with its load and waits, and which nodes are slow.
+    #[must_use]
+    pub fn by_node(&self) -> String {
+        waits::table(&self.nodes)
     }
 
     /// A table of the costs.
     #[must_use]
     pub fn table(&self) -> String {
-        let (nodes, requests) = (f64::from(self.nodes), self.rate("violet_requests_total").unwrap_or(0.0));
+        let (nodes, requests) = (self.nodes.len(), self.requests());
         let (unit, count) =
-            if requests < LOADED_FROM * nodes { ("node and second", nodes) } else { ("request", requests) };
+            if self.is_idle() { ("node and second", nodes as f64) } else { ("request", requests) };
         let mut text = format!(
             "{nodes} node{}, {requests:.0} requests/s. Per {unit}:\n",
-            if self.nodes == 1 { "" } else { "s" }
+            if nodes == 1 { "" } else { "s" }
         );
         let mut row = |label: &str, rate: Option<f64>| {
             if let Some(rate) = rate {
@@ -61,11 +69,11 @@ impl Costs {
         row("datagrams from clients", self.rate("violet_client_datagrams_total"));
         row("datagrams sent", self.rate("violet_send_datagrams_total"));
         row("frames to members", self.rate(FRAMES));
-        let kinds = self
-            .rates
-            .iter()
-            .filter_map(|(name, rate)| Some((name.strip_prefix(FRAMES)?.split('"').next()?, *rate)));
-        let mut kinds: Vec<_> = kinds.filter(|(_, rate)| 0.0 < *rate).collect();
+        let mut kinds: BTreeMap<&str, f64> = BTreeMap::new();
+        for (kind, rate) in self.nodes.iter().flat_map(|(_, growth)| growth.rates(FRAMES)) {
+            *kinds.entry(kind.split('"').next().unwrap_or(kind)).or_default() += rate;
+        }
+        let mut kinds: Vec<_> = kinds.into_iter().filter(|(_, rate)| 0.0 < *rate).collect();
         kinds.sort_by(|a, b| b.1.total_cmp(&a.1));
         kinds.into_iter().for_each(|(kind, rate)| row(&format!("  {kind}"), Some(rate)));
         text
@@ -83,7 +91,14 @@ mod tests {
                 "violet_requests_total{{command=\"get\"}} {requests}\nprocess_wakeups_total 410\n{FRAMES}read\"}} 100\n"
             );
             let mut costs = Costs::default();
-            (0..2).for_each(|_| costs.add("process_wakeups_total 10\n", &after, Duration::from_secs(2)));
+            (0..2).for_each(|port| {
+                costs.add(
+                    ([127, 0, 0, 1], port).into(),
+                    "process_wakeups_total 10\n",
+                    &after,
+                    Duration::from_secs(2),
+                )
+            });
             costs.table().split_whitespace().collect::<Vec<_>>().join(" ")
         };
         assert_eq!(

@@ -72,6 +72,12 @@ impl Endpoint {
         Self { admin, token, tls: None }
     }
 
+    /// Its address.
+    #[must_use]
+    pub fn admin(&self) -> SocketAddr {
+        self.admin
+    }
+
     /// The same with TLS.
     ///
     /// # Errors

@@ -15,6 +15,7 @@
 
 mod costs;
 mod fetch;
+mod growth;
 mod names;
 mod objects;
 mod query;
@@ -22,10 +23,12 @@ mod raw;
 mod render;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod sampler;
+mod sidecar;
 mod stack;
 mod symbolizer;
 mod symbols;
 mod tree;
+mod waits;
 
 pub use costs::Costs;
 pub use fetch::{Endpoint, FetchError, TlsFiles};
@@ -33,6 +36,7 @@ pub use objects::{build_id, own_program};
 pub use query::{Format, HZ, Query, SECONDS};
 pub use raw::{Raw, RawError};
 pub use render::{RenderError, render};
+pub use sidecar::Sidecar;
 pub use symbolizer::{CHILD_FLAG, Symbolizer, answer_node};
 
 use parking_lot::{Condvar, Mutex};

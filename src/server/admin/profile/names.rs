@@ -1,4 +1,6 @@
 //! Makes a flame graph readable. Folded stacks keep every frame and its full name, for other tools.
+//!
+//! The test client compiles this file too, to compare a flame graph with folded stacks. So it imports nothing.
 
 /// Functions that only call their argument.
 const BOILERPLATE: [&str; 9] = [

@@ -1,0 +1,41 @@
+//! `PROFILE.costs.json`: the load and CPU time behind a profile, for `violet-testclient flame diff`.
+//!
+//! It is a file of its own, because other tools and earlier releases read the profile. It records the profile's size, so
+//! that it is ignored once another program has overwritten the profile.
+
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Its contents.
+#[derive(Debug, PartialEq)]
+pub struct Sidecar(Value);
+
+impl Sidecar {
+    pub(super) fn new(nodes: usize, requests: f64, cpu_us: Option<f64>) -> Self {
+        Self(json!({"nodes": nodes, "requests_per_second": requests, "cpu_us_per_request": cpu_us}))
+    }
+
+    /// The path of a profile's sidecar.
+    #[must_use]
+    pub fn path(profile: &Path) -> PathBuf {
+        profile.with_added_extension("costs.json")
+    }
+
+    /// That of a profile, if it has a current one.
+    #[must_use]
+    pub fn read(profile: &Path) -> Option<Self> {
+        let value: Value = serde_json::from_slice(&fs::read(Self::path(profile)).ok()?).ok()?;
+        (value["profile_bytes"] == fs::metadata(profile).ok()?.len()).then_some(Self(value))
+    }
+
+    /// Writes it beside a profile, unless that went to a pipe, a device or a link such as `/dev/stdout`.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn write(mut self, profile: &Path) -> io::Result<()> {
+        let file = fs::symlink_metadata(profile)?;
+        self.0["profile_bytes"] = file.len().into();
+        if file.is_file() { fs::write(Self::path(profile), format!("{:#}\n", self.0)) } else { Ok(()) }
+    }
+}
