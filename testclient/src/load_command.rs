@@ -33,7 +33,7 @@ use crate::workload::{Fault, Faults, KeyOrder, Keys, Mix, Route, Target, ValueBy
 use crate::{alive, batch, watch};
 use violet_measure::search::{self, SearchPlan};
 use violet_results::findings;
-use violet_results::result::{Arrivals, Check, LAYOUT, Phase, RunResult};
+use violet_results::result::{Arrivals, Check, LAYOUT, OVERWHELMED_POINT, Phase, RunResult};
 use violet_results::result_file::{check_writable, write_json};
 use violet_results::words::milliseconds;
 
@@ -379,6 +379,14 @@ impl Run {
             self.progress.line(&format!("  {stored} of {keys} keys are confirmed stored"));
         }
         self.note_checks(&phase.name, &faults);
+        if phase.counts.good == 0 {
+            let name = format!("{}: some request succeeds", phase.name);
+            self.result.checks.push(Check {
+                name,
+                passed: Some(false),
+                seen: format!("0 of {}", phase.counts.sent),
+            });
+        }
         self.is_right &= phase.counts.wrong == 0 && 0 < phase.counts.good;
         self.result.phases.push(phase);
         Ok(())
@@ -404,10 +412,9 @@ impl Run {
         };
         self.progress.line(&format!("saturation: {peak}; {outcome}"));
         let overwhelmed = found.overwhelmed.as_ref().map(|_| true);
-        for (name, passed, seen) in [
-            ("saturation", Some(0.0 < found.peak_goodput), peak),
-            ("overwhelmed point", overwhelmed, outcome),
-        ] {
+        for (name, passed, seen) in
+            [("saturation", Some(0.0 < found.peak_goodput), peak), (OVERWHELMED_POINT, overwhelmed, outcome)]
+        {
             self.result.checks.push(Check { name: name.to_owned(), passed, seen });
         }
         self.is_right &= found.phases.iter().all(|phase| phase.counts.wrong == 0) && 0.0 < found.peak_goodput;

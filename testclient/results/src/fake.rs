@@ -69,6 +69,7 @@ pub fn phase(rate: f64, good: u64, failed: u64) -> Phase {
             ..Second::default()
         }],
         by_server: Vec::new(),
+        seconds_by_start: Vec::new(),
         ends_with_keys: false,
         cut_short: None,
         odd: Oddities::default(),

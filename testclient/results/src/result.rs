@@ -26,6 +26,9 @@ const LATENCY_NS_MAX: u64 = 60_000_000_000;
 /// Of the layout of the file. A reader refuses files of another layout.
 pub const LAYOUT: u32 = 1;
 
+/// The one check that may stay undecided: the search of `load` need not overwhelm the servers.
+pub const OVERWHELMED_POINT: &str = "overwhelmed point";
+
 /// A whole run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunResult {
@@ -138,6 +141,9 @@ pub struct Phase {
     pub operations: BTreeMap<String, Operation>,
     /// Second by second, from the start of the phase.
     pub seconds: Vec<Second>,
+    /// The same, but with each outcome in the second in which its request fell due. Files of older versions have none.
+    #[serde(default)]
+    pub seconds_by_start: Vec<Second>,
     /// By server, in the order of [`RunResult::servers`]: by the one that was asked.
     pub by_server: Vec<ServerShare>,
     /// Whether it ended with its keys, so that its length is a result and no setting.
@@ -176,6 +182,9 @@ pub struct Counts {
     pub refused: u64,
     /// Of those, with a value that cannot be right, or missing although stored.
     pub wrong: u64,
+    /// Of the wrong ones, "no such key" for a stored key. Files of older versions do not tell.
+    #[serde(default)]
+    pub misses: u64,
     /// Never answered, all retries included.
     pub timed_out: u64,
     /// Answers that came after their request was given up.
@@ -342,6 +351,14 @@ pub struct Check {
     pub seen: String,
 }
 
+impl RunResult {
+    /// Whether it is complete and no check counts against it. This decides both a plan's exit code and its headline.
+    pub fn has_passed(&self) -> bool {
+        let holds = |check: &Check| check.passed.unwrap_or(check.name == OVERWHELMED_POINT);
+        self.incomplete.is_none() && self.checks.iter().all(holds)
+    }
+}
+
 impl Latency {
     /// No latencies yet.
     pub fn new() -> Self {
@@ -420,6 +437,7 @@ impl Counts {
             good,
             refused,
             wrong,
+            misses,
             timed_out,
             late,
             duplicates,
@@ -435,6 +453,7 @@ impl Counts {
         self.good += good;
         self.refused += refused;
         self.wrong += wrong;
+        self.misses += misses;
         self.timed_out += timed_out;
         self.late += late;
         self.duplicates += duplicates;

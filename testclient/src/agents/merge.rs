@@ -50,6 +50,7 @@ fn add(sum: &mut Phase, name: &str, part: Phase) {
         }
     }
     add_seconds(&mut sum.seconds, part.seconds);
+    add_seconds(&mut sum.seconds_by_start, part.seconds_by_start);
     add_shares(&mut sum.by_server, part.by_server);
     sum.odd.add(&part.odd);
     let (own, more) = (&mut sum.generator, part.generator);

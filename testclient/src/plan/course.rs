@@ -29,6 +29,7 @@ use crate::servers::own::{Home, OwnCluster};
 use crate::values::Random;
 use violet_measure::wiping::Wiping;
 use violet_results::findings;
+use violet_results::reports::digest::wrong_answers;
 use violet_results::result::{Check, Event, Loop, Phase, RunResult};
 use violet_results::spread::Spread;
 use violet_results::words;
@@ -392,7 +393,7 @@ impl<'a> Course<'a> {
         self.note_phase(phase.clone());
         let faults = self.loader.faults();
         if 0 < phase.counts.wrong || !faults.is_empty() {
-            let mut seen = format!("{} wrong answers: {}", phase.counts.wrong, faults.join("; "));
+            let mut seen = format!("{}: {}", wrong_answers(&phase.counts), faults.join("; "));
             if let Some(loss) =
                 self.canaries.as_ref().and_then(|canaries| canaries.loss(&order.servers, format))
             {

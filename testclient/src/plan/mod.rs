@@ -349,7 +349,6 @@ fn finish(arguments: &RunPlanArguments, result: &mut RunResult, thresholds: &[Th
         result.checks.iter().filter(|check| check.passed == Some(false)).collect();
     let unknown = result.checks.iter().filter(|check| check.passed.is_none()).count();
     let passed = result.checks.len() - failed.len() - unknown;
-    let is_well = failed.is_empty() && unknown == 0 && result.incomplete.is_none();
     println!("\n{}", reports::summary(&result.name, result));
     let passed = figures::several(passed as u64, "check", "checks");
     println!("\n{passed} passed, {} failed, {unknown} undecided", failed.len());
@@ -363,7 +362,7 @@ fn finish(arguments: &RunPlanArguments, result: &mut RunResult, thresholds: &[Th
         violet_results::result_file::write_json(path, result)?;
     }
     reports::write(&arguments.outputs, &[(result.name.clone(), result.clone())])?;
-    Ok(is_well)
+    Ok(result.has_passed())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //!
 //! Deliberately not here: anything that knows what a value should be (`workload`), and thresholds.
 
+mod by_start;
 mod deadlines;
 mod engine;
 mod ids;

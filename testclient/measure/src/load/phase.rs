@@ -24,10 +24,11 @@ use serde::{Deserialize, Serialize};
 use violet_client::Format;
 use violet_client::wire::batch;
 
+use super::by_start::ByStart;
 use super::engine;
 use super::plan::{Conduct, Pace, PhasePlan};
 use super::schedule::Schedule;
-use super::sheet::Sheet;
+use super::sheet::{QUARTERS, Sheet};
 use super::{Signals, Workload};
 use crate::machine;
 use crate::tally::Tally;
@@ -45,8 +46,6 @@ const SKIPPED_SHARE_MAX: f64 = 0.001;
 const BUSY_SHARE_MAX: f64 = 0.95;
 /// How often the observer is shown something at least.
 const LOOK: Duration = Duration::from_millis(250);
-/// Quarters of a second in one.
-const QUARTERS: u64 = 4;
 /// Bytes of a reply around its value.
 const REPLY_HEAD_BYTES: usize = 512;
 
@@ -163,6 +162,8 @@ pub struct Ran {
     pub tally: Tally,
     /// Second by second, from where requests count on.
     pub seconds: Vec<Second>,
+    /// The same by the start of each request.
+    pub seconds_by_start: Vec<Second>,
     /// Processor seconds of this process for each second, the warm-up included.
     pub processor_share: Option<f64>,
 }
@@ -207,7 +208,8 @@ pub fn run_threads<W: Workload + Send>(
     })?;
     let used = machine::processor_seconds().zip(processor_before).map(|(after, before)| after - before);
     let processor_share = used.map(|used| used / started.elapsed().as_secs_f64());
-    Ok(Ran { tally, seconds: book.seconds(), processor_share })
+    let seconds_by_start = std::mem::take(&mut book.by_start).seconds();
+    Ok(Ran { tally, seconds: book.seconds(), seconds_by_start, processor_share })
 }
 
 /// Takes sheets until all threads have ended.
@@ -248,6 +250,7 @@ struct Book {
     /// Answers of the last quarter of each thread.
     answered_lately: Vec<u64>,
     total: Second,
+    by_start: ByStart,
 }
 
 impl Book {
@@ -259,6 +262,7 @@ impl Book {
             in_flight: vec![0; threads],
             answered_lately: vec![0; threads],
             total: Second::default(),
+            by_start: ByStart::default(),
         }
     }
 
@@ -277,6 +281,7 @@ impl Book {
             sum.wrong += sheet.wrong;
         }
         latency.add(&sheet.latency);
+        self.by_start.add(sheet);
         self.complete_old();
     }
 
@@ -354,6 +359,7 @@ impl Ran {
             in_window: Some(InWindow { answered: tally.answers_in_window, good: tally.good_in_window }),
             operations: tally.result_operations(format),
             seconds: self.seconds.clone(),
+            seconds_by_start: self.seconds_by_start.clone(),
             by_server: tally.result_servers(servers),
             ends_with_keys: false,
             cut_short: None,

@@ -324,18 +324,17 @@ pub fn cost_us(phase: &Phase) -> Option<f64> {
     (0 < phase.counts.good).then(|| 1e6 * cost.processor_seconds / phase.counts.good as f64)
 }
 
-/// The verdict on a result.
+/// The verdict on a result. Only [`RunResult::has_passed`] can make it [`Tone::Bad`].
 pub fn verdict(result: &RunResult) -> Verdict {
     let loads = loads(result);
     let mut sentences = Vec::new();
-    let mut tone = Tone::Good;
     if let Some(why) = &result.incomplete {
-        tone = Tone::Bad;
         sentences.push(format!("Incomplete: {why}. The results below are partial."));
     }
-    let (checks_tone, sentence) = checks_sentence(result, &loads);
-    tone = worse(tone, checks_tone);
-    sentences.push(sentence);
+    let mut counts = Counts::default();
+    loads.iter().for_each(|load| counts.add(&load.counts()));
+    sentences.extend(checks_sentence(result));
+    sentences.extend(answers_sentence(result, &counts));
     let drills = drills(result);
     match (drills.is_empty(), scaling::sentence(result, &loads)) {
         (false, _) => sentences.extend(drills),
@@ -344,22 +343,19 @@ pub fn verdict(result: &RunResult) -> Verdict {
     }
     let doubtful = doubts(&loads);
     if !doubtful.is_empty() {
-        tone = worse(tone, Tone::Doubtful);
         sentences.push(capitalised(&doubtful.join("; ")) + ".");
     }
+    let is_silent = counts.answered == 0 && !loads.is_empty();
+    let needs_care = !doubtful.is_empty() || is_silent || 0 < counts.wrong || !named(result, None).is_empty();
+    let tone = match (result.has_passed(), needs_care) {
+        (false, _) => Tone::Bad,
+        (true, true) => Tone::Doubtful,
+        (true, false) => Tone::Good,
+    };
     Verdict { tone, sentences }
 }
 
-fn worse(one: Tone, other: Tone) -> Tone {
-    match (one, other) {
-        (Tone::Bad, _) | (_, Tone::Bad) => Tone::Bad,
-        (Tone::Doubtful, _) | (_, Tone::Doubtful) => Tone::Doubtful,
-        (Tone::Good, Tone::Good) => Tone::Good,
-    }
-}
-
-fn checks_sentence(result: &RunResult, loads: &[Load]) -> (Tone, String) {
-    let wrong: u64 = loads.iter().map(|load| load.counts().wrong).sum();
+fn checks_sentence(result: &RunResult) -> Option<String> {
     let failed: Vec<&str> = named(result, Some(false));
     let unknown = named(result, None).len();
     let all = result.checks.len() as u64;
@@ -373,33 +369,41 @@ fn checks_sentence(result: &RunResult, loads: &[Load]) -> (Tone, String) {
             words::several(all, "check", "checks")
         ));
     }
-    if 0 < wrong {
-        parts.push(format!("{} with a wrong value", words::several(wrong, "answer", "answers")));
-    }
     if 0 < unknown {
         parts.push(format!("{} could not be decided", words::several(unknown as u64, "check", "checks")));
     }
-    let tone = match (failed.is_empty() && wrong == 0, unknown) {
-        (true, 0) => Tone::Good,
-        (true, _) => Tone::Doubtful,
-        (false, _) => Tone::Bad,
-    };
-    if !parts.is_empty() {
-        return (tone, capitalised(&parts.join("; ")) + ".");
+    match all {
+        0 => None,
+        _ if !parts.is_empty() => Some(parts.join("; ") + "."),
+        1 => Some("The only check passed.".to_owned()),
+        all => Some(format!("All {} checks passed.", words::count(all))),
     }
-    let checks = match all {
-        0 => String::new(),
-        1 => "The only check passed. ".to_owned(),
-        all => format!("All {} checks passed. ", words::count(all)),
-    };
-    let answered: u64 = loads.iter().map(|load| load.counts().answered).sum();
-    let values = match answered {
-        0 => "No replies were received".to_owned(),
-        answered => format!("None of {} answers was wrong", words::count(answered)),
-    };
-    let is_silent = answered == 0 && !loads.is_empty();
-    let text = if loads.is_empty() { "No load was generated".to_owned() } else { values };
-    (if is_silent { Tone::Bad } else { Tone::Good }, format!("{checks}{text}."))
+}
+
+fn answers_sentence(result: &RunResult, counts: &Counts) -> Option<String> {
+    let answered = words::count(counts.answered);
+    if 0 < counts.wrong {
+        let tolerated = if result.has_passed() { ", which the checks tolerate" } else { "" };
+        return Some(format!("{} among {answered} replies{tolerated}.", wrong_answers(counts)));
+    }
+    // A check may have seen wrong answers outside the loads.
+    named(result, Some(false)).is_empty().then(|| match counts.answered {
+        _ if result.phases.is_empty() => "No load was generated.".to_owned(),
+        0 => "No replies were received.".to_owned(),
+        _ => format!("None of {answered} answers was wrong."),
+    })
+}
+
+/// Counts the misses and the other wrong answers.
+pub fn wrong_answers(counts: &Counts) -> String {
+    let others = counts.wrong.saturating_sub(counts.misses);
+    let misses = words::several(counts.misses, "miss of a stored key", "misses of stored keys");
+    let wrong = words::several(others, "wrong answer", "wrong answers");
+    match (counts.misses, others) {
+        (0, _) => wrong,
+        (_, 0) => misses,
+        _ => format!("{misses} and {wrong}"),
+    }
 }
 
 fn named(result: &RunResult, passed: Option<bool>) -> Vec<&str> {
@@ -550,5 +554,28 @@ mod tests {
         let scan = samples::scan();
         assert_eq!(verdict(&scan).tone, Tone::Doubtful);
         assert!(said(&scan).contains("overloaded at"), "{}", said(&scan));
+    }
+
+    #[test]
+    fn the_headline_fails_exactly_when_the_checks_do() {
+        let check = |name: &str, passed, good, wrong, misses| {
+            let mut result = crate::fake::result(vec![crate::fake::phase(100.0, good, 100 - good)]);
+            (result.phases[0].counts.wrong, result.phases[0].counts.misses) = (wrong, misses);
+            result.checks = vec![Check { name: name.to_owned(), passed, seen: String::new() }];
+            let Verdict { tone, sentences } = verdict(&result);
+            assert_eq!(tone != Tone::Bad, result.has_passed());
+            format!("{}: {}", tone.word(), sentences[1])
+        };
+        assert_eq!(
+            check("c", Some(true), 100, 2, 2),
+            "Read with care: 2 misses of stored keys among 100 replies, which the checks tolerate."
+        );
+        assert_eq!(
+            check("c", Some(false), 100, 3, 1),
+            "Failed: 1 miss of a stored key and 2 wrong answers among 100 replies."
+        );
+        assert_eq!(check("c", Some(true), 0, 0, 0), "Read with care: No replies were received.");
+        assert!(check("c", None, 100, 0, 0).starts_with("Failed"));
+        assert!(check(crate::result::OVERWHELMED_POINT, None, 100, 0, 0).starts_with("Read with care"));
     }
 }

@@ -163,6 +163,7 @@ fn phase(recipe: &Recipe) -> Phase {
         operations: BTreeMap::from([("get".to_owned(), get), ("put".to_owned(), put)]),
         seconds: seconds(recipe, &mut draw, offered_rate, answered_rate),
         by_server,
+        seconds_by_start: Vec::new(),
         ends_with_keys: false,
         cut_short: None,
         odd: Oddities::default(),

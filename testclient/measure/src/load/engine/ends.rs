@@ -161,7 +161,10 @@ impl Engine<'_> {
             match verdict {
                 Verdict::Good | Verdict::GoodButVersion => counts.good += 1,
                 Verdict::Refused => counts.refused += 1,
-                Verdict::Wrong => counts.wrong += 1,
+                Verdict::Wrong => {
+                    counts.wrong += 1;
+                    counts.misses += u64::from(response.status == Status::NoSuchKey);
+                }
             }
             counts.value_bytes += value_bytes;
         };
@@ -175,10 +178,7 @@ impl Engine<'_> {
         operation.raw.record(raw);
         operation.last_try.record(last_try);
         self.tally.without_version += u64::from(verdict == Verdict::GoodButVersion);
-        self.sheet.answered += 1;
-        self.sheet.good += u64::from(verdict.is_good());
-        self.sheet.wrong += u64::from(verdict == Verdict::Wrong);
-        self.sheet.latency.record(corrected);
+        self.sheet.record(slot.due.saturating_sub(self.counts_from), corrected, Some(verdict));
         if self.is_open && now < self.closes {
             self.tally.answers_in_window += 1;
             self.tally.good_in_window += u64::from(verdict.is_good());
@@ -196,8 +196,7 @@ impl Engine<'_> {
             let (kind, server) = (slot.kind, slot.server as usize);
             self.tally.of(kind).unanswered.record(spent);
             self.tally.servers[server].latency.record(spent);
-            self.sheet.latency.record(spent);
-            self.sheet.timed_out += 1;
+            self.sheet.record(slot.due.saturating_sub(self.counts_from), spent, None);
             self.count(index, |counts| counts.timed_out += 1);
         }
         let _ = self.workload.on_end(index, End::TimedOut);
