@@ -6,6 +6,7 @@
 //! half a round trip each, which is printed.
 
 use crate::inventory::{Host, Inventory, args, at_once, local_dir};
+use crate::memory;
 use crate::nodes::LogLine;
 use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, quoted, tell_failures};
 use anyhow::{Context, Result, bail};
@@ -79,6 +80,12 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         output.parent().map_or(Ok(()), std::fs::create_dir_all).with_context(name)?;
         std::fs::write(&output, &text).with_context(name)?;
         println!("{}: {} lines", output.display(), text.lines().count());
+    }
+    // With --output, the local directory need not be writable.
+    if !matches.contains_id("output") {
+        let reached: Vec<&Host> =
+            results.iter().filter(|(_, log)| log.is_ok()).map(|(host, _)| *host).collect();
+        memory::fetch(&fleet, &reached, at_once(matches), &local_dir(matches))?;
     }
     for (host, result) in &results {
         if let Ok(Pulled { clock, .. }) = result {

@@ -15,12 +15,15 @@ mod inventory;
 mod journal;
 mod latency;
 mod logs;
+mod memory;
 mod nodes;
 mod probe;
 mod proxy;
 mod remote;
 mod report;
 mod select;
+mod setup;
+mod sweep;
 mod trial;
 mod undeploy;
 mod when;
@@ -57,6 +60,7 @@ fn commands() -> Vec<(clap::Command, Run)> {
         (logs::command(), logs::run),
         (campaign::command(), campaign::run),
         (campaign::schedule_command(), campaign::run_schedule),
+        (sweep::command(), sweep::run),
         (campaign::fetch_command(), campaign::run_fetch),
         (latency::command::command(), latency::command::run),
         (latency::agent::command(), latency::agent::run),

@@ -17,7 +17,8 @@ use super::zone;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError};
 use crate::report::{overview, results};
-use crate::{files, when};
+use crate::setup::{Setup, Subject};
+use crate::{files, memory, when};
 
 /// Bytes of a plan's file at most.
 const PLAN_BYTES_MAX: usize = 1 << 20;
@@ -72,6 +73,7 @@ pub fn args() -> Vec<Arg> {
 }
 
 /// What every run of one command line has in common.
+#[derive(Clone)]
 pub struct Campaign {
     /// The inventory.
     pub inventory: Inventory,
@@ -87,6 +89,8 @@ pub struct Campaign {
     words: Vec<String>,
     program: String,
     limit: Duration,
+    at_once: usize,
+    sweep: Option<u64>,
 }
 
 impl Campaign {
@@ -109,8 +113,20 @@ impl Campaign {
             words: words.flat_map(|change| ["--set".to_owned(), change.clone()]).collect(),
             program: matches.get_one::<String>("program").expect("it has a default").clone(),
             limit: Duration::from_secs(*matches.get_one::<u64>("limit").expect("it has a default")),
+            at_once: inventory::at_once(matches),
+            sweep: None,
             inventory,
         })
+    }
+
+    /// Its part in the sweep that began at `started`: against the first `hosts` nodes, with `plan_text` if given.
+    pub fn in_sweep(&self, started: u64, hosts: usize, plan_text: Option<String>) -> Self {
+        Self {
+            servers: self.servers[..hosts].to_vec(),
+            plan_text: plan_text.map(String::into_bytes).or_else(|| self.plan_text.clone()),
+            sweep: Some(started),
+            ..self.clone()
+        }
     }
 
     /// Runs the plan from these hosts in turn; the record, with every ending that can be known.
@@ -124,6 +140,8 @@ impl Campaign {
         run.save(&self.directory)?;
         let order = self.order(&run.id);
         eprintln!("run {}; if interrupted, get the results with: violet-testbed fetch {}", run.id, run.id);
+        let setup = Setup::gather(fleet, &self.inventory, self.at_once);
+        setup.save(&self.directory, Subject::Run(&run.id))?;
         let mut going_on = self.going_on(fleet);
         for (from, host) in run.from.iter_mut().zip(&hosts) {
             from.ending = match &going_on {
@@ -135,6 +153,7 @@ impl Campaign {
             }
         }
         run.save(&self.directory)?;
+        memory::fetch(fleet, &setup.reached(&self.inventory), self.at_once, &self.directory)?;
         Ok(run)
     }
 
@@ -190,6 +209,7 @@ impl Campaign {
             servers: self.servers.clone(),
             from: from.collect::<Result<Vec<From>>>()?,
             fault: None,
+            sweep: self.sweep,
         })
     }
 

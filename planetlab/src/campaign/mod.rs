@@ -12,7 +12,7 @@ mod schedule;
 mod timetable;
 pub mod zone;
 
-pub use command::{command, run};
+pub use command::{Campaign, args, command, is_good, run, tell};
 pub use fetch::{command as fetch_command, run as run_fetch};
 pub use on_host::runs_script;
 pub use schedule::{command as schedule_command, run as run_schedule};

@@ -36,6 +36,9 @@ pub struct Run {
     /// The fault that a trial injected into it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<Event>,
+    /// The start time of the sweep that it is a part of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sweep: Option<u64>,
 }
 
 /// A node.
@@ -149,6 +152,7 @@ mod tests {
             servers: Vec::new(),
             from: Vec::new(),
             fault: None,
+            sweep: None,
         };
         for id in ["2-smoke", "1-smoke"] {
             run(id).save(directory.path()).unwrap();

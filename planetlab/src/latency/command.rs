@@ -15,7 +15,8 @@ use super::record::{Measurement, Operation, Origin, SCAN_KEYS, SMALL_BYTES};
 use super::timing::{Round, Timings};
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::HostError;
-use crate::when;
+use crate::setup::{Setup, Subject};
+use crate::{memory, when};
 
 const SMALL: [Operation; 5] =
     [Operation::CoursePut, Operation::CourseGet, Operation::Set, Operation::Hit, Operation::Miss];
@@ -37,7 +38,7 @@ pub fn command() -> Command {
             Arg::new("samples")
                 .long("samples")
                 .value_name("count")
-                .help("Calls per host and operation. Batches and large values get 1/4 of them, scans 1/20.")
+                .help("Warm calls per host and operation. Batches and large values get 1/4 of them, scans 1/20.")
                 .default_value("20")
                 .value_parser(value_parser!(u16).range(1..=500)),
         )
@@ -59,13 +60,17 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         errors: Vec::new(),
     };
     let (agents, at_once) = (Agents::new(&inventory)?, inventory::at_once(matches));
+    let setup = Setup::gather(&agents.fleet, &inventory, at_once);
     let mut survey = Survey { agents, hosts, at_once, measurement, written: Vec::new() };
     survey.all(usize::from(*matches.get_one::<u16>("samples").expect("it has a default")));
     let failures = survey.measurement.failures();
     failures.iter().for_each(|failure| eprintln!("{failure}"));
     // A measurement without results would hide the previous one from the report.
     if survey.working_host().is_some() {
-        let file = survey.measurement.save(&inventory::local_dir(matches))?;
+        let directory = inventory::local_dir(matches);
+        let file = survey.measurement.save(&directory)?;
+        setup.save(&directory, Subject::Latency(survey.measurement.started_unix_seconds))?;
+        memory::fetch(&survey.agents.fleet, &setup.reached(&inventory), at_once, &directory)?;
         println!("Saved to {}; 'violet-testbed report' shows it", file.display());
     }
     Ok(ExitCode::from(u8::from(!failures.is_empty())))

@@ -61,8 +61,11 @@ pub enum Operation {
 /// The calls of one operation from one host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    /// Those with a correct result.
+    /// The warm calls with a correct result.
     pub samples: Vec<Sample>,
+    /// The cold ones, which may have had to fetch the placement or to open connections.
+    #[serde(default)]
+    pub cold: Vec<Sample>,
     /// The error of each other one.
     pub failures: Vec<String>,
 }
@@ -125,6 +128,14 @@ impl Operation {
             Self::SetLarge => format!("set {} kB", LARGE_BYTES / 1_000),
             Self::GetLarge => format!("get {} kB", LARGE_BYTES / 1_000),
             Self::Scan => format!("scan {} keys", words::count(SCAN_KEYS as u64)),
+        }
+    }
+
+    /// Whether it moves enough data to depend on open connections and their congestion windows.
+    pub fn is_bulky(self) -> bool {
+        match self {
+            Self::SetMany | Self::SetLarge | Self::GetLarge | Self::Scan => true,
+            Self::CoursePut | Self::CourseGet | Self::Set | Self::Hit | Self::Miss => false,
         }
     }
 

@@ -23,9 +23,9 @@ pub struct Round {
     pub prefix: String,
     /// The operations.
     pub operations: Vec<Operation>,
-    /// Untimed calls of each, in which the library fetches the placement.
+    /// Initial cold calls of each, in which the library fetches the placement.
     pub warm_up: usize,
-    /// Timed calls of each.
+    /// Warm calls of each.
     pub samples: usize,
 }
 
@@ -65,6 +65,16 @@ impl Round {
             .collect()
     }
 
+    /// The number of each call's keys, and whether it is cold. New keys have other replicas, and so other connections.
+    /// A bulky call is therefore warm only if it repeats the previous one.
+    fn calls(&self, operation: Operation) -> Vec<(usize, bool)> {
+        let both = (0..self.warm_up + self.samples).flat_map(|call| [(call, true), (call, false)]);
+        both.filter(
+            |&(call, is_cold)| if call < self.warm_up { is_cold } else { !is_cold || operation.is_bulky() },
+        )
+        .collect()
+    }
+
     fn keys(&self, operation: Operation, call: usize) -> Vec<Vec<u8>> {
         let (kind, first, count) = match operation {
             Operation::CoursePut | Operation::CourseGet => ("c", call, 1),
@@ -92,13 +102,13 @@ impl Caller<'_> {
     fn series(&mut self, operation: Operation) -> Series {
         let needs_all = self.is_strict || operation.is_write();
         let mut series = Series::default();
-        for call in 0..self.round.warm_up + self.round.samples {
+        for (call, is_cold) in self.round.calls(operation) {
             let keys = self.round.keys(operation, call);
             match self.call(operation, &keys) {
-                Ok(_) if call < self.round.warm_up => {}
                 Ok(latency) => {
                     let replica_sets: Vec<_> = keys.iter().map(|key| self.placement.replicas(key)).collect();
-                    series.samples.push(self.distances.sample(latency, &replica_sets, needs_all));
+                    let samples = if is_cold { &mut series.cold } else { &mut series.samples };
+                    samples.push(self.distances.sample(latency, &replica_sets, needs_all));
                 }
                 Err(error) => series.failures.push(format!("{error:#}")),
             }
@@ -145,5 +155,20 @@ impl Caller<'_> {
         let wrong = BTreeSet::from_iter(&listed).symmetric_difference(&BTreeSet::from_iter(keys)).count();
         ensure!(wrong == 0, "{wrong} keys are missing or unexpected");
         Ok(latency)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bulky_call_is_warm_only_when_it_is_repeated() {
+        let round = Round { prefix: String::new(), operations: Vec::new(), warm_up: 1, samples: 2 };
+        assert_eq!(round.calls(Operation::Set), [(0, true), (1, false), (2, false)]);
+        assert_eq!(
+            round.calls(Operation::SetLarge),
+            [(0, true), (1, true), (1, false), (2, true), (2, false)]
+        );
     }
 }

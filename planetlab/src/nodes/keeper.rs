@@ -210,6 +210,9 @@ fn run_node(
         drop(node.wait());
         return Err(failure);
     }
+    let node_dir = paths.node.clone();
+    // It ends with this process.
+    std::thread::spawn(move || crate::memory::record(&node_dir, child));
     let status = node.wait()?;
     for reader in readers {
         drop(reader.join());

@@ -4,9 +4,11 @@
 //! starts the node and writes its log. Start and stop hold the host's lock, so two people do not work on one host at
 //! the same time. The cluster's key is made once, kept on this machine (mode 0600), and sent by standard input.
 
+mod describe;
 mod keeper;
 pub mod on_host;
 mod rolling;
+pub mod scratch;
 
 use crate::campaign::runs_script;
 use crate::deploy::force;
@@ -267,8 +269,11 @@ impl Plan {
         let whole = Inventory::read(&inventory.path)?;
         // A host whose name cannot be looked up is named when it is its turn; the others do not wait for it.
         let members: Vec<String> = whole.hosts.iter().filter_map(member).collect();
+        Self::new(inventory, &members, Given::of(matches, action)?, matches)
+    }
+
+    fn new(inventory: Inventory, members: &[String], given: Given, matches: &ArgMatches) -> Result<Self> {
         let mut settings = inventory.settings.clone();
-        let given = Given::of(matches, action)?;
         if given.locked {
             settings.extend(LOCKED_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }

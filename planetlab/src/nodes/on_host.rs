@@ -1,9 +1,10 @@
 //! `violet-testbed on-host`: what this program does when it was deployed to a host and is called there by itself.
 //!
-//! `start`, `restart`, `stop` and `status` read and print JSON; `keep` is the keeper ([`super::keeper`]). One process
+//! `keep` is the keeper ([`super::keeper`]), and the other subcommands read and print JSON. One process
 //! is told from a later one of the same number by its start time, and nothing is ever ended by name.
 
 use super::keeper::{Paths, PidFile, Process, keep, now, write_private};
+use crate::memory;
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::signal::{Signal, killpg};
@@ -108,6 +109,8 @@ pub fn command() -> Command {
         .subcommand(Command::new("restart").arg(dir()))
         .subcommand(Command::new("stop").arg(dir()))
         .subcommand(Command::new("status").arg(dir()))
+        .subcommand(Command::new("setup").arg(dir()))
+        .subcommand(Command::new("memory").arg(dir()))
         .subcommand(
             Command::new("keep")
                 .arg(dir())
@@ -130,6 +133,8 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         "restart" => start(&dir, true).and_then(|started| print(&started)),
         "stop" => stop(&dir).and_then(|was_there| print(&was_there)),
         "status" => status(&dir).and_then(|status| print(&status)),
+        "setup" => super::describe::host(&dir).and_then(|setup| print(&setup)),
+        "memory" => print(&memory::summary(&Paths::of(&dir).node)),
         _ => {
             let text =
                 |name: &str| matches.get_one::<String>(name).expect("the argument is required").as_str();
@@ -307,7 +312,7 @@ fn status(dir: &Path) -> Result<Status> {
     if is_running {
         status.pid = Some(file.node.pid);
         status.uptime_seconds = Some(now() - file.since);
-        status.memory_mib = resident_mib(file.node.pid);
+        status.memory_mib = memory::resident_mib(file.node.pid);
         if let Ok(address) = file.listen.parse() {
             ask(address, &paths, &mut status);
         }
@@ -324,14 +329,6 @@ fn last_error(paths: &Paths, since: f64) -> Option<String> {
         since <= line.time && (line.source == "err" || line.source == "end" && line.text != "status 0")
     })?;
     Some(if line.source == "end" { format!("ended: {}", line.text) } else { line.text.to_owned() })
-}
-
-/// Memory that a process holds.
-fn resident_mib(pid: i32) -> Option<f64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = text.lines().find(|line| line.starts_with("VmRSS:"))?;
-    let kib: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kib / 1024.0)
 }
 
 /// Asks the node for its members and counters. The cluster key passes every access check.

@@ -56,7 +56,13 @@ pub fn restart(
     Ok(ExitCode::SUCCESS)
 }
 
-fn await_settled(fleet: &Fleet, host: &Host, members: usize, time_max: Duration) -> Result<(), HostError> {
+/// Waits until a node is settled among at least this many members.
+pub fn await_settled(
+    fleet: &Fleet,
+    host: &Host,
+    members: usize,
+    time_max: Duration,
+) -> Result<(), HostError> {
     let begun = Instant::now();
     let mut in_a_row = 0;
     loop {

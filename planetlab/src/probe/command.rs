@@ -14,6 +14,7 @@ use super::record::{AgentPlan, AgentReport};
 use super::{store, table};
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError, quoted};
+use crate::setup::{Setup, Subject};
 use crate::when;
 
 /// What starting a process by ssh may take beyond the agent's own limit.
@@ -82,11 +83,14 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     }
     let started = when::now_unix_seconds();
     let program = matches.get_one::<String>("agent").expect("the flag has a default");
-    let reports = ask_all(&hosts, &plans, program)?;
+    let fleet = Fleet::new()?;
+    let reports = ask_all(&fleet, &hosts, &plans, program)?;
     let probe = mesh::join(&targets, reports, started, pace.seconds);
     println!("{}", table::text(&probe));
     if store::is_worth_keeping(&probe) {
         println!("Saved to {}", store::save(&inventory::local_dir(matches), &probe)?.display());
+        let setup = Setup::gather(&fleet, &inventory, inventory::at_once(matches));
+        setup.save(&inventory::local_dir(matches), Subject::Probe(started))?;
     } else {
         println!("Not saved: no host reported.");
     }
@@ -152,8 +156,12 @@ fn draw() -> Result<u64> {
 
 /// Runs the agents. All at once whatever `--at-once` says: an agent that starts after the others have gone sees none of
 /// them.
-fn ask_all(hosts: &[&Host], plans: &[AgentPlan], program: &str) -> Result<Vec<Result<AgentReport, String>>> {
-    let fleet = Fleet::new()?;
+fn ask_all(
+    fleet: &Fleet,
+    hosts: &[&Host],
+    plans: &[AgentPlan],
+    program: &str,
+) -> Result<Vec<Result<AgentReport, String>>> {
     let reports = fleet.on_all(hosts, hosts.len(), |host| {
         let at = hosts.iter().position(|other| other.name == host.name).expect("the host is one of them");
         let script = format!("cd {} && exec {} probe-agent", quoted(&host.dir), quoted(&below(program)));

@@ -113,6 +113,17 @@ impl Fleet {
         outcome(ended.status, Output { stdout: ended.stdout, stderr: ended.stderr })
     }
 
+    /// Runs a subcommand of the deployed `violet-testbed on-host` that takes no input and prints JSON.
+    ///
+    /// # Errors
+    /// As [`Self::run`], also if the deployed version lacks the subcommand.
+    pub fn query<T: serde::de::DeserializeOwned>(&self, host: &Host, name: &str) -> Result<T, HostError> {
+        let script = format!("cd {} && exec current/violet-testbed on-host {name} .", quoted(&host.dir));
+        let output = self.run(host, &script, &[], SHORT_DEADLINE)?;
+        serde_json::from_slice(&output.stdout)
+            .map_err(|error| HostError::Here(format!("invalid {name}: {error}")))
+    }
+
     /// Does something on all of these hosts, on at most `at_once` of them at the same time. A host that fails keeps
     /// no other from its turn.
     pub fn on_all<'a, T: Send>(

@@ -8,10 +8,11 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::{Report, Sources, html, markdown, results};
 use crate::campaign::record::Run;
-use crate::files;
 use crate::journal::Journal;
 use crate::latency::record::Measurement;
 use crate::probe::store;
+use crate::setup::{Setup, Subject};
+use crate::{files, memory};
 
 /// Describes `report`.
 pub fn command() -> Command {
@@ -44,9 +45,11 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory = matches.get_one::<PathBuf>("dir").expect("it has a default");
     let probes = store::load_all(directory)?;
     let runs = chosen(directory, matches)?;
-    let (latencies, journal) = match matches.contains_id("run") {
-        true => (Vec::new(), None),
-        false => (Measurement::load_latest(directory)?, Journal::load(directory)?),
+    let (latencies, journal, memory) = match matches.contains_id("run") {
+        true => (Vec::new(), None, None),
+        false => {
+            (Measurement::load_latest(directory)?, Journal::load(directory)?, Some(memory::load(directory)?))
+        }
     };
     if probes.is_empty() && runs.is_empty() && latencies.is_empty() {
         bail!(
@@ -55,12 +58,21 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         );
     }
     let (measured, faults) = results::load(directory, &runs);
+    let subjects = runs
+        .iter()
+        .map(|run| Subject::Run(&run.id))
+        .chain(latencies.iter().map(|it| Subject::Latency(it.started_unix_seconds)))
+        .chain(probes.last().map(|probe| Subject::Probe(probe.started_unix_seconds)));
+    let setups: Vec<_> =
+        subjects.map(|it| Ok((it.name(), Setup::load(directory, it)?))).collect::<Result<_>>()?;
     let sources = Sources {
         probes: &probes,
         runs: &runs,
         results: &measured,
         latencies: &latencies,
         journal: journal.as_ref(),
+        setups: &setups,
+        memory: memory.as_ref(),
     };
     let report = Report::new(sources, faults);
     let page = matches.get_one::<PathBuf>("html").cloned().unwrap_or_else(|| directory.join("report.html"));

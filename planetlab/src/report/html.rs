@@ -24,10 +24,16 @@ pub fn page(report: &Report) -> String {
         escaped(&report.about)
     );
     list(&mut html, &report.findings);
+    html += "<h2>Method</h2>\n<dl>\n";
+    for (term, lines) in &report.method {
+        let lines: Vec<String> = lines.iter().map(|line| escaped(line)).collect();
+        let _ = writeln!(html, "<dt>{}</dt><dd>{}</dd>", escaped(term), lines.join("<br>"));
+    }
+    html += "</dl>\n";
     report.costs.iter().for_each(|table| section(&mut html, table));
-    for timeline in &report.timelines {
-        section(&mut html, &timeline.table);
-        html += &timeline.chart;
+    for charted in &report.charted {
+        section(&mut html, &charted.table);
+        html += &charted.chart;
     }
     report.tables.iter().for_each(|table| section(&mut html, table));
     if !report.faults.is_empty() {
@@ -118,6 +124,7 @@ mod tests {
             has_failed: true,
             about: "A".to_owned(),
             findings: vec!["one".to_owned()],
+            method: vec![("Kernel".to_owned(), vec!["<script>".to_owned()])],
             tables: vec![table],
             faults: vec!["two & three".to_owned()],
             ..Report::default()

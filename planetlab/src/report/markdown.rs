@@ -12,8 +12,12 @@ pub fn text(report: &Report) -> String {
     let mut text =
         format!("# {}\n\n**{}**\n\n{}\n", plain(&report.title), plain(&report.verdict), plain(&report.about));
     list(&mut text, &report.findings);
-    let timelines = report.timelines.iter().map(|timeline| &timeline.table);
-    report.costs.iter().chain(timelines).chain(&report.tables).for_each(|table| section(&mut text, table));
+    text += "\n## Method\n\n";
+    for (term, lines) in &report.method {
+        let _ = writeln!(text, "- **{}:** {}", plain(term), plain(&lines.join("; ")));
+    }
+    let charted = report.charted.iter().map(|charted| &charted.table);
+    report.costs.iter().chain(charted).chain(&report.tables).for_each(|table| section(&mut text, table));
     if !report.faults.is_empty() {
         text += "\n## Errors and failed checks\n";
         list(&mut text, &report.faults);
@@ -72,10 +76,11 @@ mod tests {
             has_failed: false,
             about: "A".to_owned(),
             findings: vec!["one\ntwo".to_owned()],
+            method: vec![("K".to_owned(), vec!["v".to_owned()])],
             tables: vec![table],
             ..Report::default()
         };
-        let expected = "# T\n\n**Good.**\n\nA\n\n- one two\n\n## t\n\na\n\n**slow\\_one**\n\n| n | p99 |\n| :-- | --: |\n| a\\|b | **1 ms** |\n";
+        let expected = "# T\n\n**Good.**\n\nA\n\n- one two\n\n## Method\n\n- **K:** v\n\n## t\n\na\n\n**slow\\_one**\n\n| n | p99 |\n| :-- | --: |\n| a\\|b | **1 ms** |\n";
         assert_eq!(text(&report), expected);
     }
 }

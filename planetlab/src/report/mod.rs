@@ -1,16 +1,19 @@
 //! `report`: all probes and runs of a directory on one page.
 //!
-//! [`results`] reads what the test client wrote, [`tables`], [`latency`], [`traffic`] and [`faults`] make the sections,
-//! and [`html`] and [`markdown`] write them down. The page is one file without script and
-//! without a reference to anything outside it.
+//! [`results`] reads what the test client wrote, [`html`] and [`markdown`] write the report down, and each other module
+//! makes a section. The page is one file without script and without a reference to anything outside it.
 
 mod command;
 mod faults;
 mod html;
 mod latency;
+mod loads;
 mod markdown;
+mod memory;
+mod method;
 pub mod overview;
 pub mod results;
+mod sweeps;
 mod tables;
 mod traffic;
 
@@ -18,13 +21,14 @@ pub use command::{command, run};
 
 use violet_results::words;
 
-use self::faults::Timeline;
 use self::results::Measured;
 use self::tables::Table;
 use crate::campaign::record::{Ending, Run};
 use crate::journal::Journal;
 use crate::latency::record::Measurement;
+use crate::memory::Traces;
 use crate::probe::record::Probe;
+use crate::setup::Setup;
 use crate::when;
 
 const EMULATOR_LIMITED: &str = "The machine was too busy for the emulator, so latencies are upper bounds.";
@@ -42,14 +46,25 @@ pub struct Report {
     pub about: String,
     /// What stands out, in sentences.
     pub findings: Vec<String>,
+    /// How the figures were measured.
+    pub method: Vec<method::Entry>,
     /// What operations cost in latency and traffic.
     pub costs: Vec<Table>,
-    /// The injected faults.
-    pub timelines: Vec<Timeline>,
+    /// Sweeps, injected faults and memory.
+    pub charted: Vec<Charted>,
     /// The tables of hosts and runs.
     pub tables: Vec<Table>,
     /// What could not be read, runs that failed, checks that did not hold.
     pub faults: Vec<String>,
+}
+
+/// A section with charts.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Charted {
+    /// Its heading and figures.
+    pub table: Table,
+    /// The charts, as HTML.
+    pub chart: String,
 }
 
 /// What a report is made of.
@@ -65,19 +80,23 @@ pub struct Sources<'a> {
     pub latencies: &'a [Measurement],
     /// The observations of a trial.
     pub journal: Option<&'a Journal>,
+    /// The name of each measurement that is shown, with its conditions if they were recorded.
+    pub setups: &'a [(String, Option<Setup>)],
+    /// The nodes' memory over time.
+    pub memory: Option<&'a Traces>,
 }
 
 impl Report {
     /// `faults` names what could not be read.
     pub fn new(sources: Sources, faults: Vec<String>) -> Self {
-        let Sources { probes, runs, results, latencies, journal } = sources;
+        let Sources { probes, runs, results, latencies, journal, .. } = sources;
         let latest = probes.last();
         let nodes = tables::nodes(latest, results);
         let mut all: Vec<Table> = latest.map(tables::round_trips).into_iter().collect();
         if !nodes.is_empty() {
             all.extend([tables::per_node(latest, &nodes), tables::without(latest, &nodes)]);
         }
-        all.extend(tables::by_hour(results));
+        all.extend(loads::tables(results));
         let findings =
             all.iter().filter(|table| !table.finding.is_empty() && !table.finding.starts_with('*'));
         let unheld = unheld(results);
@@ -92,15 +111,21 @@ impl Report {
         let limited =
             journal.filter(|journal| journal.is_emulator_limited).map(|_| EMULATOR_LIMITED.to_owned());
         let traffic = journal.into_iter().flat_map(traffic::tables);
+        let memory = sources.memory.and_then(|traces| memory::section(traces, results));
         Self {
-            title: "Violet multi-site report".to_owned(),
+            title: format!("Violet multi-site report{}", method::network_kind(sources)),
+            method: method::entries(sources),
             verdict,
             has_failed,
             about: about(probes, runs, results),
             findings: limited.into_iter().chain(findings.map(|table| table.finding.clone())).collect(),
             faults: [faults, others].concat(),
             costs: latencies.iter().flat_map(latency::tables).chain(traffic).collect(),
-            timelines: faults::timelines(results),
+            charted: sweeps::sections(results)
+                .into_iter()
+                .chain(faults::timelines(results))
+                .chain(memory)
+                .collect(),
             tables: all,
         }
     }
@@ -200,6 +225,7 @@ mod tests {
             started_unix_seconds: 1_000_300,
             servers: result.servers.clone(),
             fault: None,
+            sweep: None,
             from: vec![crate::campaign::record::From { ending, ..result.from.clone() }],
         }
     }
@@ -217,17 +243,9 @@ mod tests {
             "1 probe, 1 run with 1 result, 1970-01-12 13:46 UTC to 1970-01-12 13:51 UTC."
         );
         let titles: Vec<&str> = report.tables.iter().map(|table| table.title.as_str()).collect();
-        let expected = [
-            "RTT between hosts, in milliseconds",
-            "Nodes",
-            "Without one node",
-            "grid, R16: by region and hour",
-        ];
+        let expected = ["RTT between hosts, in milliseconds", "Nodes", "Without one node", "Loads of grid"];
         assert_eq!(titles, expected);
-        assert_eq!(
-            report.findings,
-            ["Without h2: p99 20.0 ms instead of 20.0 ms, worst RTT 10.0 ms instead of 90.0 ms."]
-        );
+        assert_eq!(report.findings, ["Without h2: worst RTT 10.0 ms instead of 90.0 ms."]);
         assert_eq!(
             (report.has_failed, report.verdict.as_str()),
             (

@@ -1,6 +1,7 @@
 //! The test client's results as reports need them: with whole histograms, so that those of several hosts and hours can
 //! be added up.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use violet_results::packed::Packed;
@@ -30,6 +31,12 @@ pub struct Measured {
     pub incomplete: Option<String>,
     /// The fault that a trial injected, with the whole result for its chart.
     pub faulted: Option<(Event, RunResult)>,
+    /// The start time of its sweep, with the whole loads for the charts.
+    pub swept: Option<(u64, Vec<result::Phase>)>,
+    /// The plan's settings that differ from the defaults.
+    pub settings: BTreeMap<String, String>,
+    /// The time until its last load ended.
+    pub seconds: f64,
 }
 
 /// One load.
@@ -83,12 +90,16 @@ fn measured(run: &Run, from: &From, result: RunResult) -> Measured {
         servers: run.servers.clone(),
         failed_checks: failed.map(|check| format!("{}: {}", check.name, check.seen)).collect(),
         faulted: run.fault.clone().map(|fault| (fault, result.clone())),
+        swept: run.sweep.map(|started| (started, result.phases.clone())),
+        settings: result.settings,
+        seconds: result.phases.last().map_or(0.0, |phase| phase.at_seconds + phase.window_seconds),
         phases: result.phases.into_iter().map(phase).collect(),
         incomplete: result.incomplete,
     }
 }
 
-fn phase(phase: result::Phase) -> Phase {
+/// Reduces a load to what the tables need.
+pub fn phase(phase: result::Phase) -> Phase {
     let mut latency = Latency::new();
     phase.operations.values().for_each(|operation| latency.add(&operation.corrected.open()));
     Phase {
@@ -103,6 +114,11 @@ fn phase(phase: result::Phase) -> Phase {
 }
 
 impl Measured {
+    /// Whether it ran on the deployed cluster without an injected fault, so that it adds up with others.
+    pub fn is_ordinary(&self) -> bool {
+        self.faulted.is_none() && self.swept.is_none()
+    }
+
     /// Hour of the day at the host, or of UTC if its time zone is not known.
     pub fn hour(&self) -> u32 {
         let minutes = i64::from(self.from.local_minutes.unwrap_or(0));
@@ -177,6 +193,9 @@ pub mod tests {
             failed_checks: Vec::new(),
             incomplete: None,
             faulted: None,
+            swept: None,
+            settings: BTreeMap::new(),
+            seconds: 10.0,
         }
     }
 
@@ -197,6 +216,7 @@ pub mod tests {
             started_unix_seconds: 0,
             servers: Vec::new(),
             fault: None,
+            sweep: None,
             from: vec![From { name: "a".to_owned(), ..from.clone() }, From { name: "b".to_owned(), ..from }],
         };
         let mut result = fake::result(Vec::new());

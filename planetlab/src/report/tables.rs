@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use violet_results::result::{Counts, Latency};
 use violet_results::words;
 
+use super::loads::footnote;
 use super::overview::Sum;
 use super::results::Measured;
 use crate::inventory::label;
@@ -163,9 +164,9 @@ fn silent(probe: &Probe) -> String {
 type ByHour<'a> = BTreeMap<(&'a str, u32), Sum>;
 
 /// For each setting a table of rate and p99 by region and hour of the day.
-pub fn by_hour(all: &[Measured]) -> Vec<Table> {
+pub fn by_hour(all: &[&Measured]) -> Vec<Table> {
     let mut settings: BTreeMap<(&str, &str), ByHour> = BTreeMap::new();
-    for measured in all.iter().filter(|measured| measured.faulted.is_none()) {
+    for measured in all {
         for phase in &measured.phases {
             let cells = settings.entry((&measured.plan, &phase.group)).or_default();
             cells.entry((measured.region(), measured.hour())).or_default().add(phase);
@@ -213,9 +214,6 @@ fn hours(plan: &str, group: &str, cells: &ByHour, zone: &str) -> Table {
         let cells = hours.iter().map(|hour| cell(region, *hour));
         std::iter::once(Cell::text(*region)).chain(cells).collect()
     });
-    let starred = cells.iter().filter(|(_, sum)| !sum.caveat().is_empty());
-    let starred: Vec<String> =
-        starred.map(|((region, hour), sum)| format!("{region} at {hour:02}:00: {}", sum.caveat())).collect();
     Table {
         title: format!("{plan}, {group}: by region and hour"),
         about: format!(
@@ -225,7 +223,9 @@ fn hours(plan: &str, group: &str, cells: &ByHour, zone: &str) -> Table {
             .chain(hours.iter().map(|hour| format!("{hour:02}:00")))
             .collect(),
         rows: rows.collect(),
-        finding: if starred.is_empty() { String::new() } else { format!("* {}.", starred.join("; ")) },
+        finding: footnote(
+            cells.iter().map(|((region, hour), sum)| (format!("{region} at {hour:02}:00"), sum)),
+        ),
     }
 }
 
@@ -247,7 +247,7 @@ pub struct Node {
 /// All nodes that were asked or probed, by name.
 pub fn nodes(probe: Option<&Probe>, all: &[Measured]) -> Vec<Node> {
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
-    for measured in all.iter().filter(|measured| measured.faulted.is_none()) {
+    for measured in all.iter().filter(|measured| measured.is_ordinary()) {
         for share in measured.phases.iter().flat_map(|phase| &phase.by_server) {
             let known = measured.servers.iter().find(|server| server.address.to_string() == share.server);
             let name = known.map_or(&share.server, |server| &server.name);
@@ -332,7 +332,7 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     Table {
         title: "Nodes".to_owned(),
         about:
-            "Requests are grouped by entry node, across all runs without an injected fault. RTT and loss are \
+            "Requests are grouped by entry node, across all runs except faults and sweeps. RTT and loss are \
          medians over the other hosts in the latest probe. Clock offset is relative to the median \
          clock, and load is per core."
                 .to_owned(),
@@ -389,8 +389,8 @@ pub fn without(probe: Option<&Probe>, nodes: &[Node]) -> Table {
             what_if_row(format!("without {}", label(&node.name, &node.site)), part, &all)
         }),
     );
-    let best = (0..nodes.len()).min_by(|a, b| parts[*a].key().total_cmp(&parts[*b].key()));
-    let gain = best.map(|at| (at, all.key() - parts[at].key())).filter(|(_, gain)| SLOW_MS <= *gain);
+    let notable = nodes.iter().zip(&parts).filter(|(_, part)| !part.gains(&all).is_empty());
+    let best = notable.min_by(|a, b| a.1.key().total_cmp(&b.1.key()));
     Table {
         title: "Without one node".to_owned(),
         about: "An estimate that excludes requests sent directly to the node, and RTTs to and from it. \
@@ -398,16 +398,8 @@ pub fn without(probe: Option<&Probe>, nodes: &[Node]) -> Table {
             .to_owned(),
         head: ["", "p99", "failed", "worst RTT", "mean RTT"].map(str::to_owned).to_vec(),
         rows,
-        finding: gain.map_or(String::new(), |(at, _)| {
-            let part = &parts[at];
-            let p99 = format!("p99 {} instead of {}", time(part.p99), time(all.p99));
-            let worst = format!("worst RTT {} instead of {}", time(part.worst_ms), time(all.worst_ms));
-            let told = match (part.p99.is_some(), part.worst_ms.is_some()) {
-                (true, true) => format!("{p99}, {worst}"),
-                (true, false) => p99,
-                (false, _) => worst,
-            };
-            format!("Without {}: {told}.", nodes[at].name)
+        finding: best.map_or(String::new(), |(node, part)| {
+            format!("Without {}: {}.", node.name, part.gains(&all).join(", "))
         }),
     }
 }
@@ -421,6 +413,15 @@ struct WhatIf {
 }
 
 impl WhatIf {
+    /// The figures that improve by as much as makes a node an outlier. Some node is always the farthest.
+    fn gains(&self, all: &Self) -> Vec<String> {
+        let figures = [("p99", self.p99, all.p99), ("worst RTT", self.worst_ms, all.worst_ms)];
+        let notable = figures.into_iter().filter(|(_, ms, before)| {
+            ms.zip(*before).is_some_and(|(ms, before)| SLOW_TIMES * ms <= before && ms + SLOW_MS <= before)
+        });
+        notable.map(|(name, ms, before)| format!("{name} {} instead of {}", time(ms), time(before))).collect()
+    }
+
     /// What is compared: the tail, and the worst way.
     fn key(&self) -> f64 {
         self.p99.unwrap_or(0.0) + self.worst_ms.unwrap_or(0.0)
@@ -550,7 +551,7 @@ mod tests {
     fn hours_and_regions_span_the_table_and_settings_do_not_mix() {
         let mut other = sample("na", 9, 50.0, 50);
         other.phases[0].group = "S1".to_owned();
-        let tables = by_hour(&[sample("eu", 1, 20.0, 0), sample("na", 13, 30.0, 0), other]);
+        let tables = by_hour(&[&sample("eu", 1, 20.0, 0), &sample("na", 13, 30.0, 0), &other]);
         assert_eq!(tables.len(), 2);
         assert_eq!(tables[0].title, "grid, R16: by region and hour");
         assert_eq!(tables[0].head, ["from", "02:00", "14:00"]);
@@ -559,5 +560,11 @@ mod tests {
         assert_eq!(texts, [["eu", "20.0 /s · p99 20.0 ms", "–"], ["na", "–", "20.0 /s · p99 30.0 ms"]]);
         assert_eq!(tables[1].rows[0][1].text, "15.0 /s · p99 50.0 ms *");
         assert_eq!(tables[1].finding, "* na at 10:00: only 75.0 % of offered requests succeeded.");
+    }
+
+    #[test]
+    fn a_small_gain_is_no_finding() {
+        let probe = probe(&[&[0.0, 310.0, 334.0], &[310.0, 0.0, 320.0], &[334.0, 320.0, 0.0]]);
+        assert_eq!(without(Some(&probe), &nodes(Some(&probe), &[])).finding, "");
     }
 }

@@ -21,6 +21,8 @@ use super::traffic::{self, DRAIN_SECONDS_MAX, Reading};
 use super::{NODE_PORT, Node, Trial, World, writes};
 use crate::journal::Journal;
 use crate::latency::dataset::{Dataset, ensure_none};
+use crate::memory;
+use crate::sweep::HOSTS_FIRST;
 
 /// What the graders look at first. All stages, in both formats, would take half an hour at these distances.
 const STAGES: &str =
@@ -52,6 +54,7 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
     for node in &world.nodes {
         // The cluster of an earlier trial may have had other members.
         let _not_there = fs::remove_dir_all(trial.host_dir(node).join(STRICT_DATA));
+        let _not_there = fs::remove_dir_all(trial.host_dir(node).join("node").join(memory::DIRECTORY));
     }
     let inventory = trial.inventory();
     fs::write(&inventory, inventory_of(trial, &world, &servers))?;
@@ -64,8 +67,9 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
         return Ok(ExitCode::from(u8::from(!status.success())));
     }
     let journal = Journal { is_strict: trial.is_strict, ..Journal::default() };
-    // If this trial ends early, no report may show the journal of an earlier one.
+    // If this trial ends early, no report may show the journal or the memory of an earlier one.
     journal.save(&trial.dir)?;
+    let _not_there = fs::remove_dir_all(trial.dir.join(memory::DIRECTORY));
     let failed = Steps { commands: &Commands::new(trial, world)?, journal }.all();
     drop(servers);
     if failed.is_empty() {
@@ -135,9 +139,25 @@ impl Steps<'_> {
         self.inject_faults();
         self.testbed("restart --rolling", &["restart", "--rolling"]);
         self.testbed("logs", &["logs"]);
-        self.step("report", Self::report);
         self.testbed("stop", &["stop"]);
+        self.sweep();
+        self.step("report", Self::report);
         self.journal.failed
+    }
+
+    /// Three sizes with a light load, because all hosts share this machine's cores.
+    fn sweep(&mut self) {
+        let all = self.commands.world.nodes.len();
+        if all <= HOSTS_FIRST {
+            println!("– sweep: skipped, because it needs more than {HOSTS_FIRST} hosts");
+            return;
+        }
+        let hosts = format!("{HOSTS_FIRST},{},{all}", HOSTS_FIRST.midpoint(all));
+        let seconds = format!("mixed.seconds={}", self.commands.trial.seconds);
+        self.testbed(
+            "sweep",
+            &["sweep", "--hosts", &hosts, "--clients", "4", "--set", &seconds, "--set", "keys=1000"],
+        );
     }
 
     /// Idle traffic, conformance, the graders' grid and the latency of each operation.

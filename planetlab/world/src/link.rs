@@ -31,6 +31,7 @@ pub struct Links {
     timeline: Timeline,
     length: Option<Duration>,
     about: Vec<String>,
+    definition: String,
     /// The bytes offered to each link, including those that it dropped.
     bytes: BTreeMap<(Endpoint, Endpoint), usize>,
 }
@@ -40,7 +41,11 @@ impl Links {
     pub fn from_file(file: &Path, wishes: &Wishes) -> Result<Self> {
         let place = || file.display().to_string();
         let text = text::read(file, SCENARIO_BYTES_MAX).map_err(anyhow::Error::msg)?;
-        Self::new(&Scenario::parse_with(&text, wishes).with_context(place)?).with_context(place)
+        let mut links =
+            Self::new(&Scenario::parse_with(&text, wishes).with_context(place)?).with_context(place)?;
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        links.definition += &format!("; scenario file: {}", lines.collect::<Vec<_>>().join(" "));
+        Ok(links)
     }
 
     /// A preset in which nothing happens by itself.
@@ -68,6 +73,7 @@ impl Links {
             timeline: scenario.timeline.clone(),
             length: scenario.says_time.then_some(scenario.time),
             about: about(scenario),
+            definition: [about(scenario), vec![format!("seed {}", scenario.seed)]].concat().join("; "),
             bytes: BTreeMap::new(),
         })
     }
@@ -152,6 +158,11 @@ impl Links {
     /// What is known about the network, a line each.
     pub fn about(&self) -> Vec<String> {
         self.about.clone()
+    }
+
+    /// What it takes to repeat this network: its preset, seed and scenario.
+    pub fn definition(&self) -> &str {
+        &self.definition
     }
 
     /// All nodes and clients.

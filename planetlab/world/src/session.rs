@@ -156,7 +156,8 @@ impl Session {
 
     fn start(place: &Place, made: &mut Made, mut links: Links) -> Result<Running> {
         let (entries, roster) = (links.entries(), links.roster());
-        let description = describe(place, made, links.places(), &entries);
+        let mut description = describe(place, made, links.places(), &entries);
+        description["network"] = links.definition().into();
         let mtus = (0..made.namespaces.len()).map(|place| links.device_mtu(place)).collect();
         let devices = namespaces::build(made, links.places(), mtus)?;
         let file = place.directory.join(DESCRIPTION);

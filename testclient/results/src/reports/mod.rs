@@ -19,7 +19,7 @@ mod servers;
 mod text;
 pub mod thresholds;
 
-pub use html::{STYLE as CHART_STYLE, timeline_chart};
+pub use html::{STYLE as CHART_STYLE, Trace, memory_charts, scaling_charts, timeline_chart};
 
 use std::fs;
 use std::path::{Path, PathBuf};

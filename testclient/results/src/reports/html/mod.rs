@@ -9,10 +9,14 @@
 mod distribution;
 mod grid;
 mod knee;
+mod memory;
 mod scaling;
 mod servers;
 mod svg;
 mod timeline;
+
+pub use memory::{Trace, memory_charts};
+pub use scaling::scaling_charts;
 
 use std::fmt::Write as _;
 

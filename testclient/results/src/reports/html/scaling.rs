@@ -25,8 +25,8 @@ pub fn section(result: &RunResult, loads: &[Load], caveats: &dyn Fn(&[&Load]) ->
     let (mut figures, mut tables) = (String::new(), String::new());
     for (timing, same) in &studies {
         let apart = if studies.len() == 1 { String::new() } else { format!(" ({timing})") };
-        figures += &of_one_timing(same, &apart, &caveats(same));
         let phases: Vec<&Phase> = same.iter().flat_map(|load| load.phases.iter().copied()).collect();
+        figures += &of_one_load(&phases, &apart, &caveats(same));
         tables += &table(&scaling::table(&phases), "cards");
     }
     match figures.is_empty() {
@@ -37,8 +37,13 @@ pub fn section(result: &RunResult, loads: &[Load], caveats: &dyn Fn(&[&Load]) ->
     }
 }
 
-/// The figures of loads that were timed alike.
-fn of_one_timing(loads: &[&Load], apart: &str, caveats: &[String]) -> String {
+/// The charts alone, for phases of one load that come from several results.
+pub fn scaling_charts(phases: Vec<&Phase>) -> String {
+    format!(r#"<div class="many">{}</div>"#, of_one_load(&phases, "", &[]))
+}
+
+/// The figures of one load on several numbers of servers.
+fn of_one_load(phases: &[&Phase], apart: &str, caveats: &[String]) -> String {
     let mut figures = String::new();
     for (title, unit, of) in [
         ("Server CPU per successful request", "µs", cost_us as fn(&Phase) -> Option<f64>),
@@ -52,7 +57,7 @@ fn of_one_timing(loads: &[&Load], apart: &str, caveats: &[String]) -> String {
             Some(1e3 * cost::sent_again_per_request(phase)?)
         }),
     ] {
-        let steps = steps(loads, of);
+        let steps = steps(phases, of);
         // Nothing at all is said in the table of what the servers used.
         let is_something = steps.iter().flat_map(|step| &step.figures).any(|figure| 0.0 < *figure);
         if 2 <= steps.len() && is_something {
@@ -64,9 +69,9 @@ fn of_one_timing(loads: &[&Load], apart: &str, caveats: &[String]) -> String {
     figures
 }
 
-fn steps(loads: &[&Load], of: fn(&Phase) -> Option<f64>) -> Vec<Step> {
+fn steps(phases: &[&Phase], of: fn(&Phase) -> Option<f64>) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for phase in loads.iter().flat_map(|load| &load.phases) {
+    for phase in phases {
         let Some(figure) = of(phase) else { continue };
         match steps.iter_mut().find(|step| step.servers == phase.servers) {
             Some(step) => step.figures.push(figure),

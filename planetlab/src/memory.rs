@@ -1,0 +1,137 @@
+//! Each node's resident memory over time. Its keeper samples `/proc` into a file on the host, which costs the node and
+//! the network nothing. `run`, `latency` and `logs` copy a summary to `DIR/memory/`, for the report.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::Host;
+use crate::remote::Fleet;
+use crate::{files, when};
+
+/// The time between two samples.
+pub const INTERVAL: Duration = Duration::from_secs(2);
+/// A summary has at most this many samples, which is more than a chart has pixels.
+pub const SAMPLES_MAX: usize = 600;
+/// The directory of the samples below a node's, and of the summaries below the local one.
+pub const DIRECTORY: &str = "memory";
+/// A host keeps two files of this size. Each holds more than a day.
+const FILE_BYTES_MAX: u64 = 2 << 20;
+const FILES: [&str; 2] = ["previous", "current"];
+
+/// The summaries, by host.
+pub type Traces = BTreeMap<String, Vec<Sample>>;
+
+/// One reading.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Sample {
+    /// When it was taken.
+    pub unix_seconds: u64,
+    /// It changes with a restart.
+    pub pid: i32,
+    /// The resident set size.
+    pub mib: f64,
+}
+
+/// What `on-host memory` prints.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// The host's clock, to correct the samples' times.
+    now_unix_seconds: u64,
+    samples: Vec<Sample>,
+}
+
+/// The memory that a process holds, or `None` if it has ended.
+pub fn resident_mib(pid: i32) -> Option<f64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = text.lines().find(|line| line.starts_with("VmRSS:"))?;
+    let kib: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
+    Some(kib / 1024.0)
+}
+
+/// Samples a node until it ends.
+pub fn record(node_dir: &Path, pid: i32) {
+    loop {
+        std::thread::sleep(INTERVAL);
+        let Some(mib) = resident_mib(pid) else { return };
+        // On a full disk the sample is lost, and the node goes on.
+        drop(append(node_dir, Sample { unix_seconds: when::now_unix_seconds(), pid, mib }));
+    }
+}
+
+fn append(node_dir: &Path, Sample { unix_seconds, pid, mib }: Sample) -> io::Result<()> {
+    let directory = node_dir.join(DIRECTORY);
+    fs::create_dir_all(&directory)?;
+    let [previous, current] = FILES.map(|name| directory.join(name));
+    let mut file = fs::OpenOptions::new().append(true).create(true).open(&current)?;
+    file.write_all(format!("{unix_seconds} {pid} {mib:.2}\n").as_bytes())?;
+    if file.metadata()?.len() < FILE_BYTES_MAX { Ok(()) } else { fs::rename(current, previous) }
+}
+
+/// Reads a node's samples. If they are too many, the highest of each stretch stands for it.
+pub fn summary(node_dir: &Path) -> Summary {
+    let text = FILES
+        .map(|name| fs::read_to_string(node_dir.join(DIRECTORY).join(name)).unwrap_or_default())
+        .concat();
+    let parse = |line: &str| {
+        let [time, pid, mib] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some(Sample { unix_seconds: time.parse().ok()?, pid: pid.parse().ok()?, mib: mib.parse().ok()? })
+    };
+    let all: Vec<Sample> = text.split_inclusive('\n').filter_map(parse).collect();
+    let stretches = all.chunks(all.len().div_ceil(SAMPLES_MAX).max(1));
+    let peaks = stretches.filter_map(|stretch| stretch.iter().max_by(|a, b| a.mib.total_cmp(&b.mib)));
+    Summary { now_unix_seconds: when::now_unix_seconds(), samples: peaks.copied().collect() }
+}
+
+/// Replaces the local summaries of those hosts that answer.
+pub fn fetch(fleet: &Fleet, hosts: &[&Host], at_once: usize, directory: &Path) -> Result<()> {
+    let answers = fleet.on_all(hosts, at_once, |host| {
+        let Summary { now_unix_seconds, mut samples } = fleet.query(host, "memory")?;
+        let here = when::now_unix_seconds();
+        for sample in &mut samples {
+            sample.unix_seconds = here.saturating_sub(now_unix_seconds.saturating_sub(sample.unix_seconds));
+        }
+        Ok(samples)
+    });
+    for (host, samples) in answers.into_iter().filter_map(|(host, answer)| Some((host, answer.ok()?))) {
+        files::write(
+            &directory.join(DIRECTORY).join(format!("{}.json", host.name)),
+            &serde_json::to_vec(&samples)?,
+        )?;
+    }
+    Ok(())
+}
+
+/// The local summaries.
+pub fn load(directory: &Path) -> Result<Traces> {
+    let entries = fs::read_dir(directory.join(DIRECTORY)).into_iter().flatten().flatten();
+    let named = entries
+        .filter_map(|it| Some((it.file_name().to_str()?.strip_suffix(".json")?.to_owned(), it.path())));
+    named.map(|(host, path)| Ok((host, files::read_json(&path)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_trace_is_rotated_and_its_summary_keeps_the_peak() {
+        let node = tempfile::tempdir().unwrap();
+        assert_eq!(summary(node.path()).samples, []);
+        let (current, line) = (node.path().join("memory/current"), "1796096700 1234567 20.00\n");
+        files::write(&current, line.repeat(FILE_BYTES_MAX as usize / line.len()).as_bytes()).unwrap();
+        let peak = Sample { unix_seconds: 1_796_096_702, pid: 1_234_567, mib: 90.0 };
+        append(node.path(), peak).unwrap();
+        append(node.path(), Sample { mib: 20.0, ..peak }).unwrap();
+        assert_eq!(fs::read(current).unwrap().len(), line.len());
+        let samples = summary(node.path()).samples;
+        assert!(samples.len() <= SAMPLES_MAX && samples.contains(&peak));
+    }
+}

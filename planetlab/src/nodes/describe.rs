@@ -1,0 +1,84 @@
+//! `on-host setup`: describes this host and its running node, from `/proc`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use violet_results::words;
+
+use super::OWN_SETTINGS;
+use super::keeper::{Paths, PidFile, boot};
+use crate::probe::facts;
+use crate::setup::{HostSetup, NodeSetup};
+
+/// Those below `net` that change the results most.
+const SYSCTLS: [(&str, &str); 3] =
+    [("ipv4", "tcp_congestion_control"), ("ipv4", "tcp_slow_start_after_idle"), ("core", "rmem_max")];
+
+/// Describes the host with this directory.
+pub fn host(dir: &Path) -> Result<HostSetup> {
+    let (facts, cpus) = (facts::gather(dir), read("/proc/cpuinfo"));
+    let model =
+        cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
+    let sysctls = SYSCTLS.iter().filter_map(|(group, name)| {
+        Some(format!("{name}={}", read(&format!("/proc/sys/net/{group}/{name}")).lines().next()?))
+    });
+    let running = PidFile::read(&Paths::of(dir))?.filter(|file| file.alive().contains(&file.node));
+    Ok(HostSetup {
+        boot_id: boot(),
+        hardware: format!(
+            "{}, {}{}",
+            model.unwrap_or(std::env::consts::ARCH),
+            words::several(facts.cores as u64, "core", "cores"),
+            facts.memory_bytes.map(|bytes| format!(", {}", words::bytes(bytes as f64))).unwrap_or_default()
+        ),
+        kernel: facts.kernel,
+        sysctls: sysctls.collect(),
+        node: running.and_then(|file| node(file.node.pid)),
+    })
+}
+
+fn node(pid: i32) -> Option<NodeSetup> {
+    let ask = |arguments: &[&str]| {
+        let output = Command::new(format!("/proc/{pid}/exe")).args(arguments).output().ok()?;
+        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let [flags, environment] = ["cmdline", "environ"].map(|file| read(&format!("/proc/{pid}/{file}")));
+    Some(NodeSetup {
+        version: ask(&["--version"])?,
+        settings: settings(&flags, &environment, &ask(&["serve", "--help"])?),
+    })
+}
+
+/// A variable counts only if `help` lists its setting: any other may hold a secret, and reports get published.
+fn settings(flags: &str, environment: &str, help: &str) -> BTreeMap<String, String> {
+    let variables = environment.split('\0').filter_map(|it| it.strip_prefix("VIOLET_")?.split_once('='));
+    let variables = variables
+        .map(|(name, value)| (name.to_lowercase().replace('_', "-"), value))
+        .filter(|(name, _)| help.contains(&format!("--{name} ")));
+    let flags = flags.split('\0').filter_map(|it| it.strip_prefix("--")?.split_once('='));
+    let all = variables.chain(flags.map(|(name, value)| (name.to_owned(), value)));
+    let mut settings: BTreeMap<_, _> = all.map(|(name, value)| (name, value.to_owned())).collect();
+    settings.retain(|name, value| !value.is_empty() && !OWN_SETTINGS.contains(&name.as_str()));
+    settings
+}
+
+fn read(path: &str) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_override_the_environment_and_other_variables_stay_private() {
+        let found = settings(
+            "violet\0serve\0--listen=a\0--workers=2\0--data=\0",
+            "VIOLET_WORKERS=9\0VIOLET_MEMORY_MIB=64\0VIOLET_DATA=d\0VIOLET_PASSWORD=p\0HOME=h\0",
+            "--workers <n> --memory-mib <n> --data <path> --password-file <path>",
+        );
+        assert_eq!(format!("{found:?}"), r#"{"memory-mib": "64", "workers": "2"}"#);
+    }
+}

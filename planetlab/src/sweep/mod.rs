@@ -1,0 +1,128 @@
+//! `violet-testbed sweep`: runs one plan on new clusters of several sizes, for the report's charts by host count.
+//!
+//! Each size is an ordinary run on the first hosts of the inventory. A size that fails does not keep the others from running.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail, ensure};
+use clap::{Arg, ArgMatches, Command, value_parser};
+
+use crate::campaign::{self, Campaign};
+use crate::deploy::force;
+use crate::inventory::{Inventory, at_once};
+use crate::nodes::{scratch, statuses};
+use crate::remote::{Fleet, tell_failures};
+use crate::when;
+
+const PLAN_NAME: &str = "sweep";
+const PLAN: &str = include_str!("plan.toml");
+/// The default sizes begin with the default replica count. A smaller cluster does less work per write.
+pub const HOSTS_FIRST: usize = 3;
+const CLIENTS_MAX: i64 = 1_024;
+
+/// Describes `sweep`.
+pub fn command() -> Command {
+    Command::new("sweep")
+        .about("Run a plan on new clusters of several sizes, to chart throughput by host count; stop the nodes first")
+        .args(campaign::args())
+        .mut_arg("plan", |plan| plan.required(false).default_value(PLAN_NAME))
+        .arg(
+            Arg::new("hosts")
+                .long("hosts")
+                .value_name("count,…")
+                .help("Cluster sizes; each uses the first hosts of the inventory [default: 3, 6, 12, … and all].")
+                .value_delimiter(',')
+                .value_parser(value_parser!(usize)),
+        )
+        .arg(
+            Arg::new("clients")
+                .long("clients")
+                .value_name("count")
+                .help("Clients per host in the default plan.")
+                .default_value("16")
+                .conflicts_with("plan")
+                .value_parser(value_parser!(u16).range(1..=CLIENTS_MAX)),
+        )
+        .arg(force())
+}
+
+/// Does `sweep`. The status is 1 if any size failed.
+pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
+    let campaign = Campaign::from_matches(matches)?;
+    ensure!(campaign.is_whole, "a sweep needs the address of every host; select hosts with --only");
+    let inventory = &campaign.inventory;
+    let sizes = sizes(matches, inventory.hosts.len())?;
+    let fleet = Fleet::new()?;
+    let before = statuses(&fleet, &inventory.all()[..sizes[sizes.len() - 1]], at_once(matches));
+    if let Some((host, _)) =
+        before.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.pid.is_some()))
+    {
+        bail!(
+            "a node is running on {}; a sweep starts its own, so run 'violet-testbed stop' first",
+            host.name
+        );
+    }
+    if !tell_failures(&before) {
+        return Ok(ExitCode::FAILURE);
+    }
+    let (started, mut passed) = (when::now_unix_seconds(), 0);
+    for &size in &sizes {
+        println!("Cluster of {size}:");
+        let part = campaign.in_sweep(started, size, default_plan(matches, size));
+        let members = Inventory { hosts: inventory.hosts[..size].to_vec(), ..inventory.clone() };
+        passed += usize::from(scratch::with_cluster(&fleet, members, matches, || {
+            let run = part.perform(&fleet, &part.from)?;
+            campaign::tell(&part.directory, &run);
+            Ok(campaign::is_good(&run))
+        })?);
+    }
+    println!("{passed} of {} sizes passed; 'violet-testbed report' charts them", sizes.len());
+    Ok(ExitCode::from(u8::from(passed < sizes.len())))
+}
+
+/// `None` if the user has named another plan.
+fn default_plan(matches: &ArgMatches, size: usize) -> Option<String> {
+    let clients = size * usize::from(*matches.get_one::<u16>("clients")?);
+    (matches.get_one::<String>("plan")? == PLAN_NAME).then(|| PLAN.replace("CLIENTS", &clients.to_string()))
+}
+
+/// At least two, ascending.
+fn sizes(matches: &ArgMatches, hosts: usize) -> Result<Vec<usize>> {
+    let first = if HOSTS_FIRST < hosts { HOSTS_FIRST } else { 1 };
+    let sizes: BTreeSet<usize> = match matches.get_many("hosts") {
+        Some(given) => given.copied().collect(),
+        None => (0..).map(|power| first << power).take_while(|size| *size < hosts).chain([hosts]).collect(),
+    };
+    if let Some(size) = sizes.iter().find(|size| !(1..=hosts).contains(size)) {
+        bail!("--hosts {size}: must be 1 to {hosts}, the number of hosts");
+    }
+    ensure!(2 <= sizes.len(), "a sweep needs at least two cluster sizes");
+    Ok(sizes.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_double_by_default_and_must_fit_the_inventory() {
+        let check = |line: &str, hosts| match sizes(&command().get_matches_from(line.split(' ')), hosts) {
+            Ok(sizes) => format!("{sizes:?}"),
+            Err(error) => error.to_string(),
+        };
+        assert_eq!([check("sweep", 15), check("sweep", 3)], ["[3, 6, 12, 15]", "[1, 2, 3]"]);
+        assert_eq!(check("sweep --hosts 5,1,5", 5), "[1, 5]");
+        assert_eq!(check("sweep --hosts 1,6", 5), "--hosts 6: must be 1 to 5, the number of hosts");
+        assert_eq!(check("sweep", 1), "a sweep needs at least two cluster sizes");
+    }
+
+    #[test]
+    fn only_the_default_plan_scales_its_clients() {
+        let check =
+            |line: &str| command().try_get_matches_from(line.split(' ')).map(|it| default_plan(&it, 3));
+        assert!(check("sweep --clients 10").unwrap().unwrap().contains("clients = [30]"));
+        assert_eq!(check("sweep smoke").unwrap(), None);
+        assert!(check("sweep smoke --clients 10").is_err() && check("sweep --clients 1025").is_err());
+    }
+}
