@@ -25,6 +25,7 @@ STRICT_SEEDS ?= 1000
 BACKUP_SEEDS ?= 125
 ITEM_SEEDS ?= 20
 DIST_PORT ?= 28410
+PORTABLE_TARGETS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu x86_64-pc-windows-msvc
 PGO_PORT ?= 14800
 CELLS   ?= S1,S16,S32,R1,R16,R32,R64,R128,R256
 
@@ -158,7 +159,7 @@ bench-quick: build ## Run a 3-minute version of `make bench`, too short to resol
 	@mkdir -p $(DIR)
 	$(BENCH) --quick
 
-bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=scale, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
+bench-goals: build ## Measure the speed and storage goals against Redis, Valkey and memcached (needs an idle machine; ROWS=a,b, ROWS=clients, ROWS=course, ROWS=scale, ROWS=storage or ROWS=steady selects rows); results in DIR/bench-goals.md
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) $(if $(OTHER),--other $(OTHER)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes, needs an idle machine); results in DIR/bench-cluster.md
@@ -399,11 +400,8 @@ soak: build ## Run each mode for 20 minutes through kills, joins, leaves, addres
 clients-check: build ## Test the memcached port against memcached, and with memccapable and Python, PHP, Node.js and Ruby clients, and the manual's Django, PHP and HAProxy recipes through restarts (only those: CLIENTS_OPTIONS=--recipes); installs them in DIR, or with apt-get as root
 	exec python3 -B tests/clients/check.py --violet $(VIOLET) --dir $(DIR)/clients $(CLIENTS_OPTIONS)
 
-# The override skips ring's build script, which needs a C compiler for the target.
-portable-check: ## Type-check the Rust client for Windows and macOS; needs their rustup targets
-	for target in x86_64-pc-windows-msvc aarch64-apple-darwin; do \
-	  $(CARGO) check --locked --target $$target -p violet-client --all-features --all-targets --features blake3/pure \
-	    --config "target.$$target.ring_core_0_17_14_.rustc-cfg=[]" || exit; done
+portable-check: ## Type-check everything for AArch64 Linux, the programs of `make run` for macOS, and the client for Windows (PORTABLE_TARGETS selects); installs the standard library with micromamba or rustup
+	$(HUGE_PAGES) CARGO='$(CARGO)' sh tests/portable.sh $(TARGET)/portable $(or $(PORTABLE_TARGETS),$(error PORTABLE_TARGETS is empty; name a target))
 
 k8s-check: $(if $(K8S_BINARIES),,build) $(K8S_TOOLS)/installed ## Test the Helm chart on a real control plane, with pods as processes (about 11 minutes); needs root, micromamba, promtool and a static busybox
 	PYTHONPATH=planetlab/helm:testclient:client/python exec python3 -B -m check --binaries $(or $(K8S_BINARIES),$(BIN)) \

@@ -29,6 +29,7 @@ mod execute;
 mod names;
 mod nearest;
 mod pipelined;
+mod poll;
 mod suspects;
 
 use std::net::SocketAddr;
@@ -49,6 +50,7 @@ use crate::wire::cluster::ClusterTag;
 use crate::wire::{DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Status};
 use crate::zero_hop::ZeroHop;
 use calls::{Call, Sockets};
+pub use poll::Polled;
 
 /// Room for everything in a request but its value.
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
@@ -423,26 +425,6 @@ impl Client {
         call.into_result()
     }
 
-    /// Asks servers the same thing at the same time, with another patience than the client's. Returns the reply of each with the
-    /// time that it took, and `None` for those that gave none.
-    pub(crate) fn ask_side_by_side(
-        &mut self,
-        servers: &[SocketAddr],
-        operation: Operation<'_>,
-        policy: &RetryPolicy,
-    ) -> Vec<Option<(Reply, Duration)>> {
-        let call = |&server| {
-            Call::new(vec![server], self.options.format, self.draw_plain_id(&operation), operation, policy)
-        };
-        let mut calls: Vec<Call> = servers.iter().map(call).collect();
-        self.run(&mut calls);
-        let told = |call: Call| {
-            let took = call.took?;
-            Some((call.into_result().ok()?, took))
-        };
-        calls.into_iter().map(told).collect()
-    }
-
     /// Sends one request, rotating through the servers that have the address family of the first. After an `earlier`
     /// round it keeps that round's last ID, and returns its result if it is too late to send again.
     pub(crate) fn ask_in_turn(
@@ -558,6 +540,7 @@ impl Client {
         let request = Request { format: self.options.format, id, operation };
         let exchange = Exchange::new(&request, policy).joining_pieces();
         let exchange = if self.keeps_id { exchange.keeping_id() } else { exchange };
+        let exchange = if self.options.adaptive { exchange.completing_text() } else { exchange };
         if self.options.patient { exchange.patient() } else { exchange }
     }
 

@@ -54,6 +54,17 @@ impl RetryPolicy {
         Self::of_millis(&[400, 1000, 800, 1600])
     }
 
+    /// The schedule of [`Client::poll`](crate::Client::poll): 6 attempts in 1 s. At 2.5% loss in each direction, all of them fail
+    /// once in 70 million polls.
+    #[must_use]
+    pub fn polling() -> Self {
+        Self {
+            overload_wait_max: Duration::from_millis(100),
+            overload_rounds_max: 1,
+            ..Self::of_millis(&[250, 150, 100, 100, 100, 300])
+        }
+    }
+
     /// A single attempt, with no retry on timeout or overload.
     #[must_use]
     pub fn once(wait: Duration) -> Self {
@@ -110,6 +121,8 @@ pub const OVERLOAD_PATIENCE: Duration = Duration::from_secs(5);
 pub const RESEND_AGE_MAX: Duration = Duration::from_millis(7_600);
 /// How long to wait for a server that is overloaded and does not say for how long.
 const UNNAMED_WAIT_MS: i32 = 250;
+/// The attempts that [`Exchange::completing_text`] adds. At 10% loss, every second reply of six datagrams is incomplete.
+const TEXT_WAITS: [Duration; 20] = [Duration::from_millis(100); 20];
 
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,6 +233,8 @@ pub struct Exchange {
     has_timed_out: bool,
     /// Set if the reply may arrive in parts.
     parts: Option<Reassembly>,
+    completes_text: bool,
+    has_part: bool,
     /// Set for a [limited read](pieces::limited_read_id).
     pieces: Option<pieces::Reassembly>,
     state: State,
@@ -316,6 +331,17 @@ impl Exchange {
         self
     }
 
+    /// Adds 2 s of attempts to the policy once a [part of a text](text_parts) has arrived, which proves that the server is alive.
+    #[must_use]
+    pub fn completing_text(self) -> Self {
+        Self { completes_text: true, ..self }
+    }
+
+    /// Whether a part of a text has arrived.
+    pub(crate) fn has_part(&self) -> bool {
+        self.has_part
+    }
+
     /// Joins the pieces of the reply, if the ID is that of a limited read.
     pub(crate) fn joining_pieces(self) -> Self {
         Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
@@ -343,6 +369,8 @@ impl Exchange {
             first_sent_at: None,
             has_timed_out: false,
             parts: None,
+            completes_text: false,
+            has_part: false,
             pieces: None,
             state: State::Sending { attempt: 0 },
         }
@@ -430,6 +458,9 @@ impl Exchange {
                 if let (Some(parts), Some(value)) = (&mut self.parts, &mut reply.value)
                     && text_parts::is_part(value)
                 {
+                    if !std::mem::replace(&mut self.has_part, true) && self.completes_text {
+                        self.policy.waits.extend(TEXT_WAITS);
+                    }
                     let Some(text) = parts.add(value) else { return Verdict::Foreign };
                     *value = text;
                 }

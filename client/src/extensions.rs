@@ -15,9 +15,8 @@ use crate::wire::{Context, Operation, Siblings, Status, Value};
 
 /// How often a node that leaves is asked whether it is still there.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// How long a node is asked in vain before it counts as gone: one probe of three attempts.
-const PROBE_WAITS: [Duration; 3] =
-    [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(800)];
+/// How long a node is asked in vain before it counts as gone.
+const GONE_AFTER: Duration = Duration::from_millis(1_400);
 
 /// The concurrent values of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,11 +84,7 @@ impl Client {
         limit: Duration,
         mut on_answer: impl FnMut(Duration),
     ) -> Result<bool, Error> {
-        let policy = RetryPolicy {
-            waits: PROBE_WAITS.to_vec(),
-            overload_rounds_max: 0,
-            ..RetryPolicy::once(Duration::ZERO)
-        };
+        let policy = RetryPolicy { overload_rounds_max: 0, ..RetryPolicy::polling().lasting(GONE_AFTER) };
         let started = Instant::now();
         loop {
             match self.ask_patiently(server, Operation::IsAlive, &policy) {

@@ -356,7 +356,7 @@ fn a_server_that_leaves_is_waited_for() {
             server.answer(&request, status);
         }
         // The socket stays open, so that no other process gets its port, until the last attempt.
-        let attempts = [server.receive(), server.receive(), server.receive()];
+        let attempts = [(); 6].map(|()| server.receive());
         assert!(attempts.iter().all(|attempt| attempt.bytes == attempts[0].bytes));
     });
     client.leave(address).unwrap();

@@ -11,6 +11,7 @@ mod languages;
 mod many;
 mod mutations;
 mod names;
+mod poll;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 #[path = "../../tests/ports/mod.rs"]
 mod ports;

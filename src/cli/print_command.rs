@@ -28,7 +28,7 @@ const FILES: [EmbeddedFile; 6] = [
         include_str!("../packaging/violet.service").to_owned()
     }),
     ("config", "Settings for that unit, /etc/violet/violet.toml", || CONFIG.to_owned()),
-    ("sysctl", "Larger socket buffers, /etc/sysctl.d/10-violet.conf", || {
+    ("sysctl", "Socket buffer and TCP settings, /etc/sysctl.d/10-violet.conf", || {
         include_str!("../packaging/sysctl.conf").to_owned()
     }),
     ("dockerfile", "Dockerfile for an image of the static binaries", || {

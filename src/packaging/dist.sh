@@ -130,6 +130,8 @@ tree() {
   sed "s|/usr/lib/violet/|$2/lib/violet/|" "$here/backup/violet-backup.service" >"$1/lib/systemd/system/violet-backup.service"
   install -m 644 "$here/backup/violet-backup.timer" "$1/lib/systemd/system/"
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
+  # The settings after the first paragraph change all TCP on the host, so they are the operator's decision.
+  sed -i '/^$/,$d' "$1/lib/sysctl.d/10-violet.conf"
   install -D -m 644 -t "$1/share/violet" "$here"/../../client/python/violet*.py "$here/../../client/java/Violet.java"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
 }

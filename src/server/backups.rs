@@ -10,6 +10,7 @@ use super::data::{DataError, open_file};
 use super::disk::{DISK_STATUS, create, report};
 use super::job::Runner;
 use super::logging::stderr;
+use super::page_cache::open_uncached;
 use super::spawn;
 use crate::backup::Name;
 use crate::backup::store::{Lane, Task};
@@ -21,7 +22,7 @@ use crossbeam_utils::sync::{Parker, Unparker};
 use reserve::Reserve;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -104,8 +105,7 @@ impl SegmentFiles {
         let mut buffer = vec![0; length + BLOCK_BYTES];
         let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
         let blocks = &mut buffer[start..][..length];
-        let file =
-            File::options().read(true).custom_flags(libc::O_DIRECT).open(self.0.join(name.to_string()));
+        let file = open_uncached(&self.0.join(name.to_string()));
         match file.and_then(|file| file.read_at(blocks, (at - skip) as u64)) {
             Ok(count) => {
                 bytes.copy_from_slice(

@@ -104,6 +104,7 @@ pub(super) struct Controller {
     pub(super) runner: Runner,
     pub(super) ticked_at: Instant,
     pub(super) copy_pool: Arc<super::copy_pool::CopyPool>,
+    pub(super) slow_start: super::slow_start::SlowStartWatch,
     pub(super) purger: super::allocator::Purger,
     /// Otherwise only this thread ends after a planned leave.
     pub(super) exits_after_leave: bool,
@@ -253,6 +254,7 @@ impl Controller {
             }
             self.control.tick(now, &mut self.runner.outbox);
             self.copy_pool.tick(now);
+            self.slow_start.tick(now, &self.node);
             self.purger.tick(now, self.node.is_near_memory_limit());
         }
         self.runner.log_events(&*self.node);

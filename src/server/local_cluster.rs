@@ -17,12 +17,14 @@
 //! cannot write over the files of the first.
 
 mod error;
+mod readiness;
 
 pub use error::{ClusterError, NodeDied, NotReady};
 
 use crate::config::{Config, Protocol, Setting, StrictConflict};
 use rand::TryRng;
 use rand::rngs::SysRng;
+use readiness::{Count, Readiness};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::fs::{self, File, TryLockError};
@@ -34,7 +36,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use violet_client::members::key;
-use violet_client::{Client, Format, RetryPolicy};
+use violet_client::{Client, Format};
 
 /// Most nodes of a local cluster.
 pub const NODES_MAX: usize = 256;
@@ -43,8 +45,6 @@ fn join_time_max(nodes: usize) -> Duration {
     Duration::from_secs(30.max(nodes as u64))
 }
 
-/// How long a node may take to answer one question, and so the pace of asking.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a command may take to end after SIGTERM, and a node that keeps no data.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
 /// The same for a node with data. It waits 10 s for its disk, and to kill it before that would lose its last changes.
@@ -108,7 +108,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
             client = client.with_encryption();
         }
     }
-    let client = client.with_format(format(&config)).with_policy(RetryPolicy::once(ANSWER_TIME_MAX));
+    let client = client.with_format(format(&config));
     match cluster.wait_for_members(client, interrupted)? {
         Joined::All => {}
         Joined::Interrupted => return Ok(INTERRUPTED_STATUS),
@@ -429,8 +429,8 @@ impl Cluster {
         interrupted: &AtomicBool,
     ) -> Result<Joined, ClusterError> {
         let deadline = Instant::now() + join_time_max(self.nodes.len());
-        let mut waiting: VecDeque<usize> = (0..self.nodes.len()).collect();
-        while let Some(index) = waiting.front().copied() {
+        let mut readiness = Readiness::new(self.nodes.len());
+        while let Some(index) = readiness.waiting.front().copied() {
             if interrupted.load(Ordering::Acquire) {
                 return Ok(Joined::Interrupted);
             }
@@ -440,42 +440,31 @@ impl Cluster {
                     return Err(node.died(status).into());
                 }
             }
-            let counted = count_of(&mut client, self.nodes[index].address);
-            let is_ready = |count: Count| count.members == self.nodes.len() && count.settled;
-            if counted.is_some_and(is_ready) {
-                waiting.pop_front();
+            let counted = Count::poll(&mut client, &[self.nodes[index].address])[0];
+            if readiness.on_poll(index, counted) {
                 continue;
             }
             if deadline <= Instant::now() {
-                waiting.retain(|other| {
-                    *other == index
-                        || !count_of(&mut client, self.nodes[*other].address).is_some_and(is_ready)
-                });
-                return Err(self.late(&waiting, counted));
+                let others: Vec<_> =
+                    readiness.waiting.iter().skip(1).map(|other| self.nodes[*other].address).collect();
+                let unready =
+                    Count::poll(&mut client, &others).into_iter().filter(|count| !readiness.is_ready(*count));
+                return Err(self.late(index, counted, unready.count()));
             }
-            // Its work may yet make the others fall behind, so they are asked again after it.
-            waiting = (index..self.nodes.len()).chain(0..index).collect();
-            if counted.is_some() {
-                std::thread::sleep(WATCH_INTERVAL);
-            }
+            std::thread::sleep(WATCH_INTERVAL);
         }
         Ok(Joined::All)
     }
 
-    fn late(&self, waiting: &VecDeque<usize>, counted: Option<Count>) -> ClusterError {
-        let node = &self.nodes[waiting[0]];
+    fn late(&self, index: usize, counted: Option<Count>, others: usize) -> ClusterError {
+        let node = &self.nodes[index];
         let source = match counted {
             None => NotReady::NoResponse,
             Some(Count { members, settled: true }) => NotReady::MemberCount(members),
             Some(Count { members, .. }) => NotReady::Unsettled(members),
         };
         node.show_log();
-        ClusterError::Timeout {
-            index: node.index,
-            source,
-            nodes: self.nodes.len(),
-            others: waiting.len() - 1,
-        }
+        ClusterError::Timeout { index: node.index, source, nodes: self.nodes.len(), others }
     }
 
     fn run_command(
@@ -582,33 +571,6 @@ fn shell_status(status: ExitStatus) -> u8 {
     use std::os::unix::process::ExitStatusExt;
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
-}
-
-/// What a node says of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Count {
-    members: usize,
-    /// It knows what it is to hold, and holds it.
-    settled: bool,
-}
-
-/// Asks a node how many members it counts; `None` when it does not answer in time.
-fn count_of(client: &mut Client, node: SocketAddr) -> Option<Count> {
-    let stats = client.stats(node).inspect_err(|error| {
-        // A firewall or a refusal fails at once, which would make the caller spin.
-        if !matches!(error, violet_client::Error::TimedOut { .. }) {
-            std::thread::sleep(ANSWER_TIME_MAX);
-        }
-    });
-    let stats: serde_json::Value = serde_json::from_str(&stats.ok()?).ok()?;
-    let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
-    // Lost partitions wait for `violet-client recover`, which may be the command to run.
-    let needs_operator = stats["strict"]["lost_partitions"].as_u64().is_some_and(|lost| 0 < lost);
-    let settled = needs_operator
-        || (stats["catching_up"] == false
-            && stats["repair"]["unsettled"] == 0
-            && stats["unmeasured_links"].as_u64().unwrap_or(0) == 0);
-    Some(Count { members, settled })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use super::data::open_file;
 use super::job::{Runner, Shared};
-use super::spawn;
+use super::{page_cache, spawn};
 use crate::descriptors::open_slots_max;
 use crate::log::slot_name;
 use crate::metrics::Metric;
@@ -13,10 +13,8 @@ use crate::node::{COLD_READS_MAX, Node};
 use crate::outbox::ColdRead;
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
-use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::io;
-use std::num::NonZero;
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -53,8 +51,8 @@ impl OpenSlots {
             return Ok(Arc::clone(file));
         }
         let file = Arc::new(open_file(&self.directory.join(slot_name(slot)), false, false)?);
-        // Read-ahead would fill the page cache with other keys' values. The advice is optional.
-        let _ = fadvise(&*file, 0, None, Advice::Random);
+        // Read-ahead would fill the page cache with other keys' values.
+        page_cache::disable_read_ahead(&file);
         *cached = Some((slot, Arc::clone(&file)));
         Ok(file)
     }
@@ -71,12 +69,7 @@ impl OpenSlots {
     /// Starts a read without waiting for it.
     fn start(&self, ColdRead { key, value, .. }: &ColdRead) {
         if let Ok(file) = self.get(value.entry.slot) {
-            let _ = fadvise(
-                &*file,
-                value.offset(key) as u64,
-                NonZero::new(value.bytes() as u64),
-                Advice::WillNeed,
-            );
+            page_cache::prefetch(&file, value.offset(key), value.bytes());
         }
     }
 }

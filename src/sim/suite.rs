@@ -24,6 +24,7 @@ mod retention_tests;
 mod scan_tests;
 mod script_tests;
 mod siblings_tests;
+mod slow_start_tests;
 mod snapshot_tests;
 mod stall_tests;
 mod state_tests;

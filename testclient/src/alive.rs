@@ -4,19 +4,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
-use violet_client::{Format, Status};
+use violet_client::{Format, RetryPolicy, Status};
 
 use crate::batch;
 use crate::load::phase::format_name;
 use crate::load::{Ask, Call};
 use crate::watch;
 
-/// How long a sign of life may take, try by try.
-const LIFE_WAITS: [Duration; 3] =
-    [Duration::from_millis(200), Duration::from_millis(500), Duration::from_millis(1_000)];
+/// How long a sign of life may take.
+const LIFE_WAIT: Duration = Duration::from_millis(1_700);
 
-/// How long one that was silent before is waited for: it may have come back.
-const AGAIN_WAITS: [Duration; 1] = [Duration::from_millis(250)];
+/// The attempts for one that was silent before: it may have come back.
+const AGAIN_WAITS: [Duration; 5] = [Duration::from_millis(50); 5];
+/// The one attempt of each of the [`DIAGNOSIS_PROBES`].
+const DIAGNOSIS_WAITS: [Duration; 1] = [Duration::from_millis(250)];
 
 /// Health checks that look for an invalid reply. A sign-extended checksum spoils only every second one.
 const DIAGNOSIS_PROBES: usize = 32;
@@ -27,7 +28,7 @@ const DIAGNOSIS_PROBES: usize = 32;
 /// Sockets that cannot be opened.
 pub fn still_alive(servers: &[SocketAddr], before: &[bool], format: Format) -> Result<Vec<bool>> {
     let mut now = vec![false; servers.len()];
-    for (was_alive, waits) in [(true, LIFE_WAITS.as_slice()), (false, AGAIN_WAITS.as_slice())] {
+    for (was_alive, waits) in [(true, life_waits().as_slice()), (false, AGAIN_WAITS.as_slice())] {
         let places: Vec<usize> = (0..servers.len()).filter(|&place| before[place] == was_alive).collect();
         let chosen: Vec<SocketAddr> = places.iter().map(|&place| servers[place]).collect();
         if !chosen.is_empty() {
@@ -43,7 +44,11 @@ pub fn still_alive(servers: &[SocketAddr], before: &[bool], format: Format) -> R
 /// # Errors
 /// Sockets that cannot be opened.
 pub fn alive(servers: &[SocketAddr], format: Format) -> Result<Vec<bool>> {
-    alive_within(servers, format, &LIFE_WAITS)
+    alive_within(servers, format, &life_waits())
+}
+
+fn life_waits() -> Vec<Duration> {
+    RetryPolicy::polling().lasting(LIFE_WAIT).waits
 }
 
 fn alive_within(servers: &[SocketAddr], format: Format, waits: &[Duration]) -> Result<Vec<bool>> {
@@ -68,7 +73,7 @@ pub fn invalid_reply_text(servers: &[SocketAddr], alive: &[bool], format: Format
     let mut queue = suspects.cycle().take(DIAGNOSIS_PROBES.max(servers.len()));
     let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::IsAlive }, ()));
     let (mut first, clients) = (None, DIAGNOSIS_PROBES.max(servers.len()));
-    batch::run_observed(servers, format, &AGAIN_WAITS, clients, next, |(), _| {}, &mut |unmatched| {
+    batch::run_observed(servers, format, &DIAGNOSIS_WAITS, clients, next, |(), _| {}, &mut |unmatched| {
         first.get_or_insert_with(|| (unmatched.from, watch::diagnose(format, unmatched)));
     })?;
     Ok(first.map(|(from, reply)| {

@@ -33,6 +33,7 @@ mod load_command;
 mod noise;
 mod orders;
 mod plan;
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has the benchmarks"))]
 mod servers;
 mod settings;
 mod stages;

@@ -260,6 +260,10 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let name = format!("\"io.containerd.image.name\":\"docker.io/library/violet:{version}\"");
     assert!(unpacked(&["tar", "-xOf", &image, "index.json"]).contains(&name));
     let archive = format!("violet-{version}-{machine}-linux.tar.gz");
+    let sysctl = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/10-violet.conf"]);
+    assert!(sysctl.contains("net.core.wmem_max") && !sysctl.to_lowercase().contains("tcp"), "{sysctl}");
+    let advice = unpacked(&[env!("CARGO_BIN_EXE_violet"), "print", "sysctl"]);
+    assert!(advice.contains("\nnet.ipv4.tcp_slow_start_after_idle = 0"), "{advice}");
     let notices = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/NOTICES"]);
     for part in
         ["==== glibc", "==== Rust standard", "Microsoft Corporation", "==== symbolic-common", "crates/foca/"]

@@ -82,6 +82,7 @@ STEPS = [
     ),
     Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
     Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
+    Step("portable-check", is_real_time=False, brief=None),
     Step("model-check", is_real_time=False),
     Step("upgrade", needs="git", brief="RELEASE=f78e63c", builds="upgrade-build"),
     Step("testbed", needs="root sshd nsenter", brief="NODES=5", builds="testbed-build"),

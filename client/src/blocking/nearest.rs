@@ -27,9 +27,9 @@ impl Client {
     pub fn nearest_of(&mut self, servers: &[SocketAddr]) -> Vec<SocketAddr> {
         let wait = self.rtt.pace(self.call_limit).wait_max.map_or(RACE_WAIT, |wait| wait.min(RACE_WAIT));
         self.sockets.grace = Some(RACE_GRACE);
-        let replies = self.ask_side_by_side(servers, Operation::IsAlive, &RetryPolicy::once(wait));
+        let replies = self.poll_with(servers, Operation::IsAlive, &RetryPolicy::once(wait));
         self.sockets.grace = None;
-        servers.iter().zip(replies).filter_map(|(&server, reply)| reply.map(|_| server)).collect()
+        servers.iter().zip(replies).filter_map(|(&server, reply)| reply.is_ok().then_some(server)).collect()
     }
 
     pub(crate) fn distances(&mut self) -> &mut Distances {

@@ -52,8 +52,9 @@ struct Report {
     impairment: Option<Impairment>,
     mode: Option<Mode>,
     access: Option<access::Access>,
-    /// The member has answered with an error.
+    /// The member has answered with an error, or only in part.
     lacks_statistics: bool,
+    has_wan_slow_start: bool,
     unready: Option<String>,
     fallbacks: Vec<&'static str>,
     is_disk_full: bool,
@@ -237,6 +238,7 @@ impl Report {
             mode,
             access: access::Access::parse(&stats["access"]),
             lacks_statistics: !memory.is_object(),
+            has_wan_slow_start: stats["wan_slow_start"] == true,
             unready: sentence(&stats["unready"]),
             fallbacks: fallbacks::parse(stats),
             wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),

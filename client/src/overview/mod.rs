@@ -56,7 +56,7 @@ pub struct Listed {
 pub struct Answer {
     /// The JSON text.
     pub stats: String,
-    /// The response time, or `None` if the statistics were read locally.
+    /// The response time, or `None` if the statistics were read locally or arrived only in part.
     pub after: Option<Duration>,
 }
 

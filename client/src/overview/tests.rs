@@ -464,3 +464,15 @@ fn a_saturated_listener_gets_a_note_and_no_warning() {
         assert_eq!(sheet.health().warnings(), []);
     }
 }
+
+#[test]
+fn slow_start_on_distant_links_gets_a_note_and_no_warning() {
+    for applies in [false, true] {
+        let mut sheet = Sheet::default();
+        let answer = answer(0, |stats| stats["wan_slow_start"] = applies.into());
+        sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+        let note = sheet.health().slow_start_note();
+        assert_eq!(note.is_some_and(|it| it.contains("net.ipv4.tcp_slow_start_after_idle=0")), applies);
+        assert_eq!(sheet.health().warnings(), []);
+    }
+}

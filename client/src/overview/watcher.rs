@@ -1,19 +1,16 @@
 //! Polls a cluster: fetches the membership list, then all live members' statistics concurrently.
 //!
-//! A request to an unresponsive member times out after [`WAITS`]; members that are down are skipped. If the
+//! [`Client::poll`] decides when a member is silent; members that are down are skipped. If the
 //! source of the list fails, other members supply it. If none replies, the previous list is reused.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{Answer, Cluster, Health, Listed, Sheet};
-use crate::blocking::{Client, Error, succeed};
-use crate::exchange::{Reply, RetryPolicy};
+use crate::blocking::{Client, Error, Polled, succeed};
 use crate::wire::Operation;
 
-/// How long a member has to answer, and to answer once more: a datagram may be lost.
-const WAITS: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(350)];
 /// Members that are asked for the list at once.
 const TELLERS_MAX: usize = 3;
 /// Members that are asked at all: several times as many as a cluster has.
@@ -77,10 +74,8 @@ impl Watcher {
     /// Any [`Error`], if no server supplies a list.
     pub fn look_at_all(&mut self, client: &mut Client) -> Result<Cluster, Error> {
         let servers = client.servers().to_vec();
-        let replies = client.ask_side_by_side(&servers, Operation::GetMembershipList, &patience());
-        let lists = replies
-            .into_iter()
-            .map(|reply| reply.map(|(reply, _)| listed(&reply.text().unwrap_or_default())));
+        let replies = client.poll(&servers, Operation::GetMembershipList);
+        let lists = replies.iter().map(|reply| Some(listed(&text_of(reply)?)));
         let lists: Vec<(SocketAddr, Option<Vec<Listed>>)> = servers.into_iter().zip(lists).collect();
         let answered = lists.iter().filter_map(|(server, list)| Some((*server, list.clone()?)));
         let largest =
@@ -104,9 +99,9 @@ impl Watcher {
     fn ask_for_list(&self, client: &mut Client) -> Option<(SocketAddr, Vec<Listed>)> {
         let others = client.servers().iter().filter(|server| !self.tellers.contains(server));
         let tellers: Vec<SocketAddr> = self.tellers.iter().chain(others).copied().take(TELLERS_MAX).collect();
-        let replies = client.ask_side_by_side(&tellers, Operation::GetMembershipList, &patience());
+        let replies = client.poll(&tellers, Operation::GetMembershipList);
         tellers.into_iter().zip(replies).find_map(|(teller, reply)| {
-            let members = listed(&reply?.0.text()?);
+            let members = listed(&text_of(&reply)?);
             (!members.is_empty()).then_some((teller, members))
         })
     }
@@ -114,13 +109,16 @@ impl Watcher {
 
 /// Fetches the members' statistics concurrently, with `None` for each member that does not reply.
 pub fn ask(client: &mut Client, members: &[SocketAddr]) -> Vec<Option<Answer>> {
-    let replies = client.ask_side_by_side(members, Operation::GetStats, &patience());
-    let answer = |(reply, after): (Reply, Duration)| Answer {
-        // An error shows that somebody is there, too.
-        stats: reply.text().unwrap_or_default(),
-        after: Some(after),
-    };
-    replies.into_iter().map(|reply| reply.map(answer)).collect()
+    let answer = |reply| Some(Answer { stats: text_of(&reply)?, after: reply.ok().map(|it| it.after) });
+    client.poll(members, Operation::GetStats).into_iter().map(answer).collect()
+}
+
+/// `None` for a silent member. An error status or a part of a reply proves life too, and gives an empty text.
+fn text_of(result: &Result<Polled, Error>) -> Option<String> {
+    match result {
+        Ok(polled) => Some(polled.reply.text().unwrap_or_default()),
+        Err(error) => matches!(error, Error::Incomplete(_)).then(String::new),
+    }
 }
 
 /// A dead member's address may have passed to another member. The live one wins.
@@ -150,10 +148,6 @@ fn outsiders(members: &[Listed], lists: &[(SocketAddr, Option<Vec<Listed>>)]) ->
         .filter(|(server, list)| is_outside(server, list))
         .map(|(server, list)| (*server, list.is_some()))
         .collect()
-}
-
-fn patience() -> RetryPolicy {
-    RetryPolicy { waits: WAITS.to_vec(), overload_rounds_max: 0, ..RetryPolicy::once(Duration::ZERO) }
 }
 
 /// Reads a list of members, an `address state` a line, with `left` behind those that have left as planned.

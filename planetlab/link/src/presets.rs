@@ -25,11 +25,14 @@ pub enum Preset {
     PlanetlabLike,
     /// One room in which everything goes wrong at times.
     Flaky,
+    /// The delay and the highest loss rate of the course's grading.
+    Course,
 }
 
 impl Preset {
     /// All of them.
-    pub const ALL: [Self; 5] = [Self::Lan, Self::Us, Self::Global25, Self::PlanetlabLike, Self::Flaky];
+    pub const ALL: [Self; 6] =
+        [Self::Lan, Self::Us, Self::Global25, Self::PlanetlabLike, Self::Flaky, Self::Course];
 
     /// Its name in files and on command lines.
     #[must_use]
@@ -40,6 +43,7 @@ impl Preset {
             Self::Global25 => "global25",
             Self::PlanetlabLike => "planetlab-like",
             Self::Flaky => "flaky",
+            Self::Course => "course",
         }
     }
 
@@ -59,6 +63,7 @@ impl Preset {
     pub fn about(self) -> &'static str {
         match self {
             Self::Lan => "LAN: 0.1 ms delay, up to 0.1 ms of jitter (assumed)",
+            Self::Course => "the course's grading network: 5 ms delay and 2.5 % loss in each direction",
             Self::Us => {
                 "5 sites in the United States, measured round-trip times (Azure, 2026-07-30); no loss"
             }
@@ -79,7 +84,7 @@ impl Preset {
     #[must_use]
     pub fn sites(self) -> Vec<&'static Site> {
         match self {
-            Self::Lan | Self::Flaky => Vec::new(),
+            Self::Lan | Self::Flaky | Self::Course => Vec::new(),
             Self::Us => sites::all().iter().filter(|site| site.place.ends_with(", US")).collect(),
             Self::Global25 | Self::PlanetlabLike => sites::all().iter().collect(),
         }
@@ -103,6 +108,11 @@ impl Preset {
         let site = Settings { delay: WITHIN_SITE, ..Settings::default() };
         match self {
             Self::Lan => room,
+            Self::Course => Settings {
+                delay: Duration::from_millis(5),
+                loss: Loss::Each(5 * PERCENT / 2),
+                ..Settings::default()
+            },
             Self::Flaky => Settings {
                 jitter: Jitter::Uniform(Duration::from_millis(5)),
                 loss: Loss::Each(5 * PERCENT),
@@ -143,8 +153,14 @@ mod tests {
             assert!(!preset.about().is_empty());
         }
         let error = Preset::parse("mars").expect_err("there is none").to_string();
-        assert_eq!(error, "unknown preset 'mars'; allowed: lan, us, global25, planetlab-like, flaky");
+        assert_eq!(error, "unknown preset 'mars'; allowed: lan, us, global25, planetlab-like, flaky, course");
         assert_eq!((Preset::Us.sites().len(), Preset::Global25.sites().len()), (5, 25));
+    }
+
+    #[test]
+    fn the_course_delays_and_loses_in_each_direction() {
+        let link = Preset::Course.base();
+        assert_eq!((link.delay, link.loss), (Duration::from_millis(5), Loss::Each(25_000)));
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl LinkArguments {
             .arg(
                 text("preset", "NAME")
                     .conflicts_with("scenario")
-                    .help("lan, us, global25, planetlab-like or flaky [default: lan]"),
+                    .help("lan, us, global25, planetlab-like, flaky or course [default: lan]"),
             )
             .arg(nodes.help("Number of nodes [default: the scenario's, or 5]"))
             .arg(

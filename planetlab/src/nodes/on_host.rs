@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use violet_client::members::key;
-use violet_client::{Client, Format, RetryPolicy};
+use violet_client::{Client, Format, Operation};
 
 /// How long a node may take to say that it is ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(15);
@@ -27,9 +27,6 @@ const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);
 const KILL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How often files and processes are looked at.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the node may take to answer one question, and how often it is asked.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(500);
-const QUESTIONS: usize = 3;
 /// How much of a log's end is read for the last error.
 const LOG_TAIL_BYTES: u64 = 64 * 1024;
 /// Most bytes of a request on standard input.
@@ -340,19 +337,21 @@ fn ask(mut address: SocketAddr, paths: &Paths, status: &mut Status) {
             Ipv6Addr::LOCALHOST.into()
         });
     }
-    let policy =
-        RetryPolicy { waits: vec![ANSWER_TIME_MAX; QUESTIONS], ..RetryPolicy::once(ANSWER_TIME_MAX) };
     let client = Client::new(vec![address]).expect("the list has a server");
-    let mut client = client.with_format(Format::Raw).with_policy(policy);
+    let mut client = client.with_format(Format::Raw);
     if let Ok(key) = key::read(&paths.key()) {
         client = client.with_cluster_key(&key);
     }
-    if let Ok(members) = client.membership_list(address) {
+    let mut poll = |operation| {
+        let reply = client.poll(&[address], operation).pop()?.ok()?.reply;
+        reply.text().filter(|_| reply.status == violet_client::Status::Success)
+    };
+    if let Some(members) = poll(Operation::GetMembershipList) {
         status.members = Some(members.lines().count());
         status.members_alive = Some(members.lines().filter(|line| line.ends_with(" alive")).count());
     }
     let stats =
-        client.stats(address).ok().and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
+        poll(Operation::GetStats).and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
     if let Some(stats) = stats {
         let count = |pointer: &str| stats.pointer(pointer).and_then(serde_json::Value::as_u64);
         let requests =

@@ -54,4 +54,5 @@ pub use {
     router::{TICK, processor_time},
     session::{DESCRIPTION, Place, Session, needs_root},
     system::{force_receive_buffer, take_highest_niceness},
+    violet_link::scenario::Wishes,
 };

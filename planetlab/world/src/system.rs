@@ -109,7 +109,9 @@ fn any_socket() -> io::Result<OwnedFd> {
 
 /// Gives the calling thread real-time priority, first in first out. Threads and processes that it starts do not get it.
 pub fn take_real_time_priority(priority: i32) -> io::Result<()> {
-    let parameters = libc::sched_param { sched_priority: priority };
+    // SAFETY: the structure has only integers. musl's has more of them than the priority.
+    let mut parameters: libc::sched_param = unsafe { std::mem::zeroed() };
+    parameters.sched_priority = priority;
     // SAFETY: the structure outlives the call, which only reads it; 0 means the calling thread.
     let result =
         unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK, &parameters) };

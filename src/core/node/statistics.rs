@@ -9,7 +9,7 @@ use crate::metrics::{Group, Metric, Metrics};
 use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use crate::sorted::CompactSort;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
@@ -18,6 +18,8 @@ use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 const EVENTS_BYTES_MAX: usize = 3_000;
 /// Members that the report names as unreachable over TCP.
 const TCP_UNREACHABLE_MAX: usize = 4;
+/// The RTT from which TCP slow start costs enough to change a setting of the whole host.
+const SLOW_START_RTT_MIN: Duration = Duration::from_millis(10);
 /// Links that it lists, the saturated and the slowest first.
 const LINKS_MAX: usize = 8;
 /// What the report leaves out, in this order, if the rest would not fit. That takes counters of more than 15 digits.
@@ -40,6 +42,18 @@ impl Node {
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.states.condition().is_fenced() || self.states.condition().is_ejected()
+    }
+
+    /// Records whether the kernel restarts TCP slow start on idle connections.
+    pub fn report_slow_start(&self, is_on: bool) {
+        self.has_slow_start.store(is_on, Ordering::Relaxed);
+    }
+
+    fn has_wan_slow_start(&self, view: &ClusterView) -> bool {
+        let is_distant = |member: &Member| {
+            member.state == MemberState::Alive && SLOW_START_RTT_MIN <= member.peer.flow.rtt.least()
+        };
+        self.has_slow_start.load(Ordering::Relaxed) && view.members().iter().any(is_distant)
     }
 
     /// Client requests in flight.
@@ -159,6 +173,7 @@ impl Node {
         stats["access"] = self.access().to_json();
         let without_gso = self.link.loses_bursts().then_some("send-segments=off");
         stats["fallbacks"] = self.fallbacks.get().into_iter().flatten().copied().chain(without_gso).collect();
+        stats["wan_slow_start"] = self.has_wan_slow_start(&view).into();
         stats["standby"] = self.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] = (!self.needs_own_ids() && !self.is_activated()).into();

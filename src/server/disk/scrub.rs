@@ -4,12 +4,12 @@
 
 use super::report_damage;
 use crate::log::{Log, PAGE_BYTES, SCRUB_PAUSE, Scrubber, slot_name};
+use crate::page_cache::open_uncached;
 use crate::server::spawn;
 use flume::RecvTimeoutError;
-use rustix::fs::OFlags;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -42,8 +42,7 @@ fn read_uncached(path: &Path, at: usize, bytes: &mut [u8], memory: &mut Vec<u8>)
     memory.resize(bytes.len() + PAGE_BYTES, 0);
     let start = memory.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
     let aligned = &mut memory[start..][..bytes.len()];
-    let direct = File::options().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
-    match direct.and_then(|file| file.read_exact_at(aligned, at as u64)) {
+    match open_uncached(path).and_then(|file| file.read_exact_at(aligned, at as u64)) {
         // The filesystem has no direct I/O.
         Err(error) if error.kind() == ErrorKind::InvalidInput => {
             File::open(path)?.read_exact_at(bytes, at as u64)

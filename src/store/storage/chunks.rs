@@ -21,6 +21,7 @@ pub struct Chunks {
     budget: Arc<Budget>,
     /// Bytes of the budget that are left to others.
     leave_bytes: usize,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
     huge_pages: bool,
 }
 

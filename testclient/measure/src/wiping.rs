@@ -4,18 +4,15 @@
 //! have.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
 use serde_json::Value;
-use violet_client::{Client, Format, Operation, Reply, RetryPolicy, Status, servers};
+use violet_client::{Client, Format, Operation, Reply, Status, servers};
 
 /// The server list of a cluster that ends with the command that runs beside it, as `violet cluster -- COMMAND` names
 /// it.
 const ENDING_CLUSTER: &str = "VIOLET_ENDING_CLUSTER";
-/// A server that does not know the question answers at once; a dead one must not cost seconds.
-const WAITS: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(400)];
 
 /// What may be forgotten on a set of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +45,11 @@ impl Wiping {
         if is_allowed || end_with_this_command(servers) {
             return Ok(Self::Allowed);
         }
-        let policy =
-            RetryPolicy { waits: WAITS.to_vec(), overload_wait_max: Duration::ZERO, overload_rounds_max: 1 };
         // A server of one generation does not answer the other.
         for format in [format, if format == Format::Raw { Format::Protobuf } else { Format::Raw }] {
-            let client = Client::new(servers.to_vec())?;
-            let mut client = client.with_format(format).with_policy(policy.clone());
-            let replies = client.ask_each(servers, Operation::GetStats);
-            let answers: Vec<Reply> = replies.into_iter().filter_map(Result::ok).collect();
+            let replies =
+                Client::new(servers.to_vec())?.with_format(format).poll(servers, Operation::GetStats);
+            let answers: Vec<Reply> = replies.into_iter().flatten().map(|polled| polled.reply).collect();
             if !answers.is_empty() {
                 return Ok(match answers.iter().filter_map(keys_of).max() {
                     None => Self::Allowed,

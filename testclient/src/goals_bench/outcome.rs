@@ -12,7 +12,7 @@ use violet_results::statistics::Estimate;
 
 use super::rows::{Comparison, Goal, Method, Row, Storage};
 use super::sample::{
-    BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
+    BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, OTHER, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
     WRITE_CALLS,
 };
 use crate::client_loads::ClientLoad;
@@ -114,7 +114,11 @@ impl Outcome {
             Method::Scale(_, Scale::Crash(_) | Scale::Pause | Scale::Start | Scale::Datagrams) => {
                 Summary::of(samples.iter().map(compared))
             }
+            Method::Course(course) if course.quantity().is_some() => {
+                Summary::of(series(&samples, VIOLET).map(compared))
+            }
             Method::Compare(_)
+            | Method::Course(_)
             | Method::Scale(..)
             | Method::Overload(_)
             | Method::Memory
@@ -176,6 +180,7 @@ pub fn series_names() -> impl Iterator<Item = &'static str> {
         BEST_CASE,
         ETCD,
         RELEASE,
+        OTHER,
     ]
     .into_iter()
     .chain(Peer::ALL.map(Peer::name))
@@ -213,6 +218,7 @@ fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<
             names.into_iter().find(|&name| name == Peer::Valkey.name())
         }
         Method::Memory => names.pop(),
+        Method::Course(course) if course.quantity().is_some() => None,
         _ => names.first().copied(),
     }
 }
@@ -252,7 +258,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
     // An overloaded node is expected to shed load.
     let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
-    for name in [own, MEMCACHED, DEFAULT_MODE, BEST_CASE, ETCD] {
+    for name in [own, MEMCACHED, DEFAULT_MODE, BEST_CASE, ETCD, OTHER] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
         if 0 < refused + lost || (name == own && matches!(method, Method::Steady(_))) {
@@ -289,6 +295,21 @@ mod tests {
             Outcome::of(select(&["steady".to_owned()]).unwrap()[2], rates(VIOLET, &[0.0, 8.0, 0.0]));
         assert_eq!(stalled.verdict, Verdict::Failed);
         assert_eq!(stalled.notes, ["2 s without service", "violet: 0 refused, 0 lost"]);
+    }
+
+    #[test]
+    fn course_rates_are_relative_and_retries_are_absolute() {
+        let samples = [rates(VIOLET, &[6.0]), rates(OTHER, &[4.0])].concat();
+        check("course-busy", &samples, Some(1.5), Verdict::Reached);
+        check("course-busy", &samples[..1], None, Verdict::Skipped);
+        for (retries, verdict) in [(0.0, Verdict::Reached), (0.3, Verdict::Missed)] {
+            check(
+                "course-retries",
+                &[Sample::of_quantity(VIOLET, retries), Sample::of_quantity(OTHER, 3.0)],
+                Some(retries),
+                verdict,
+            );
+        }
     }
 
     #[test]

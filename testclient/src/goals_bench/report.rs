@@ -75,6 +75,10 @@ fn with_range(summary: Option<Summary>, digits: usize) -> String {
 }
 
 fn section(outcome: &Outcome) -> String {
+    let quantity_or_rates = |quantity| match quantity {
+        Some(heading) => table(outcome, &[heading], quantity_cells),
+        None => table(outcome, &RATE_HEADINGS, rate_cells),
+    };
     let body = match outcome.row.method {
         Method::Memory => table(outcome, &["RSS growth, B/key", "total RSS, B/key"], memory_cells),
         Method::Compare(_) | Method::Overload(_) | Method::Strict(_) | Method::Clients(..) => {
@@ -83,14 +87,9 @@ fn section(outcome: &Outcome) -> String {
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }
-        Method::Scale(_, scale) => match scale.quantity() {
-            Some(heading) => table(outcome, &[heading], quantity_cells),
-            None => table(outcome, &RATE_HEADINGS, rate_cells),
-        },
-        Method::Storage(storage) => match storage.quantity() {
-            Some(heading) => table(outcome, &[heading], quantity_cells),
-            None => table(outcome, &RATE_HEADINGS, rate_cells),
-        },
+        Method::Scale(_, scale) => quantity_or_rates(scale.quantity()),
+        Method::Course(course) => quantity_or_rates(course.quantity()),
+        Method::Storage(storage) => quantity_or_rates(storage.quantity()),
     };
     format!("\n## {}\n\n{}\n\n{body}\n", outcome.row.name, outcome.row.what)
 }

@@ -15,6 +15,8 @@ pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
 const STORAGE: &str = "storage";
 /// Selects every row with a [`Scale`] method.
 const SCALE: &str = "scale";
+/// Selects every row with a [`Course`] method.
+const COURSE: &str = "course";
 /// Selects every row with a [`Steady`] method.
 const STEADY: &str = "steady";
 /// Selects every row with a [`ClientLoad`], and [`OTHER_CLIENT_ROWS`].
@@ -59,6 +61,29 @@ pub enum Method {
     Clients(ClientLoad, Baseline),
     /// On so many nodes.
     Scale(usize, Scale),
+    Course(Course),
+}
+
+/// A closed loop on the course's network.
+#[derive(Clone, Copy, Debug)]
+pub struct Course {
+    pub clients: usize,
+    pub loss: Loss,
+}
+
+impl Course {
+    /// The heading of its samples' `quantity`, if they have one. Retries are the nodes' fault only if the clients lose nothing.
+    pub fn quantity(self) -> Option<&'static str> {
+        (self.loss == Loss::BetweenMembers).then_some("retries per 100 PUTs")
+    }
+}
+
+/// The links that have the course's loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Nowhere,
+    BetweenMembers,
+    Everywhere,
 }
 
 /// What is measured with course clients on a large cluster.
@@ -156,6 +181,7 @@ impl Row {
             Method::Storage(_) => Some(STORAGE),
             Method::Steady(_) => Some(STEADY),
             Method::Scale(..) => Some(SCALE),
+            Method::Course(_) => Some(COURSE),
             Method::Clients(..) => Some(CLIENT_ROWS),
             _ => OTHER_CLIENT_ROWS.contains(&self.name).then_some(CLIENT_ROWS),
         }
@@ -568,6 +594,30 @@ pub const ROWS: &[Row] = &[
         method: Method::Scale(40, Scale::Steadiness),
         goal: Some(Goal::AtLeast(0.8)),
     },
+    Row {
+        name: "course-busy",
+        what: "20 nodes, 5 ms delay, 512 clients of random nodes / f78e63c",
+        method: Method::Course(Course { clients: 512, loss: Loss::Nowhere }),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "course-idle",
+        what: "20 nodes, 5 ms delay, 16 clients of random nodes / f78e63c",
+        method: Method::Course(Course { clients: 16, loss: Loss::Nowhere }),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "course-loss",
+        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes / f78e63c",
+        method: Method::Course(Course { clients: 512, loss: Loss::Everywhere }),
+        goal: None,
+    },
+    Row {
+        name: "course-retries",
+        what: "20 nodes, 5 ms delay, 2.5% loss between members, 32 clients: retries per 100 PUTs",
+        method: Method::Course(Course { clients: 32, loss: Loss::BetweenMembers }),
+        goal: Some(Goal::AtMost(0.2)),
+    },
 ];
 
 /// The named rows, or all of them.
@@ -578,7 +628,7 @@ pub fn select(names: &[String]) -> Result<Vec<Row>> {
         if !ROWS.iter().any(|row| is_named(&row)) {
             let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
             bail!(
-                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {SCALE}, {STEADY}, or {STORAGE}",
+                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {COURSE}, {SCALE}, {STEADY}, or {STORAGE}",
                 known.join(", ")
             );
         }

@@ -1,7 +1,7 @@
 //! Starts the servers of a row, loads them and collects the samples.
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
@@ -19,16 +19,19 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
-use super::{clients, steady, storage, strict};
+use super::{clients, course, steady, storage, strict};
 use crate::client_loads::HEADER_BYTES;
 use crate::cluster_bench::PORTS;
 use crate::cluster_bench::subjects::{self, REPLICAS, Running};
 use crate::load::IdKind;
+use crate::servers::own::Home;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MEMORY_KEYS: u32 = 500_000;
 /// RSS hardly varies, and each round needs new servers.
 const MEMORY_ROUNDS_MAX: u32 = 3;
+/// Rounds that start a cluster or overload one are long, so there are few.
+pub const LONG_ROUNDS_MAX: u32 = 3;
 pub const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
 
 /// What all rows share.
@@ -93,6 +96,7 @@ impl<'a> Runner<'a> {
             Method::Scale(nodes, method) => {
                 return Outcome::of_measured(row, super::scale::measure(self, nodes, method));
             }
+            Method::Course(method) => return Outcome::of_measured(row, course::measure(self, method)),
             Method::Strict(method) => return strict::measure(self, row, method),
         };
         match samples {
@@ -125,6 +129,38 @@ impl<'a> Runner<'a> {
                 check_replies(&samples)?;
             }
             Ok(samples)
+        })
+    }
+
+    /// Samples this build and that of `--other`, if any, in turns. `take` gets the series and the binary.
+    pub fn alternate_builds(
+        &self,
+        other_series: &'static str,
+        mut take: impl FnMut(&'static str, &Path) -> Result<Vec<Sample>>,
+    ) -> Result<Vec<Sample>> {
+        let (mut sides, mut samples) = (vec![(VIOLET, &self.violet)], Vec::new());
+        if let Some(other) = &self.arguments.other {
+            ensure!(other.is_file(), "--other: {} not found", other.display());
+            sides.push((other_series, other));
+        }
+        for _ in 0..self.rounds.min(LONG_ROUNDS_MAX) {
+            for &(series, violet) in &sides {
+                samples.extend(take(series, violet).context(series)?);
+            }
+            sides.reverse();
+        }
+        Ok(samples)
+    }
+
+    /// How to start memory-only nodes of this binary, with their logs in a subdirectory.
+    pub fn home(&self, violet: &Path, subdirectory: &str) -> Result<Home> {
+        Ok(Home {
+            violet: std::path::absolute(violet)?,
+            directory: self.directory.join(subdirectory),
+            port: self.arguments.port,
+            admin_port: None,
+            settings: self.arguments.settings.clone(),
+            has_data: false,
         })
     }
 

@@ -27,7 +27,9 @@ pub const RESTARTED: &str = "violet restarted";
 pub const DEFAULT_MODE: &str = "default mode";
 /// Routed batches of plain keys that all exist.
 pub const BEST_CASE: &str = "violet best case";
-/// The binary of `--other`.
+/// The binary of `--other` in the course rows.
+pub const OTHER: &str = "violet other";
+/// The same in the scale rows.
 pub const RELEASE: &str = "violet 7f48d71";
 /// The peer of the `strict-etcd` row.
 pub const ETCD: &str = "etcd";

@@ -15,7 +15,7 @@ use violet_measure::bench::pipelined::{self, Pipelined, Protocol};
 
 use super::outcome::{Measured, Summary, skip};
 use super::rows::Scale;
-use super::runner::Runner;
+use super::runner::{LONG_ROUNDS_MAX, Runner};
 use super::sample::{self, PEAK, RELEASE, Sample, VIOLET};
 use crate::cluster_bench::counters::Counters;
 use crate::cluster_bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
@@ -24,14 +24,12 @@ use crate::flame::take::store_keys;
 use crate::interrupt::Stop;
 use crate::load::steady::{Entry, Steady};
 use crate::load::{IdKind, Signals};
-use crate::servers::own::{Home, OwnCluster};
+use crate::servers::own::OwnCluster;
 
 const COURSE: Protocol = Protocol::Violet(Format::Raw, IdKind::Course);
 const SECOND: Duration = Duration::from_secs(1);
 /// The first timeout of the 2016 graders.
 const TIMELY: Duration = Duration::from_millis(600);
-/// Rounds that start a cluster or overload one are long, so there are few.
-const ROUNDS_MAX: u32 = 3;
 /// One period of the members' comparisons.
 const PERIOD: Duration = Duration::from_secs(10);
 /// The writes per second during a fault, and those of them that succeed in a second that is not degraded.
@@ -95,14 +93,7 @@ fn with_cluster(
     (nodes, pinning): (usize, Pinning),
     work: &dyn Fn(&mut OwnCluster) -> Result<Vec<Sample>>,
 ) -> Result<Vec<Sample>> {
-    let home = Home {
-        violet: std::path::absolute(violet)?,
-        directory: runner.directory.join("violet-scale"),
-        port: runner.arguments.port,
-        admin_port: None,
-        settings: runner.arguments.settings.clone(),
-        has_data: false,
-    };
+    let home = runner.home(violet, "violet-scale")?;
     let mut cluster = runner.pinned(pinning, || OwnCluster::start(&home, nodes, &Stop::default()))?;
     cluster.await_settled()?;
     Pipelined::new(COURSE, &cluster.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?;
@@ -113,23 +104,12 @@ fn with_cluster(
 type Sampler<'a> = &'a dyn Fn(&'static str, &OwnCluster) -> Result<Vec<Sample>>;
 
 fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Result<Vec<Sample>> {
-    let release = runner
-        .arguments
-        .other
-        .as_ref()
-        .ok_or_else(|| skip("it needs the binary of release 0.2.0 as --other (OTHER)"))?;
-    ensure!(release.is_file(), "--other: {} not found", release.display());
-    let (mut sides, mut samples) = ([(VIOLET, &runner.violet), (RELEASE, release)], Vec::new());
-    for _ in 0..runner.rounds.min(ROUNDS_MAX) {
-        for (series, violet) in sides {
-            samples.extend(
-                with_cluster(runner, violet, (nodes, Pinning::Free), &|it| take(series, it))
-                    .context(series)?,
-            );
-        }
-        sides.reverse();
+    if runner.arguments.other.is_none() {
+        return Err(skip("it needs the binary of 7f48d71 as --other (OTHER)"));
     }
-    Ok(samples)
+    runner.alternate_builds(RELEASE, |series, violet| {
+        with_cluster(runner, violet, (nodes, Pinning::Free), &|it| take(series, it))
+    })
 }
 
 fn against_redis(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
@@ -199,7 +179,7 @@ fn open_loop(servers: &[SocketAddr], rate: u32, window: Duration) -> Steady {
 fn overload(runner: &Runner<'_>, cluster: &OwnCluster) -> Result<Vec<Sample>> {
     store_keys(&cluster.servers, KEYS as usize, Format::Raw)?;
     let (mut samples, window) = (Vec::new(), 3 * SECOND);
-    for _ in 0..runner.rounds.min(ROUNDS_MAX) {
+    for _ in 0..runner.rounds.min(LONG_ROUNDS_MAX) {
         samples.extend(closed_loop(runner, PEAK, cluster, 256, window)?);
         let peaks = samples.iter().filter(|it| it.series == PEAK).map(|it| it.answered_per_second);
         let rate = 4 * Summary::of(peaks).map_or(1.0, |peak| peak.median.max(1.0)) as u32;

@@ -9,7 +9,8 @@ use std::net::SocketAddr;
 use anyhow::Result;
 use serde_json::Value;
 use violet_cli_support::process;
-use violet_client::{Client, Format, Operation, RetryPolicy, Status};
+use violet_client::blocking::Polled;
+use violet_client::{Client, Format, Operation, overview};
 
 use crate::machine;
 use violet_results::result::Cost;
@@ -38,23 +39,16 @@ impl Meter {
     /// # Errors
     /// A sentence, when no socket can be opened.
     pub fn new(servers: &[SocketAddr], format: Format, pids: Option<Vec<u32>>) -> Result<Self> {
-        let client = Client::new(servers.to_vec())?;
-        // A server that does not know the question answers at once; a dead one must not cost seconds.
-        let waits = [200, 400].map(std::time::Duration::from_millis).to_vec();
-        let policy =
-            RetryPolicy { waits, overload_wait_max: std::time::Duration::ZERO, overload_rounds_max: 1 };
-        let mut client = client.with_format(format).with_policy(policy);
+        let mut client = Client::new(servers.to_vec())?.with_format(format);
         let pids = pids.or_else(|| reported_pids(&mut client, servers));
         Ok(Self { servers: servers.to_vec(), pids, client })
     }
 
     /// Looks at all meters.
     pub fn read(&mut self) -> Reading {
-        let replies = self.client.ask_each(&self.servers, Operation::GetStats);
-        let texts =
-            replies.into_iter().map(|reply| reply.ok().filter(|reply| reply.status == Status::Success));
+        let answers = overview::ask(&mut self.client, &self.servers);
         let accounts: Vec<Option<Value>> =
-            texts.map(|reply| serde_json::from_str(&reply?.text()?).ok()).collect();
+            answers.into_iter().map(|answer| serde_json::from_str(&answer?.stats).ok()).collect();
         let total = |path: &str| -> Option<u64> {
             accounts.iter().map(|account| account.as_ref()?.pointer(path)?.as_u64()).sum()
         };
@@ -87,9 +81,9 @@ pub fn reported_pids(client: &mut Client, servers: &[SocketAddr]) -> Option<Vec<
     if !servers.iter().all(|server| server.ip().is_loopback()) {
         return None;
     }
-    let replies = client.ask_each(servers, Operation::GetPid);
-    let pid = |(server, reply): (&SocketAddr, Result<violet_client::Reply, _>)| {
-        let pid = reply.ok()?.pid?;
+    let replies = client.poll(servers, Operation::GetPid);
+    let pid = |(server, reply): (&SocketAddr, Result<Polled, _>)| {
+        let pid = reply.ok()?.reply.pid?;
         if machine::owns_udp_port(pid, *server) { u32::try_from(pid).ok() } else { None }
     };
     servers.iter().zip(replies).map(pid).collect()
@@ -106,8 +100,8 @@ mod tests {
     use std::net::UdpSocket;
     use std::thread;
     use violet_cli_support::signals::uninterrupted;
-    use violet_client::Response;
     use violet_client::wire::{Accept, decode_request, encode_response};
+    use violet_client::{Response, Status};
 
     #[test]
     fn a_cost_is_a_difference_and_what_is_unknown_stays_so() {

@@ -15,8 +15,8 @@ use crate::machine::{self, Signal, Stopped, await_end};
 
 /// How long a server may take to end.
 const DEATH_MAX: Duration = Duration::from_secs(5);
-/// How long SHUTDOWN waits for an answer, which servers need not give.
-const SHUTDOWN_WAIT: Duration = Duration::from_millis(300);
+/// The attempts of SHUTDOWN. Servers need not answer it, so silence does not show that it arrived.
+const SHUTDOWN_WAITS: [Duration; 6] = [Duration::from_millis(50); 6];
 
 /// The servers, those that stand still, and the processes that signals are for.
 #[derive(Debug)]
@@ -133,8 +133,11 @@ impl GivenServers {
 /// One refuses.
 pub fn shut_down(servers: &[SocketAddr], format: Format) -> Result<(), Obstacle> {
     let client = Client::new(servers.to_vec()).map_err(|error| Obstacle::OutOfReach(error.to_string()))?;
-    let policy =
-        RetryPolicy { waits: vec![SHUTDOWN_WAIT], overload_wait_max: Duration::ZERO, overload_rounds_max: 1 };
+    let policy = RetryPolicy {
+        waits: SHUTDOWN_WAITS.to_vec(),
+        overload_wait_max: Duration::ZERO,
+        overload_rounds_max: 1,
+    };
     let replies = client.with_format(format).with_policy(policy).ask_each(servers, Operation::Shutdown);
     let answered =
         servers.iter().zip(replies).filter_map(|(server, reply)| Some((server, reply.ok()?.status)));
@@ -157,4 +160,17 @@ fn falls_silent(server: SocketAddr, format: Format) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unanswered_shutdown_is_sent_again() {
+        let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        assert!(shut_down(&[server.local_addr().unwrap()], Format::Protobuf).is_ok());
+        server.set_nonblocking(true).unwrap();
+        assert!(1 < std::iter::from_fn(|| server.recv(&mut [0; 100]).ok()).count());
+    }
 }

@@ -8,11 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use serde_json::Value;
-use violet_client::RetryPolicy;
 use violet_client::{Client, Format, Key, Operation, Reply, Status};
 
-/// How long to wait for an answer; a node that is silent is asked again in the next look.
-const ANSWER_WAITS: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(700)];
 /// How often the nodes are looked at.
 const COUNT_POLL: Duration = Duration::from_millis(100);
 const HEALED_POLL: Duration = Duration::from_millis(500);
@@ -89,18 +86,15 @@ impl HealthPoller {
     /// # Errors
     /// A sentence, when no socket can be opened.
     pub fn new(addresses: &[SocketAddr], format: Format) -> Result<Self> {
-        let client = Client::new(addresses.to_vec())?;
-        let policy = RetryPolicy {
-            waits: ANSWER_WAITS.to_vec(),
-            overload_wait_max: Duration::from_millis(200),
-            overload_rounds_max: 1,
-        };
-        Ok(Self { client: client.with_format(format).with_policy(policy) })
+        Ok(Self { client: Client::new(addresses.to_vec())?.with_format(format) })
     }
 
     fn ask(&mut self, nodes: &[SocketAddr], operation: Operation<'_>) -> Vec<Option<Reply>> {
-        let replies = self.client.ask_each(nodes, operation);
-        replies.into_iter().map(|reply| reply.ok().filter(|reply| reply.status == Status::Success)).collect()
+        let replies = self.client.poll(nodes, operation);
+        replies
+            .into_iter()
+            .map(|polled| Some(polled.ok()?.reply).filter(|reply| reply.status == Status::Success))
+            .collect()
     }
 
     /// How many members each of these counts; `None` for one that does not answer.

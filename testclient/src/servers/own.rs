@@ -1,4 +1,4 @@
-//! A cluster of this program's own, on loopback.
+//! A cluster of this program's own, on loopback or in an emulated network.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -33,6 +33,17 @@ pub struct Home {
     pub settings: Vec<String>,
     /// Gives each node an empty data directory, which is removed with the cluster.
     pub has_data: bool,
+}
+
+impl Home {
+    fn recipe(&self) -> Recipe {
+        Recipe {
+            program: self.violet.clone(),
+            other: None,
+            directory: self.directory.clone(),
+            settings: self.settings.clone(),
+        }
+    }
 }
 
 /// Nodes that this process has started. They end when this is dropped.
@@ -72,13 +83,7 @@ impl OwnCluster {
             }
         };
         let servers = (0..count).map(|node| nth(home.port, node)).collect::<Result<Vec<_>, _>>()?;
-        let recipe = Recipe {
-            program: home.violet.clone(),
-            other: None,
-            directory: home.directory.clone(),
-            settings: home.settings.clone(),
-        };
-        let nodes = Nodes::new(recipe, &servers)?;
+        let nodes = Nodes::new(home.recipe(), &servers)?;
         nodes.check_ports().map_err(|error| anyhow!("{error:#}; choose other ports with --port"))?;
         let scratch = home.has_data.then(|| Scratch::create(&home.directory)).transpose();
         let scratch = scratch.with_context(|| home.directory.display().to_string())?;
@@ -93,6 +98,23 @@ impl OwnCluster {
             cluster.nodes.start(node, &everyone)?;
         }
         cluster.await_members(stop)?;
+        Ok(cluster)
+    }
+
+    /// Starts a node at each address, in the network namespace beside it, and waits until each counts all. They have neither
+    /// data directories nor admin ports.
+    ///
+    /// # Errors
+    /// One sentence.
+    pub fn start_in_namespaces(home: &Home, places: Vec<(SocketAddr, PathBuf)>) -> Result<Self> {
+        let (servers, namespaces): (Vec<_>, Vec<_>) = places.into_iter().unzip();
+        let everyone = Vec::from_iter(0..servers.len());
+        let mut cluster = Self { nodes: Nodes::new(home.recipe(), &servers)?, servers, scratch: None };
+        for (node, namespace) in namespaces.into_iter().enumerate() {
+            cluster.nodes.place_in_namespace(node, namespace);
+            cluster.nodes.start(node, &everyone)?;
+        }
+        cluster.await_members(&Stop::default())?;
         Ok(cluster)
     }
 

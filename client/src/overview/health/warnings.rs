@@ -56,6 +56,16 @@ impl Health {
             .collect()
     }
 
+    /// A kernel setting that would speed up large writes across sites.
+    #[must_use]
+    pub fn slow_start_note(&self) -> Option<String> {
+        let members = self.affected(|report| report.has_wan_slow_start.then(String::new))?;
+        Some(format!(
+            "TCP slow start after idle can delay large writes to distant members on {members}; \
+             run `sysctl -w net.ipv4.tcp_slow_start_after_idle=0` there, which affects the whole host"
+        ))
+    }
+
     /// A setting that would raise the throughput. This is no problem, so it is not among the warnings.
     #[must_use]
     pub fn tuning_note(&self) -> Option<String> {
@@ -93,9 +103,9 @@ impl Health {
             ),
             (
                 "no-statistics",
-                "members that refused this poll",
+                "members that refused this poll or answered only in part",
                 self.affected(|report| report.lacks_statistics.then(String::new)),
-                "They have another client key, or none and are open to strangers. Give all nodes the same key and access settings, and pass that key to this command.",
+                "They have another client key, or none and are open to strangers. Give all nodes the same key and access settings, and pass that key to this command. If those agree, look for heavy packet loss.",
             ),
             (
                 "tcp-blocked",

@@ -57,7 +57,7 @@ pub struct BenchArguments {
     /// Path to the violet binary. Default: next to this program.
     #[arg(long, value_name = "FILE")]
     pub violet: Option<PathBuf>,
-    /// The violet binary of release 0.2.0, with which some `scale` rows of --goals compare.
+    /// The violet binary that --goals compares with: release 0.2.0 for `scale` rows, 0.3.0 for `course` rows.
     #[arg(long, requires = "goals", value_name = "FILE")]
     pub other: Option<PathBuf>,
     /// A setting for every Violet node, NAME=VALUE; see `violet serve --help`.

@@ -14,6 +14,7 @@ mod sizes;
 pub use keys::{Keys, Target};
 pub use ledger::{Fault, Faults};
 pub use mix::{Mix, OperationKind, Route};
+#[cfg(target_os = "linux")]
 pub(crate) use order::Draw;
 pub use order::KeyOrder;
 pub use sizes::ValueBytes;

@@ -18,7 +18,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use violet_cli_support::child;
 use violet_cli_support::process;
-use violet_client::{AccessKey, Client, Error, Format, RetryPolicy};
+use violet_client::overview::{self, Answer};
+use violet_client::{AccessKey, Client, Error, Format};
 
 use super::held_back;
 use super::trial::Trial;
@@ -159,15 +160,14 @@ impl Deployment {
 
     fn await_settled(&self) -> StageResult {
         let (begun, addresses) = (Instant::now(), self.nodes.addresses());
-        let mut client = self.client(0).with_policy(RetryPolicy::once(Duration::from_millis(500)));
-        let mut is_settled = |node: &SocketAddr| {
-            let stats: Value =
-                client.stats(*node).ok().and_then(|text| text.parse().ok()).unwrap_or_default();
+        let mut client = self.client(0);
+        let is_settled = |answer: Option<Answer>| {
+            let stats: Value = answer.and_then(|it| it.stats.parse().ok()).unwrap_or_default();
             stats["members_alive"] == addresses.len()
                 && stats["catching_up"] == false
                 && stats["repair"]["unsettled"] == 0
         };
-        while !addresses.iter().all(&mut is_settled) {
+        while !overview::ask(&mut client, &addresses).into_iter().all(is_settled) {
             if SETTLED_MAX < begun.elapsed() {
                 return Err(Finding::Fail(format!("the cluster did not settle within {SETTLED_MAX:?}")));
             }
