@@ -312,7 +312,8 @@ impl<'a> Session<'a> {
     /// Finds out who the members are, and shows them.
     fn top(mut self, is_json: bool, arguments: &TopArguments) -> Result<(), Failure> {
         let (mut watcher, looked_at) = (Watcher::default(), Instant::now());
-        let first = self.ask(|client| watcher.look(client))?;
+        let (seen_by, members) = self.ask(Watcher::member_list)?;
+        let first = watcher.poll(&mut self.client, seen_by, members);
         top::show(self.client, watcher, first, looked_at, is_json, arguments)
     }
 

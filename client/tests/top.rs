@@ -67,7 +67,7 @@ fn one_address_is_enough_and_a_silent_member_holds_nothing_up() {
     let text = text(&output);
     server.end();
     assert_eq!(output.status.code(), Some(0), "{text}");
-    assert!(begun.elapsed() < Duration::from_secs(20), "each look waits for less than a second");
+    assert!(begun.elapsed() < Duration::from_secs(20), "each look waits for one second");
     assert!(text.starts_with("2 of 3 members alive · not settled · "), "{text}");
     assert_eq!(text.lines().count(), 7, "{text}");
     assert!(text.contains("\nerror: members down: 10.0.0.1:1\n"), "{text}");

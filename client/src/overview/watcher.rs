@@ -40,17 +40,24 @@ impl Watcher {
     /// Any [`Error`], if the initial membership list cannot be fetched.
     pub fn look(&mut self, client: &mut Client) -> Result<Cluster, Error> {
         let (seen_by, members) = match self.list.take() {
-            None => {
-                let (server, reply) = client.ask_any(Operation::GetMembershipList)?;
-                succeed(server, &reply)?;
-                (server, listed(&reply.text().ok_or(Error::Incomplete(server))?))
-            }
+            None => Self::member_list(client)?,
             Some(last) => self.ask_for_list(client).unwrap_or(last),
         };
         Ok(self.poll(client, seen_by, members))
     }
 
-    fn poll(&mut self, client: &mut Client, seen_by: SocketAddr, members: Vec<Listed>) -> Cluster {
+    /// The first step of an initial [`Self::look`]: fetches the membership list. Returns it with the server that supplied it.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub fn member_list(client: &mut Client) -> Result<(SocketAddr, Vec<Listed>), Error> {
+        let (server, reply) = client.ask_any(Operation::GetMembershipList)?;
+        succeed(server, &reply)?;
+        Ok((server, listed(&reply.text().ok_or(Error::Incomplete(server))?)))
+    }
+
+    /// The second step: polls the live members of a list.
+    pub fn poll(&mut self, client: &mut Client, seen_by: SocketAddr, members: Vec<Listed>) -> Cluster {
         let alive: Vec<SocketAddr> =
             members.iter().filter(|member| member.is_alive).map(|member| member.address).collect();
         let now = self.started.elapsed();
