@@ -19,7 +19,7 @@ fn check_members(bugs: Bugs, fault: fn(&mut World)) -> (bool, usize) {
         cluster.handle(0, CLIENT, &put_long(number, *key));
         cluster.0.run_for(Duration::from_millis(500));
     }
-    (cluster.node(0).link().loses_bursts(), cluster.node(1).replica().usage().keys as usize)
+    (cluster.node(0).link().loses_bursts(), cluster.node(1).replica().usage().keys)
 }
 
 #[test]

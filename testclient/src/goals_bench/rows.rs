@@ -596,19 +596,19 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "course-busy",
-        what: "20 nodes, 5 ms delay, 512 clients of random nodes / f78e63c",
+        what: "20 nodes, 5 ms delay, 512 clients of random nodes / 0.3.0",
         method: Method::Course(Course { clients: 512, loss: Loss::Nowhere }),
         goal: Some(Goal::AtLeast(1.4)),
     },
     Row {
         name: "course-idle",
-        what: "20 nodes, 5 ms delay, 16 clients of random nodes / f78e63c",
+        what: "20 nodes, 5 ms delay, 16 clients of random nodes / 0.3.0",
         method: Method::Course(Course { clients: 16, loss: Loss::Nowhere }),
         goal: Some(Goal::AtLeast(1.0)),
     },
     Row {
         name: "course-loss",
-        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes / f78e63c",
+        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes / 0.3.0",
         method: Method::Course(Course { clients: 512, loss: Loss::Everywhere }),
         goal: None,
     },

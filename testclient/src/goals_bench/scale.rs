@@ -105,7 +105,7 @@ type Sampler<'a> = &'a dyn Fn(&'static str, &OwnCluster) -> Result<Vec<Sample>>;
 
 fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Result<Vec<Sample>> {
     if runner.arguments.other.is_none() {
-        return Err(skip("it needs the binary of 7f48d71 as --other (OTHER)"));
+        return Err(skip("it needs the binary of release 0.2.0 as --other (OTHER)"));
     }
     runner.alternate_builds(RELEASE, |series, violet| {
         with_cluster(runner, violet, (nodes, Pinning::Free), &|it| take(series, it))

@@ -308,6 +308,12 @@ impl Flow {
         received_at != Instant::ZERO && now.since(received_at) < slack && queued_at <= asked_at + slack
     }
 
+    /// Whether its rate is limited because of a [policer](super::policer).
+    #[must_use]
+    pub fn is_policed(&self) -> bool {
+        self.window.is_policed()
+    }
+
     /// Whether this node's own traffic may be why replies are late.
     #[must_use]
     pub fn explains_lateness(&self, now: Instant) -> bool {

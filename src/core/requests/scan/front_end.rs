@@ -53,6 +53,9 @@ pub(super) struct PageOp {
     waiting: VecMap<Slot, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
     required: u64,
+    /// It begins a scan, or follows the end of this node's survey. Other pages must advance the cursor, or a client that changes
+    /// its node for each would never finish.
+    may_be_empty: bool,
     wants_report: bool,
     /// The members that the latest survey did not reach.
     unreachable: Vec<SocketAddr>,
@@ -110,12 +113,15 @@ impl Scanner<'_> {
             return shared.shed(turn, client, Metric::ShedPending);
         }
         let (step, waiting) = (Step::Idle, VecMap::new());
+        let surveyed = cursor.scan.and_then(|token| self.take_survey(token));
         let op = PageOp {
+            may_be_empty: cursor.scan.is_none()
+                || surveyed.as_ref().is_some_and(|it| it.window.end <= cursor.partition),
             client: *client,
             request,
             started: turn.now,
             prefix,
-            surveyed: cursor.scan.and_then(|token| self.take_survey(token)),
+            surveyed,
             cursor,
             step,
             waiting,
@@ -248,6 +254,11 @@ impl Scanner<'_> {
         let Some(surveyed) = op.surveyed.as_mut().filter(|_| may_list_ahead && found.is_short) else {
             return self.begin_listings(turn, op, plan, found);
         };
+        if op.may_be_empty && op.cursor.sources.is_empty() {
+            // The survey has taken one RTT. During a second one the client would retry through another node, which starts anew.
+            let next = op.cursor.clone();
+            return self.answer(turn, &mut op, Merged { names: Vec::new(), next });
+        }
         let requests = surveyed.ahead.begin_round(&op.cursor, &op.prefix, |member| is_far(turn, member));
         op.waiting = requests.into_iter().map(|(slot, request)| (slot, Request::List(request))).collect();
         op.step = Step::Ahead(plan);
