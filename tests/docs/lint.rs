@@ -51,17 +51,18 @@ fn check_targets(arguments: &[&str]) -> Result<(), String> {
 }
 
 fn check_flags(program: &str, arguments: &[&str], mode: Mode) -> Result<(), String> {
-    let overview = help(program, None);
-    let listing =
-        overview.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
-    let subcommands: Vec<&str> =
-        listing.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-    let subcommand = arguments.iter().copied().find(|word| subcommands.contains(word));
+    let (mut path, mut text) = (Vec::new(), help(program, &[]));
+    for word in arguments {
+        if has_subcommand(&text, word) {
+            path.push(*word);
+            text = help(program, &path);
+        }
+    }
+    let subcommand = path.first().copied();
     if subcommand.is_none() && arguments.iter().any(|word| !word.starts_with('-')) {
         return Err(format!("unknown subcommand in '{program} {}'", arguments.join(" ")));
     }
-    let help = help(program, subcommand);
-    let known: Vec<&str> = help
+    let known: Vec<&str> = text
         .lines()
         .flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')))
         .map(|flag| flag.trim_end_matches(','))
@@ -69,7 +70,7 @@ fn check_flags(program: &str, arguments: &[&str], mode: Mode) -> Result<(), Stri
     let flags = arguments.iter().filter(|word| word.starts_with('-') && **word != "-");
     let flags: Vec<&str> = flags.filter_map(|flag| flag.split('=').next()).collect();
     if let Some(flag) = flags.iter().find(|flag| !known.contains(flag)) {
-        return Err(format!("{program} {} has no flag {flag}", subcommand.unwrap_or_default()));
+        return Err(format!("{program} {} has no flag {flag}", path.join(" ")));
     }
     let has_port = ["--port", "--listen", "--index"].iter().any(|flag| flags.contains(flag));
     if mode != Mode::NotRun && matches!(subcommand, Some("serve" | "cluster")) && !has_port {
@@ -78,8 +79,13 @@ fn check_flags(program: &str, arguments: &[&str], mode: Mode) -> Result<(), Stri
     Ok(())
 }
 
-fn help(program: &str, subcommand: Option<&str>) -> String {
-    let output = Command::new(crate::binaries().join(program)).args(subcommand).arg("--help").output();
+fn has_subcommand(help: &str, name: &str) -> bool {
+    let listing = help.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
+    listing.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).any(|listed| listed == name)
+}
+
+fn help(program: &str, subcommands: &[&str]) -> String {
+    let output = Command::new(crate::binaries().join(program)).args(subcommands).arg("--help").output();
     String::from_utf8(output.expect("the program is built").stdout).expect("help is text")
 }
 
@@ -91,6 +97,7 @@ fn mistakes_are_found_without_running() {
         (Mode::NotRun, "sudo bin/violet start", "unknown subcommand"),
         (Mode::NotRun, "true | violet-client dump --replace", "no flag --replace"),
         (Mode::NotRun, "docker run --name violet violet:1 serve \\\n --list x", "no flag --list"),
+        (Mode::NotRun, "violet-testclient flame diff --out a --hz 1", "flame diff has no flag --hz"),
         (Mode::Run, "violet serve &", "port"),
         (Mode::Run, "sudo true", "not run"),
     ] {
