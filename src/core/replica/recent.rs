@@ -11,8 +11,8 @@ use violet_client::members::paging::PageRequest;
 
 /// The first byte of the request, which the time and a [`PageRequest`] follow.
 const RECENT: u8 = 42;
-/// Covers writes that were in flight, and the lag of the failure detector.
-const MARGIN: Duration = Duration::from_secs(2);
+/// Covers reordered writes. A longer margin would copy the last writes before the absence again, and the digests find the rest.
+const MARGIN: Duration = Duration::from_millis(10);
 /// Above this average, keys are listed first, because the node may have many of the values.
 const STREAMED_RECORD_BYTES_MAX: usize = 512;
 

@@ -159,6 +159,12 @@ impl Flow {
         self.loss.is_recent() && !self.is_loaded()
     }
 
+    /// Whether it loses so many packets that the member may have to be ejected.
+    #[must_use]
+    pub fn has_frequent_loss(&self) -> bool {
+        self.loss.is_frequent()
+    }
+
     /// Whether packet loss is the likeliest cause of a missing reply to a small message.
     #[must_use]
     #[inline]

@@ -11,7 +11,7 @@ use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// A loss is forgotten after this time, or when so many further frames were sent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
@@ -23,6 +23,8 @@ const HEAVY_SHARE: u32 = 4;
 /// A round has at least this many frames. If that takes too long, the link has too little traffic to congest anything.
 const ROUND_FRAMES_MIN: u32 = 48;
 const ROUND_TIME: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_millis(600);
+/// Above this fraction (1/n) of such a number of frames, a missing reply is probably lost and not merely slow.
+const FREQUENT_SHARE: u32 = 8;
 
 /// The share of the member's frames that arrives.
 #[derive(Debug, Default)]
@@ -80,11 +82,27 @@ pub(super) struct Loss {
     reported: Mark,
     /// A leaf lock.
     meter: Mutex<Meter>,
+    /// The counts at which `is_frequent` was last decided. A leaf lock.
+    sampled: Mutex<[u32; 2]>,
+    is_frequent: AtomicBool,
     /// The meter's last result.
     arrival_rate: AtomicU32,
 }
 
 impl Loss {
+    pub(super) fn is_frequent(&self) -> bool {
+        self.is_recent() && self.is_frequent.load(Relaxed)
+    }
+
+    fn sample(&self, counts: [u32; 2]) {
+        let mut sampled = self.sampled.lock();
+        let [sent, arrived] = [0, 1].map(|at| counts[at].wrapping_sub(sampled[at]));
+        if ROUND_FRAMES_MIN <= sent {
+            *sampled = counts;
+            self.is_frequent.store(sent / FREQUENT_SHARE < sent.saturating_sub(arrived), Relaxed);
+        }
+    }
+
     #[inline]
     pub(super) fn is_recent(&self) -> bool {
         self.seen.at.load(Relaxed) != 0
@@ -136,6 +154,7 @@ impl Link {
         let has_gap = peer.check_loss(is_outage);
         let counts = (has_gap || loss.is_recent()).then(|| peer.frame_counts());
         let arrival_rate = counts.map_or(0, |counts| meter.lock().review(now, counts));
+        counts.into_iter().for_each(|counts| loss.sample(counts));
         loss.arrival_rate.store(arrival_rate, Relaxed);
         if has_gap {
             seen.set(now, peer);
@@ -162,6 +181,16 @@ mod tests {
             (now, counts) = (now + ROUND_TIME.start, [counts[0] + sent, counts[1] + arrived]);
             meter.review(now, counts)
         })
+    }
+
+    #[test]
+    fn occasional_loss_is_not_frequent() {
+        let loss = Loss { seen: Mark { at: 1.into(), ..Mark::default() }, ..Loss::default() };
+        let verdicts = [[10, 5], [80, 70], [160, 139], [240, 219]].map(|counts| {
+            loss.sample(counts);
+            loss.is_frequent()
+        });
+        assert_eq!(verdicts, [false, false, true, false]);
     }
 
     #[test]

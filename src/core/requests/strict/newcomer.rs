@@ -44,6 +44,8 @@ const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 const ROUNDS_MAX: u32 = 24;
 /// For this long after a start or a pause, the register may still list this node in chains that have dropped it.
 const REGISTER_LAGS_FOR: Duration = Duration::from_secs(5);
+/// A running node learns this late that chains have dropped it.
+const DROP_NOTICED_WITHIN: Duration = Duration::from_secs(2);
 /// Batches overlap for this long after a long page.
 const OVERLAP_FOR: Duration = Duration::from_secs(2);
 /// The ticket of a request for the register.
@@ -235,6 +237,7 @@ impl Strict {
                     && !self.is_full()
                     && peer.is_some_and(|peer| self.shared.link.speaks(peer, RECENT_CHANGES_SINCE))
             });
+        let current_until = current_until.map(|until| until - DROP_NOTICED_WITHIN);
         let parallel = if turn.now.since(copies.long_page_at) < OVERLAP_FOR {
             self.shared.replica.parallel_transfers()
         } else {

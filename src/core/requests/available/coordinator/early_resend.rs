@@ -60,8 +60,8 @@ impl Coordinator {
             for target in self.late_targets(turn, token, &op) {
                 let Some(to) = turn.view.index_of(target.member) else { continue };
                 let flow = &turn.view.member(to).peer.flow;
-                if flow.is_lossy() && !self.shared.is_sync() {
-                    // Resends must not hide a member with heavy loss from ejection. An fsync may just be slow.
+                if flow.has_frequent_loss() {
+                    // Resends must not hide such a member from ejection. Any other is late only after `hint-after-ms`.
                     self.shared.note_late(turn, target.member, target.sent_at);
                 }
                 if flow.is_lossy() || (is_small && flow.expects_loss()) {
