@@ -11,7 +11,7 @@ use crate::load::phase::format_name;
 use crate::load::{Ask, Call};
 use crate::watch;
 
-/// How long a sign of life may take.
+/// The timeout of a liveness check.
 const LIFE_WAIT: Duration = Duration::from_millis(1_700);
 
 /// The attempts for one that was silent before: it may have come back.

@@ -255,7 +255,7 @@ impl Scanner<'_> {
             return self.begin_listings(turn, op, plan, found);
         };
         if op.may_be_empty && op.cursor.sources.is_empty() {
-            // The survey has taken one RTT. During a second one the client would retry through another node, which starts anew.
+            // The survey has taken one RTT. During a second one the client would retry through another node, which restarts.
             let next = op.cursor.clone();
             return self.answer(turn, &mut op, Merged { names: Vec::new(), next });
         }
