@@ -53,7 +53,13 @@ impl Default for Overview {
 impl Overview {
     /// The cluster as this node sees it, no older than a second if that can be had without waiting for another browser's look.
     pub fn json(&self, node: &Node) -> String {
-        let last = |most: Duration| self.last.lock().clone().filter(|look| look.at.elapsed() < most);
+        let seen = self.last.lock().clone();
+        self.json_after(node, seen)
+    }
+
+    /// The same, for a request that found the look `seen` when it arrived.
+    fn json_after(&self, node: &Node, seen: Option<Look>) -> String {
+        let last = |most: Duration| seen.clone().filter(|look| look.at.elapsed() < most);
         if let Some(look) = last(LOOK_EVERY) {
             return look.json;
         }
@@ -62,8 +68,9 @@ impl Overview {
             (None, Some(look)) => return look.json,
             (None, None) => self.poller.lock(),
         };
-        // Another browser may have looked meanwhile.
-        if let Some(look) = last(LOOK_EVERY) {
+        // Another browser's poll has just ended. Its age does not matter, because a silent member makes every poll slow.
+        let is_new = |look: &Look| seen.as_ref().is_none_or(|seen| seen.number < look.number);
+        if let Some(look) = self.last.lock().clone().filter(is_new) {
             return look.json;
         }
         let at = Instant::now();
@@ -169,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_are_asked_once_a_second_and_a_silent_one_is_named() {
+    fn waiting_browsers_share_one_poll_and_a_silent_member_is_named() {
         let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
         let address = silent.local_addr().expect("its address");
         let boot = Boot {
@@ -188,13 +195,15 @@ mod tests {
         let node =
             crate::control::Control::start(&Config::default(), &boot, Arc::new(Metrics::default())).node;
         let overview = Overview::default();
-        let begun = Instant::now();
         let mut looks: Vec<String> = std::thread::scope(|scope| {
-            let browsers: Vec<_> = (0..10).map(|_| scope.spawn(|| overview.json(&node))).collect();
+            let browsers: Vec<_> = (0..10).map(|_| scope.spawn(|| overview.json_after(&node, None))).collect();
             browsers.into_iter().map(|browser| browser.join().expect("no panic")).collect()
         });
         looks.dedup();
-        assert!(looks.len() <= 1 + begun.elapsed().as_secs() as usize, "{looks:#?}");
+        assert_eq!(looks.len(), 1, "{looks:#?}");
+        // A time in the future is recent however slowly the test runs.
+        let recent = Look { at: Instant::now() + Duration::from_secs(3_600), number: 1, json: "{}".into() };
+        assert_eq!(overview.json_after(&node, Some(recent)), "{}");
         let cluster: serde_json::Value = serde_json::from_str(&looks[0]).expect("JSON");
         assert_eq!((&cluster["look"], &cluster["members_known"]), (&1.into(), &2.into()));
         let members = cluster["members"].as_array().expect("a list");
