@@ -1660,7 +1660,13 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
     private static byte[] utf8(String text) {
+        for (int at = 0; at < text.length(); at++) {
+            if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
+                throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
+            }
+        }
         return text.getBytes(StandardCharsets.UTF_8);
     }
 

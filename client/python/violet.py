@@ -5333,7 +5333,13 @@ def _keys(texts: Iterable[Text]) -> List[bytes]:
 
 
 def _pairs(values: Pairs) -> Iterable[Tuple[Text, Text]]:
-    return values.items() if isinstance(values, Mapping) else values
+    if isinstance(values, Mapping):
+        return values.items()
+    pairs = list(values)
+    # A text of two characters would unpack as a pair.
+    if any(issubclass(kind, (str, bytes, bytearray, memoryview)) for kind in set(map(type, pairs))):
+        raise TypeError("this takes a mapping or (key, value) pairs")
+    return pairs
 
 
 def _outcome(result_at: Callable[[int], Any], count: int) -> _Outcome:

@@ -843,7 +843,11 @@ final class VioletTest {
     private static void lengths() throws Exception {
         try (Server server = new Server(request -> List.of(reply(request, "")))) {
             Violet violet = new Violet(server.address(), PATIENT);
-            for (String key : List.of("", "x".repeat(251), "é".repeat(126))) {
+            for (String text : List.of("a\ud83d", "\ude00a", "\ud83d\ude00\ude00")) {
+                fails(IllegalArgumentException.class, () -> violet.get(text));
+                fails(IllegalArgumentException.class, () -> violet.put("key", text));
+            }
+            for (String key : List.of("", "x".repeat(251), "\ud83d\ude00".repeat(63), "é".repeat(126))) {
                 fails(Violet.LengthException.class, () -> violet.get(key));
                 fails(Violet.LengthException.class, () -> violet.put(key, "value"));
                 fails(Violet.LengthException.class, () -> violet.remove(key));

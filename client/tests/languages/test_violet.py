@@ -482,6 +482,8 @@ class Scripted(unittest.TestCase):
             self.assertRaises(TypeError, client.get, 7)
             self.assertRaises(TypeError, client.put, "key", None)
             self.assertRaises(TypeError, client.get_many, "key")
+            for call in (client.put_many, client.set_many):
+                self.assertRaises(TypeError, call, [("good", "value"), "xy"])
             self.assertEqual(client.get_many([]), [])
             client.close()
             self.assertRaises(ValueError, client.get, "key")
