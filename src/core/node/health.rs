@@ -34,6 +34,8 @@ pub(super) struct Reports {
     serial: u64,
     sent_at: Instant,
     members: VecMap<MemberId, Exchange>,
+    /// At least the partitions that any report calls orphaned. No other one needs a walk through the members.
+    orphaned: PartitionSet,
 }
 
 /// What was exchanged with one process of a member.
@@ -71,9 +73,19 @@ impl Reports {
     }
 
     pub(super) fn on_report(&mut self, from: &Member, serial: u64, report: Report) {
+        self.orphaned.add_all(&report.orphaned);
         let received = &mut self.with(from).received;
         if received.as_ref().is_none_or(|(known, _)| *known < serial) {
             *received = Some((serial, report));
+        }
+    }
+
+    /// Forgets former members, and the partitions that are no longer orphaned.
+    fn trim(&mut self, view: &ClusterView) {
+        self.members.retain(|id, _| view.index_of(*id).is_some());
+        self.orphaned = PartitionSet::default();
+        for (_, report) in self.members.values().filter_map(|exchange| exchange.received.as_ref()) {
+            self.orphaned.add_all(&report.orphaned);
         }
     }
 
@@ -117,6 +129,7 @@ impl Node {
         let report = Report { wiped_replica, ..self.own_report(turn.view) };
         let mut reports = self.reports.lock();
         reports.sent_at = turn.now;
+        reports.trim(turn.view);
         let has_moved =
             report.capacity_bytes / FILL_STEPS < report.live_bytes.abs_diff(reports.own.live_bytes);
         if has_moved || reports.own != (Report { live_bytes: reports.own.live_bytes, ..report.clone() }) {
@@ -272,7 +285,7 @@ impl Node {
             reports.of(member.id).is_some_and(|report| report.orphaned.contains(partition))
                 && self.is_reachable(&view, index)
         };
-        if (0..).zip(view.members()).any(reports_it) {
+        if reports.orphaned.contains(partition) && (0..).zip(view.members()).any(reports_it) {
             status.contents = Coverage::Orphaned;
         }
         status

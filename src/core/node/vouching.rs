@@ -151,7 +151,10 @@ impl Node {
         let reads_receipts =
             view.index_of(asker).is_some_and(|it| self.link.speaks(&view.member(it).peer, RECEIPTS_SINCE));
         let mut partitions = if reads_receipts { self.replica.receipted() } else { PartitionSet::default() };
-        partitions.extend((0..view.partitions()).filter(|partition| vouches(*partition)));
+        // After a pause of all nodes, each one answers every other, so this visits only the local copies.
+        let mut others = self.replica.completeness.with_origin();
+        others.retain(|it| *it < view.partitions() && !partitions.contains(*it) && vouches(*it));
+        partitions.extend(others);
         partitions
     }
 }

@@ -175,6 +175,11 @@ impl Completeness {
         self.origins.lock().get(&partition).map(|origin| origin.time)
     }
 
+    /// The copies that have an origin.
+    pub(crate) fn with_origin(&self) -> Vec<u16> {
+        self.origins.lock().keys().copied().collect()
+    }
+
     /// All copies that have an origin and are not lacking, with their origins.
     #[must_use]
     pub fn origins(&self) -> Vec<(u16, u64)> {

@@ -196,7 +196,8 @@ mod tests {
             crate::control::Control::start(&Config::default(), &boot, Arc::new(Metrics::default())).node;
         let overview = Overview::default();
         let mut looks: Vec<String> = std::thread::scope(|scope| {
-            let browsers: Vec<_> = (0..10).map(|_| scope.spawn(|| overview.json_after(&node, None))).collect();
+            let browsers: Vec<_> =
+                (0..10).map(|_| scope.spawn(|| overview.json_after(&node, None))).collect();
             browsers.into_iter().map(|browser| browser.join().expect("no panic")).collect()
         });
         looks.dedup();
