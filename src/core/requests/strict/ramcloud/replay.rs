@@ -15,6 +15,7 @@ use crate::log::Entry;
 use crate::metrics::Metric;
 use crate::replica::parallel::Job;
 use crate::requests::strict::Strict;
+use crate::requests::strict::bundles::STAGE_KEYS;
 use crate::requests::strict::chains::{Chains, Epoch};
 use crate::requests::strict::logs::DeadLog;
 use crate::requests::strict::message::Effect;
@@ -288,9 +289,18 @@ impl Strict {
     fn apply_run(&self, now: Instant, run: &Run<'_>, may_use_reserve: bool) -> bool {
         let Run { partition, epoch, mut entries, is_recent } = *run;
         let slot = &mut *self.slots.lock(partition);
+        let mut stage = Vec::with_capacity(STAGE_KEYS);
         while slot.link.is_spare(epoch) && !entries.is_empty() {
+            let mut is_valid = true;
+            while is_valid && stage.len() < STAGE_KEYS && !entries.is_empty() {
+                is_valid = Entry::decode(&mut entries).map(|entry| stage.extend(entry)).is_ok();
+            }
+            self.prefetch(stage.iter().filter_map(|entry| match entry {
+                Entry::Record { key, .. } => Some((partition, key)),
+                _ => None,
+            }));
             let apply = |entry| self.apply_entry(now, (partition, slot), &entry, is_recent, may_use_reserve);
-            if !Entry::decode(&mut entries).is_ok_and(|entry| entry.is_none_or(apply)) {
+            if !is_valid || !stage.drain(..).all(apply) {
                 self.shared.replica.forget_partition(partition);
                 return false;
             }
