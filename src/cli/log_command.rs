@@ -114,10 +114,14 @@ fn accept_loss(files: &mut data::Files, new: &Path, has_backups: bool) -> Result
     }
     let mut log = NewLog::create(&target.staging, (id, found.latest))?;
     log.note_wiped(found.wiped_at);
-    // Its receipts would vouch for the records that are lost.
+    let mut has_receipts = false;
     salvage(slots, &mut |entry| {
-        if matches!(entry, Entry::Receipts { .. }) { Ok(()) } else { log.append(entry) }
+        has_receipts |= matches!(entry, Entry::Receipts { .. });
+        log.append(entry)
     })?;
+    if has_receipts {
+        log.append(&Entry::Receipts { note: &violet::replica::receipts::salvage_note() })?;
+    }
     log.finish()?;
     target.commit()?;
     let mut lost = found.damaged.clone();

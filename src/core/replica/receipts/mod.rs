@@ -17,7 +17,7 @@ mod table;
 pub(super) mod tests;
 
 pub use statement::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
-pub use stored::ReplayedReceipts;
+pub use stored::{ReplayedReceipts, salvage_note};
 
 use super::Replica;
 use crate::peer::{PartitionSet, transfer};

@@ -35,6 +35,15 @@ pub(super) enum Note {
     Raised(Table),
     /// Partitions that lose values, each with the argument of [`Lineage::note_loss`].
     Lost(Vec<(u16, Option<Checkpoint>)>),
+    /// See [`salvage_note`].
+    Salvaged,
+}
+
+/// The body of the entry that ends a salvaged copy of a log. Its own receipts are void, because they would vouch for lost records.
+/// Those of other members still cover its values.
+#[must_use]
+pub fn salvage_note() -> Vec<u8> {
+    encode(&Note::Salvaged, Vec::new())
 }
 
 /// The state according to the log entries so far.
@@ -46,6 +55,8 @@ pub struct ReplayedReceipts {
     lineages: BTreeMap<u16, Arc<Lineage>>,
     sealed: Checkpoint,
     untracked_until: Checkpoint,
+    /// The entries were copied into a new log, so some may be missing, and its length says nothing.
+    is_copy: bool,
     /// The last late values of each partition. A note that follows them may have been written without them.
     late: BTreeMap<u16, (Checkpoint, Checkpoint)>,
 }
@@ -72,8 +83,9 @@ impl ReplayedReceipts {
                 if self.partitions.replace(partitions) != Some(partitions) {
                     self.lineages.clear();
                 }
-                (self.table, self.sealed) = (table, Checkpoint::ZERO);
+                (self.table, self.sealed, self.is_copy) = (table, Checkpoint::ZERO, false);
             }
+            Note::Salvaged => self.is_copy = true,
             Note::Lineages(groups) => {
                 for (lineage, partitions) in groups {
                     let lineage = Arc::new(lineage);
@@ -128,6 +140,7 @@ impl Replica {
         (latest, entries, page): (u64, usize, u64),
         is_salvaged: bool,
     ) {
+        let is_salvaged = is_salvaged || replayed.is_copy;
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
         let Some(mut book) = self.sealed_book(end) else { return };
         if replayed.partitions != Some(book.partitions().end) {
@@ -149,7 +162,9 @@ impl Replica {
                 lineage.clone_from(stored);
                 lineage.restart(directory, end);
                 lineage.restart(run, end);
-                lineage.add_log_prefix(log, length, end);
+                if !replayed.is_copy {
+                    lineage.add_log_prefix(log, length, end);
+                }
             });
         }
         // A replay that is short of memory drops expired items by the local clock, which may be wrong.

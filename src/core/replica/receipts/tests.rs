@@ -115,22 +115,26 @@ fn a_deleted_value_is_copied_back_only_if_it_was_loaded_again() {
     assert_eq!(current.usage().keys, 1);
 }
 
+fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
+    let book = replica.book().unwrap();
+    for note in [
+        Note::All { partitions: 64, table: book.table.clone() },
+        Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
+        Note::Sealed { sealed: book.sealed, untracked_until: Checkpoint::ZERO },
+    ] {
+        replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
+    }
+}
+
 #[test]
 fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_receipts() {
     let [asker, voucher] = [1, 2].map(replica);
     store(&asker, 0, 10);
     pull(&voucher, &asker, 100);
     let restart = |before: &Replica, first: Option<crate::log::Entry<'_>>, is_salvaged| {
-        let (book, mut replayed) = (before.book().unwrap(), ReplayedReceipts::default());
+        let mut replayed = ReplayedReceipts::default();
         first.inspect(|entry| replayed.learn(entry));
-        for note in [
-            Note::All { partitions: 64, table: book.table.clone() },
-            Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
-            Note::Sealed { sealed: book.sealed, untracked_until: Checkpoint::ZERO },
-        ] {
-            replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
-        }
-        drop(book);
+        replay_book(before, &mut replayed);
         let after = replica(3);
         after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
         after
@@ -141,6 +145,22 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
         [Some(100), Some(40)]
     );
     assert_eq!([false, true].map(|it| covered(&asker, &restart(&voucher, None, it))), [Some(100), None]);
+}
+
+#[test]
+fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
+    let [asker, voucher] = [1, 2].map(replica);
+    store(&asker, 0, 10);
+    pull(&voucher, &asker, 100);
+    let salvage = |before: &Replica| {
+        let (mut replayed, after) = (ReplayedReceipts::default(), replica(3));
+        replay_book(before, &mut replayed);
+        replayed.learn(&crate::log::Entry::Receipts { note: &salvage_note() });
+        after.restore_receipts(replayed, (0, 3, 1), false);
+        assert_eq!(after.book().unwrap().untracked_until, Checkpoint::ZERO);
+        after
+    };
+    assert_eq!((covered(&salvage(&asker), &voucher), covered(&asker, &salvage(&voucher))), (Some(100), None));
 }
 
 #[test]
