@@ -257,6 +257,16 @@ fn the_memory_warning_uses_live_bytes_and_names_few_members() {
 }
 
 #[test]
+fn a_tiny_node_that_refuses_writes_is_full() {
+    let node = |(live_kib, refused): (u64, u64)| {
+        let memory = json!({ "live_bytes": live_kib << 10, "capacity_bytes": 6_000 << 10 });
+        json!({ "memory": memory, "counters": { "refused_space": refused } })
+    };
+    let health = health_json(&[(4_200, 1), (4_200, 0), (1_000, 1)].map(node));
+    assert_eq!(health["warnings"][0]["text"], "memory nearly full: 10.0.0.1:1 (70 %)");
+}
+
+#[test]
 fn an_impaired_member_is_named_with_its_cause() {
     let json = health_json(&[json!({ "impairment": { "cause": "disk-stalled", "text": "it\n hangs" } })]);
     assert_eq!(json["warnings"][0]["text"], "impaired: 10.0.0.1:1 (it hangs)");

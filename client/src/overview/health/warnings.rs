@@ -10,6 +10,8 @@ use crate::overview::{Level, State, Strict, Voter};
 
 /// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
 const FILL_SHARE_MAX: f64 = 0.85;
+/// A node allocates in chunks of this size, and its last one may not fit. On a tiny node, that is more than the rest of the share.
+const CHUNK_BYTES: u64 = 2 << 20;
 /// Members that one warning names. The rest are counted.
 const MEMBERS_NAMED_MAX: usize = 3;
 
@@ -234,7 +236,8 @@ impl Health {
             let is_cache = report.mode.is_some_and(|mode| mode.is_cache);
             let (live, capacity) = report.fill.filter(|(_, capacity)| 0 < *capacity && !is_cache)?;
             let share = live as f64 / capacity as f64;
-            (FILL_SHARE_MAX < share).then(|| format!(" ({:.0} %)", share * 100.0))
+            let lacks_last_chunk = report.has_refused_space && capacity.saturating_sub(live) < CHUNK_BYTES;
+            (FILL_SHARE_MAX < share || lacks_last_chunk).then(|| format!(" ({:.0} %)", share * 100.0))
         });
         let unready = self.affected(|report| {
             Some(format!(" ({})", report.unready.as_ref().filter(|_| report.impairment.is_none())?))
