@@ -16,6 +16,8 @@ use violet_client::wire::PROTOBUF_VALUE_BYTES_MAX;
 
 /// Limits the recent events in the report: a datagram with more IP fragments is more likely to be lost.
 const EVENTS_BYTES_MAX: usize = 3_000;
+/// Members that have left are listed before failed ones for this long.
+const JUST_LEFT_SECONDS: u64 = 30;
 /// Members that the report names as unreachable over TCP.
 const TCP_UNREACHABLE_MAX: usize = 4;
 /// The RTT from which TCP slow start costs enough to change a setting of the whole host.
@@ -242,7 +244,7 @@ impl Node {
 fn with_lists(
     mut stats: serde_json::Value,
     mut links: Vec<serde_json::Value>,
-    down: Vec<serde_json::Value>,
+    mut down: Vec<serde_json::Value>,
     events: Vec<serde_json::Value>,
 ) -> String {
     ["links", "down", "events"].into_iter().for_each(|list| stats[list] = serde_json::json!([]));
@@ -258,6 +260,11 @@ fn with_lists(
     // The worst link goes before the other lists, and the others get what those leave.
     let other_links = links.split_off(links.len().min(1));
     links = take_fitting(&mut room, links);
+    // `leave` looks for its node here, and an operator for those that have failed. Former members must displace neither.
+    down.compact_sort_by_key(|member| match member["seconds"].as_u64().unwrap_or(u64::MAX) {
+        _ if member["left"] != true => JUST_LEFT_SECONDS,
+        seconds => seconds,
+    });
     stats["down"] = take_fitting(&mut room, down).into();
     room = room.min(EVENTS_BYTES_MAX);
     stats["events"] = take_fitting(&mut room, events).into();
@@ -343,6 +350,18 @@ fn take_fitting(room: &mut usize, list: Vec<serde_json::Value>) -> Vec<serde_jso
 mod tests {
     use super::*;
     use crate::ids::MemberId;
+
+    #[test]
+    fn former_members_displace_neither_a_failed_one_nor_one_that_has_just_left() {
+        let member =
+            |seconds: u64, has_left: bool| serde_json::json!({ "seconds": seconds, "left": has_left });
+        let mut down = vec![member(600, true); 1_000];
+        down.extend([member(900, false), member(1, true)]);
+        let report = with_lists(serde_json::json!({}), Vec::new(), down, Vec::new());
+        let listed = &serde_json::from_str::<serde_json::Value>(&report).unwrap()["down"];
+        assert_eq!([&listed[0], &listed[1]], [&member(1, true), &member(900, false)]);
+        assert!(listed[999].is_null());
+    }
 
     #[test]
     fn the_strict_status_names_voters_by_id_and_address() {
