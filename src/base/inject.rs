@@ -526,6 +526,10 @@ pub struct Bugs {
     pub syncs_ignore_the_floor: bool,
     /// Eviction: a flush ignores versions that are ahead of its front end's clock.
     pub flushes_use_the_own_clock: bool,
+    /// Eviction: an increment during a flush carries the old number over its floor.
+    pub increments_outrun_flushes: bool,
+    /// Membership: an empty node completes its leave although no member has heard of it.
+    pub leaves_need_no_witness: bool,
     /// Eviction: the floors of a cluster stay in force when it merges with another.
     pub foreign_floors_are_adopted: bool,
     /// Eviction: a merge lowers the floor before its records are dropped.

@@ -398,6 +398,7 @@ impl Control {
         let is_done = self.node.is_leaving()
             && verdict.cluster_synced
             && self.node.is_empty()
+            && self.node.is_leave_witnessed()
             && self.node.commit_leave();
         self.is_leave_final |= is_done;
         if is_done && !self.is_leave_held {

@@ -516,6 +516,7 @@ fn bugs_of_identity_are_found() {
         (Bugs { tombstones_are_not_persisted: true, ..none }, forget),
         (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("scenarios/forget_evicted.txt")),
         (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
+        (Bugs { leaves_need_no_witness: true, ..none }, include_str!("scenarios/leave_while_cut_off.txt")),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
 }

@@ -163,6 +163,21 @@ impl Node {
         }
     }
 
+    /// Whether a live member uses the layout without this node. An empty node has no handoff that would show this, and the others
+    /// would take its exit for a crash. In strict mode the voters have agreed to the leave.
+    pub(crate) fn is_leave_witnessed(&self) -> bool {
+        let view = self.view.load();
+        let agrees = |index: u16| {
+            index != view.me()
+                && self.is_there(&view, index)
+                && view.member(index).peer.member_status().layout == view.layout()
+        };
+        self.strict().is_some()
+            || self.states.condition().leave == Leave::Exiting
+            || (!view.is_placed(self.me) && (0..view.members().len() as u16).any(agrees))
+            || inject!(self.replica, leaves_need_no_witness)
+    }
+
     /// Makes the leave final; `false` if it was cancelled first, or is a standby.
     pub(crate) fn commit_leave(&self) -> bool {
         !self.is_standing_by() && self.states.advance_leave(Leave::HandingOff, Leave::Exiting) != Leave::None

@@ -44,6 +44,8 @@ pub struct Eviction {
     flushed_at: AtomicU64,
     /// No other lock is taken while this is held.
     schedule: Mutex<FlushSchedule>,
+    /// A copy of its due time, for writes.
+    due_at: AtomicU64,
     /// The floor that the replay raised to make the log fit.
     replay_floor: AtomicU64,
     /// `when-full=evict`.
@@ -110,11 +112,19 @@ impl Eviction {
     pub fn merge_schedule(&self, other: FlushSchedule) {
         let schedule = &mut *self.schedule.lock();
         *schedule = other.max(*schedule);
+        self.due_at.store(schedule.due_at, Relaxed);
+    }
+
+    /// The floor of the delayed flush, or 0.
+    pub(crate) fn due_at(&self) -> u64 {
+        self.due_at.load(Relaxed)
     }
 
     /// Forgets the schedule, which applies only to the scope that it was made in.
     pub fn clear_schedule(&self) {
-        *self.schedule.lock() = FlushSchedule::default();
+        let schedule = &mut *self.schedule.lock();
+        *schedule = FlushSchedule::default();
+        self.due_at.store(0, Relaxed);
     }
 
     /// Applies the current floor to this cluster only.

@@ -101,6 +101,12 @@ impl Shared {
                 Ok(decided) => decided,
                 Err(cold) => return Executed::Cold(cold),
             };
+            let is_source = |meta: &Meta| {
+                !meta.removed
+                    && matches!(decision, Decision::Store { .. })
+                    && !inject!(self.replica, increments_outrun_flushes)
+            };
+            let source = seen.filter(is_source).map(|meta| meta.version);
             let seen = seen.map(|meta| meta.version);
             if let Decision::Unchanged(status) = decision {
                 // The key may be missing only because it was handed off meanwhile.
@@ -120,8 +126,11 @@ impl Shared {
                     if has_changed {
                         return None;
                     }
-                    permit(decision, held)
-                        .map(|chosen| if is_refresh { Versioning::Backdated } else { chosen })
+                    let chosen = permit(decision, held)
+                        .map(|it| if is_refresh { Versioning::Backdated } else { it })?;
+                    let Some(source) = source else { return Some(chosen) };
+                    let (next, eviction) = (self.version(turn.now, seen, chosen), &self.replica.eviction);
+                    Some(Versioning::Given(self.pending_floors.limit(source, next, eviction.due_at())))
                 },
             );
             match stored {

@@ -23,6 +23,7 @@ mod founding;
 pub mod items;
 pub mod pacer;
 pub mod pending;
+pub mod pending_floors;
 pub mod placement_queries;
 pub mod progress;
 pub mod queue_delay;
@@ -84,6 +85,7 @@ pub struct Shared {
     pub(crate) peer_queue: QueueDelay,
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
+    pub(super) pending_floors: pending_floors::PendingFloors,
     pub(crate) founding: Founding,
     pub(crate) cluster_tags: ClusterTags,
     /// Live request tracing.
@@ -128,6 +130,7 @@ impl Shared {
             clients: Clients::new(parts.seed),
             client_queues: Default::default(),
             peer_queue: QueueDelay::default(),
+            pending_floors: Default::default(),
             founding: Founding::default(),
             cluster_tags: ClusterTags::default(),
             watch: Watch::default(),

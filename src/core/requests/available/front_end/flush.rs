@@ -15,6 +15,7 @@ use crate::peer::notice::{FlushSchedule, Notice};
 use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending_floors::FLUSH_MAX;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::item::NOT_ACTIVATED;
@@ -23,8 +24,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Limit on flushes in progress.
 pub(super) const FLUSHES_MAX: usize = 64;
-/// A flush is dropped after this long.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// A flush that waits for members.
 #[derive(Clone, Debug)]
@@ -101,6 +100,7 @@ impl FrontEnd {
 
     fn begin_round(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
         self.adopt_flush(turn, turn.view.me(), token, flush.floor);
+        flush.newest = flush.newest.map(|_| self.shared.clock.last());
         let others = (0..).zip(turn.view.members()).filter(|(index, _)| *index != turn.view.me());
         flush.waiting = others.map(|(_, member)| member.id).collect();
         self.advance_flush(turn, token, flush);
@@ -116,6 +116,7 @@ impl FrontEnd {
         if eviction.schedule().due_at != 0 {
             eviction.merge_schedule(FlushSchedule { changed_at: floor.saturating_add(1), due_at: 0 });
         }
+        self.shared.pending_floors.open(turn.now, token, &self.shared.clock);
         eviction.note_flush(floor);
         self.shared.raise_floor(floor);
     }

@@ -1,0 +1,60 @@
+//! Orders a command that builds on a stored value, such as an increment, before a `flush_all` that is about to erase that value.
+//!
+//! A flush erases by version time, and its floor is chosen before it is in force. Meanwhile such a command would carry the old value
+//! over the floor. So it gets a version just below the floor.
+
+use crate::clock::HybridClock;
+use crate::ids::{Token, Version};
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
+
+/// A flush is dropped after this long.
+pub(crate) const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// The versions below a floor that one key can take. A key with more writes between two rounds keeps its value.
+const RESERVED_NANOS: u64 = 1 << 16;
+/// Further flushes add nothing, because the earlier ones erase the same values.
+const ROUNDS_MAX: usize = 64;
+
+/// The least floors of the flushes whose first round this node has seen.
+#[derive(Debug, Default)]
+pub(crate) struct PendingFloors {
+    /// Lets writes skip the lock.
+    highest: AtomicU64,
+    /// In rising order. A leaf lock.
+    rounds: Mutex<Vec<(Token, u64)>>,
+}
+
+fn is_recent(floor: u64, time: u64) -> bool {
+    time.saturating_sub(floor) < FLUSH_MAX.as_nanos() as u64
+}
+
+impl PendingFloors {
+    /// Reserves versions for a flush, once. Its final floor must be at least the clock's time afterwards.
+    pub(crate) fn open(&self, now: Instant, token: Token, clock: &HybridClock) {
+        let rounds = &mut *self.rounds.lock();
+        // A write either has its version by now, or waits for the lock.
+        self.highest.store(u64::MAX, SeqCst);
+        fence(SeqCst);
+        let time = clock.last().max(clock.latest(now).as_nanos());
+        rounds.retain(|(_, floor)| is_recent(*floor, time));
+        if rounds.len() < ROUNDS_MAX && rounds.iter().all(|(known, _)| *known != token) {
+            clock.observe(time + RESERVED_NANOS);
+            rounds.push((token, time + RESERVED_NANOS));
+        }
+        self.highest.store(rounds.last().map_or(0, |(_, floor)| *floor), SeqCst);
+    }
+
+    /// The version of a value that is derived from the `held` one, in place of `next`. A delayed flush has the floor `due_at`.
+    #[inline]
+    pub(crate) fn limit(&self, held: Version, next: Version, due_at: u64) -> Version {
+        let is_crossed =
+            |floor: &u64| held.time < *floor && *floor < next.time && is_recent(*floor, next.time);
+        fence(SeqCst);
+        let floor = Some(due_at).filter(is_crossed).or_else(|| {
+            let rounds = (held.time < self.highest.load(SeqCst)).then(|| self.rounds.lock())?;
+            rounds.iter().map(|(_, floor)| *floor).find(is_crossed)
+        });
+        floor.map_or(next, |floor| Version { time: (held.time + 1).max(floor - RESERVED_NANOS), ..next })
+    }
+}
