@@ -105,11 +105,12 @@ fn a_flush_that_waits_too_long_is_dropped_and_retried() {
 
 #[test]
 fn a_flush_erases_a_counter_that_is_being_incremented() {
-    let increments: String = (1..=60).map(|id| format!("send-incr k id={id} via k.0\nrun 5ms\n")).collect();
+    let increment = |id| format!("send-incr k id={id} via k.0\nrun 5ms\n");
+    let [before, increments] = [1..10, 10..70].map(|ids| ids.map(increment).collect::<String>());
     for (flush, wait_ms) in [("flush_all", 0), ("flush_all 1", 650)] {
         let script = format!(
             "nodes 3 memcached-flush=on format=2\nset delay=10ms\nmc n0 set @k 0 0 4; 1000\nrun 1037ms\n\
-            mc-send k.1 {flush}\nrun {wait_ms}ms\n{increments}mc-await\nmc n0 get @k\n"
+            {before}mc-send k.1 {flush}\nrun {wait_ms}ms\n{increments}mc-await\nmc n0 get @k\n"
         );
         // The counter has started over if it has two digits.
         let played = play(&script).unwrap();
