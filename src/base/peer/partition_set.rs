@@ -41,12 +41,16 @@ impl PartitionSet {
     /// Removes the partitions of another set.
     pub fn remove_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
-        while self.0.pop_if(|byte| *byte == 0).is_some() {}
+        self.0.truncate(self.0.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     }
 
     /// Its partitions in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
-        (0..=u16::MAX).take(self.0.len() * 8).filter(|partition| self.contains(*partition))
+        // In a large cluster most bytes are zero.
+        let used = (0..1 << 13).zip(&self.0).filter(|(_, byte)| **byte != 0);
+        used.flat_map(|(at, byte): (u16, _)| {
+            (0..8).filter(move |bit: &u16| byte >> bit & 1 == 1).map(move |bit| at * 8 + bit)
+        })
     }
 }
 

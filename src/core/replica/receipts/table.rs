@@ -74,9 +74,10 @@ impl Table {
     }
 
     /// The receipts of some partitions under other numbers. Each pair has the old number first.
-    pub(super) fn renumbered(&self, pairs: impl Iterator<Item = (u16, u16)> + Clone) -> Self {
+    pub(super) fn renumbered(&self, pairs: impl Iterator<Item = (u16, u16)>) -> Self {
+        let pairs: Vec<_> = pairs.collect();
         let renumber = |row: &Receipt| {
-            let kept = pairs.clone().filter(|(old, _)| row.partitions.contains(*old));
+            let kept = pairs.iter().copied().filter(|(old, _)| row.partitions.contains(*old));
             Receipt { partitions: kept.map(|(_, new)| new).collect(), ..*row }
         };
         Self(self.0.iter().map(renumber).filter(|row| !row.partitions.is_empty()).collect())
