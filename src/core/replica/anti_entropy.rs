@@ -47,6 +47,8 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 const COMPARE_TIME: Duration = Duration::from_millis(250);
 /// How often leftover partitions and agreement are reviewed.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
+/// From this many members on, each has its own phase. Nodes that start together would otherwise hand off in one burst.
+const STAGGERED_FROM_MEMBERS: usize = 12;
 /// A member that is marked down but sends frames counts as live for this long after each. By then gossip has caught up.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
@@ -232,7 +234,7 @@ impl AntiEntropy {
         state.follow_absence(local);
         state.seal(local, turn);
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
-            state.housekept_at = turn.now;
+            state.housekept_at = housekeeping_began(turn);
             state.find_leftovers(local, turn);
             state.review_repair_delay(local);
             state.follow_gc_rule(local);
@@ -366,6 +368,13 @@ fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
     turn.view.member(member).peer.member_status()
 }
 
+/// The start of this node's current housekeeping period.
+fn housekeeping_began(turn: &Turn<'_>) -> Instant {
+    let (id, period) = (turn.view.member(turn.view.me()).id.0, HOUSEKEEPING_EVERY.as_nanos() as u64);
+    let passed = Duration::from_nanos((turn.now.as_nanos() + id % period) % period);
+    if turn.view.members().len() < STAGGERED_FROM_MEMBERS { turn.now } else { turn.now - passed }
+}
+
 impl State {
     /// The other live members. A seed that has never answered is excluded after [`FIRST_CONTACT_TIMEOUT`].
     fn living<'a>(&self, local: &Local, turn: &Turn<'a>) -> impl Iterator<Item = u16> + use<'a> {
@@ -430,9 +439,8 @@ impl State {
         }
         for (member, partner) in &mut self.partners {
             let Partner { items, copied_until, .. } = partner;
-            copied_until.extend(
-                old.get(member).into_iter().flatten().map(|(partition, item)| (*partition, item.verified_at)),
-            );
+            let ended = old.get(member).into_iter().flatten().filter(|(it, _)| !items.contains_key(it));
+            copied_until.extend(ended.map(|(partition, item)| (*partition, item.verified_at)));
             let is_member = turn.view.index_of(*member).is_some_and(|index| turn.view.is_up(index));
             copied_until.retain(|partition, _| {
                 is_member && self.owned.contains(partition) && !items.contains_key(partition)
