@@ -530,6 +530,8 @@ pub struct Bugs {
     pub increments_outrun_flushes: bool,
     /// Membership: an empty node completes its leave although no member has heard of it.
     pub leaves_need_no_witness: bool,
+    /// Stalls: a node gives up its place under packet loss as soon as behind a closed TCP port.
+    pub packet_loss_moves_data: bool,
     /// Eviction: the floors of a cluster stay in force when it merges with another.
     pub foreign_floors_are_adopted: bool,
     /// Eviction: a merge lowers the floor before its records are dropped.

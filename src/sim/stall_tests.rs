@@ -29,6 +29,12 @@ fn random_runs_find_a_stall_that_is_ignored() {
 }
 
 #[test]
+fn packet_loss_moves_data() {
+    let bugs = Bugs { packet_loss_moves_data: true, ..Bugs::default() };
+    check_shows(bugs, include_str!("scenarios/stall_under_loss.txt"), "run 25s\nlayouts\n  [4");
+}
+
+#[test]
 fn stalls_are_ignored() {
     let bugs = Bugs { stalls_are_ignored: true, ..Bugs::default() };
     check_shows(bugs, include_str!("scenarios/stall_strict.txt"), "no answer");

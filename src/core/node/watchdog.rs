@@ -53,6 +53,8 @@ const QUERY_EVERY: Duration = Duration::from_millis(250);
 const REPORT_TTL: Duration = Duration::from_secs(1);
 /// The further members with which each end of a silent link tests TCP.
 const WITNESSES: usize = 3;
+/// A node whose TCP stalls under packet loss on most links keeps its place in the layout for at least this long.
+const PACKET_LOSS_AWAITED: Duration = Duration::from_secs(60);
 /// While this node lags, a link may be silent for so many times as long.
 const LAG_DISCOUNT: u32 = 8;
 /// The rest of a longer gap between two reviews was a pause, in which the other threads did not run either.
@@ -252,7 +254,10 @@ impl Node {
             self.is_there(turn.view, index) && !turn.view.member(index).peer.member_status().ejected
         });
         let is_needed = serving.len() < self.members_min() && !inject!(self.replica, last_copies_withdraw);
-        let is_overdue = symptom.is_some() && watchdog.forget_after <= turn.now.since(watchdog.withdrawn_at);
+        let is_overdue = symptom.is_some_and(|symptom| {
+            watchdog.forget_after.max(self.expected_to_last(turn, symptom))
+                <= turn.now.since(watchdog.withdrawn_at)
+        });
         if watchdog.probation.impairment().is_none() || is_needed {
             Duty::Serving
         } else if is_overdue
@@ -262,6 +267,20 @@ impl Node {
             Duty::Unplaced
         } else {
             watchdog.duty
+        }
+    }
+
+    /// How long a symptom may last and still end by itself. Heavy packet loss stalls TCP like a closed port, but tends to pass, and
+    /// re-replication would move the node's data twice.
+    fn expected_to_last(&self, turn: &Turn<'_>, symptom: Impairment) -> Duration {
+        let lossy = others(turn, |index| {
+            turn.view.is_up(index) && turn.view.member(index).peer.flow.has_frequent_loss()
+        });
+        let is_loss = symptom == Impairment::ReplicationStalled && turn.view.alive_count() <= 2 * lossy.len();
+        if is_loss && !inject!(self.replica, packet_loss_moves_data) {
+            PACKET_LOSS_AWAITED
+        } else {
+            Duration::ZERO
         }
     }
 
