@@ -6,14 +6,10 @@
 use super::Name;
 use super::segment::{Kind, chunks};
 use crate::log::Entry;
-use crate::storage::cache_lines::prefetch_all;
 use std::collections::VecDeque;
 
 /// A run begins with its partition and its length.
 const RUN_HEAD_BYTES: usize = 2 + 4;
-/// A partition's entries are scattered over the segment, so a copy prefetches this much of an entry that is so far ahead.
-const PREFETCHED_BYTES: usize = 192;
-const LOOKAHEAD: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 struct Indexed {
@@ -78,10 +74,6 @@ impl Split {
                 if start < out.len() && start + bytes_max < out.len() + RUN_HEAD_BYTES + entry.bytes as usize
                 {
                     return Some(index as u32);
-                }
-                if let Some(later) = self.entries.get(index + LOOKAHEAD) {
-                    let bytes = &self.bytes[later.at as usize..];
-                    bytes.first_chunk::<PREFETCHED_BYTES>().into_iter().for_each(prefetch_all);
                 }
                 let length_at = *length_at.get_or_insert_with(|| {
                     out.extend(partition.to_le_bytes().into_iter().chain([0; 4]));
