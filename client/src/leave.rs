@@ -71,12 +71,14 @@ pub fn run(
         }
         let current =
             client.ask(address, Operation::GetStats).map(|reply| stats_of(&reply)).unwrap_or_default();
-        let receivers: Vec<_> =
-            client.ask_each(&others, Operation::GetStats).iter().flatten().map(stats_of).collect();
+        let replies = client.ask_each(&others, Operation::GetStats);
+        let receivers: Vec<_> = replies.iter().flatten().map(stats_of).collect();
+        let silent =
+            others.iter().zip(&replies).find(|(_, reply)| reply.is_err()).map(|(address, _)| *address);
         report.still_leaving(
             name,
             begun.elapsed().as_secs(),
-            &progress(&current, &receivers).unwrap_or_default(),
+            &progress(&current, &receivers, silent).unwrap_or_default(),
         );
         if current["leaving"] == false {
             return Err(Failure::Refused(format!(
@@ -93,10 +95,12 @@ pub fn run(
 }
 
 /// The remaining work. The node frees its keys only after the others have copied them.
-fn progress(node: &Value, others: &[Value]) -> Option<String> {
+fn progress(node: &Value, others: &[Value], silent: Option<SocketAddr>) -> Option<String> {
+    let silent =
+        silent.map(|address| format!("; {address} does not answer, and is not counted")).unwrap_or_default();
     let to_copy: u64 = others.iter().filter_map(|stats| stats["repair"]["filling_partitions"].as_u64()).sum();
     Some(format!(
-        ": the other members have {to_copy} partitions to copy, and it holds {} keys",
+        ": the other members have {to_copy} partitions to copy, and it holds {} keys{silent}",
         node["memory"]["keys"].as_u64()?
     ))
 }
@@ -159,9 +163,12 @@ mod tests {
     #[test]
     fn progress_names_the_partitions_to_copy_and_the_keys_left() {
         let others = [3, 4].map(|count| json!({ "repair": { "filling_partitions": count } }));
-        let text = progress(&json!({ "memory": { "keys": 9 } }), &others).unwrap();
+        let text = progress(&json!({ "memory": { "keys": 9 } }), &others, None).unwrap();
         assert_eq!(text, ": the other members have 7 partitions to copy, and it holds 9 keys");
-        assert_eq!(progress(&Value::Null, &others), None);
+        assert_eq!(progress(&Value::Null, &others, None), None);
+        let text =
+            progress(&json!({ "memory": { "keys": 9 } }), &[], Some(([10, 0, 0, 1], 1).into())).unwrap();
+        assert!(text.ends_with("9 keys; 10.0.0.1:1 does not answer, and is not counted"), "{text}");
     }
 
     #[test]
