@@ -90,6 +90,7 @@ pub enum Loss {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
     Overload,
+    Goodput,
     /// Of so many nodes.
     Crash(usize),
     Pause,
@@ -106,7 +107,7 @@ impl Scale {
     /// The heading of its samples' `quantity`, if they have one.
     pub fn quantity(self) -> Option<&'static str> {
         match self {
-            Self::Overload | Self::Rate | Self::Redis | Self::Steadiness => None,
+            Self::Overload | Self::Goodput | Self::Rate | Self::Redis | Self::Steadiness => None,
             Self::Crash(_) | Self::Pause | Self::Start => Some("seconds"),
             Self::Datagrams => Some("packets per request"),
             Self::IdleCpu => Some("CPU µs per node and second"),
@@ -535,6 +536,12 @@ pub const ROWS: &[Row] = &[
         goal: Some(Goal::AtLeast(0.9)),
     },
     Row {
+        name: "goodput-n15",
+        what: "15 nodes: replies within 600 ms at 4 x the peak load / the highest goodput at any load",
+        method: Method::Scale(15, Scale::Goodput),
+        goal: None,
+    },
+    Row {
         name: "crash-n80",
         what: "5 of 80 nodes crash: seconds in which over 20% of the writes fail",
         method: Method::Scale(80, Scale::Crash(5)),
@@ -563,6 +570,12 @@ pub const ROWS: &[Row] = &[
         what: "40 nodes, 64 clients of random nodes / 0.2.0",
         method: Method::Scale(40, Scale::Rate),
         goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "r64-n99",
+        what: "99 nodes, 64 clients of random nodes / Redis Cluster of 33 masters with WAIT 2",
+        method: Method::Scale(99, Scale::Redis),
+        goal: None,
     },
     Row {
         name: "r64-n100",

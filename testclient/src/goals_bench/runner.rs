@@ -55,7 +55,7 @@ struct Subject {
 
 impl<'a> Runner<'a> {
     pub fn new(arguments: &'a BenchArguments) -> Result<Self> {
-        arguments.check_ports(3 * PORTS)?;
+        arguments.check_ports(300)?;
         let (rounds, sample) = arguments.effort((7, SECOND), (3, Duration::from_millis(400)));
         Ok(Self {
             arguments,

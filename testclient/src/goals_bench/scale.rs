@@ -36,16 +36,21 @@ const PERIOD: Duration = Duration::from_secs(10);
 const WRITE_RATE: u32 = 200;
 const SERVED_MIN: u64 = 160;
 const FAULT_SECONDS: u32 = 30;
+/// Offered loads as multiples of the closed-loop peak: the overload, and the steps of the search for the highest goodput.
+const OVERLOAD: f64 = 4.0;
+const LOAD_STEPS: [f64; 5] = [1.25, 1.5, 2.0, 2.5, 3.0];
 
 pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
     let own = |work: &dyn Fn(&mut OwnCluster) -> Result<Vec<Sample>>| {
         // The generator of an overload needs a core of its own.
-        let pinning = if method == Scale::Overload { Pinning::Apart } else { Pinning::Free };
+        let pinning =
+            if matches!(method, Scale::Overload | Scale::Goodput) { Pinning::Apart } else { Pinning::Free };
         with_cluster(runner, &runner.violet, (nodes, pinning), work)
     };
     let (started, one) = (Instant::now(), |quantity| vec![Sample::of_quantity(VIOLET, quantity)]);
     let samples = match method {
-        Scale::Overload => own(&|cluster| overload(runner, cluster)),
+        Scale::Overload => own(&|cluster| overload(runner, cluster, &[])),
+        Scale::Goodput => own(&|cluster| overload(runner, cluster, &LOAD_STEPS)),
         Scale::Crash(victims) => own(&|cluster| {
             cluster.nodes.kill(&Vec::from_iter(0..victims));
             degraded_seconds(&cluster.servers[victims..]).map(one)
@@ -121,7 +126,7 @@ fn against_redis(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
     violet.take_turn(|| {
         Ok(Pipelined::new(COURSE, &violet.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?)
     })?;
-    let redis = subjects::peer(peer, directory, port + PORTS, nodes, &[])?;
+    let redis = subjects::peer(peer, directory, port + PORTS.max(nodes as u16), nodes, &[])?;
     let open = |round| {
         Pipelined::new(Protocol::Resp(subjects::REPLICAS), &redis.servers, workload(runner.seed, 64), round)
     };
@@ -176,23 +181,35 @@ fn open_loop(servers: &[SocketAddr], rate: u32, window: Duration) -> Steady {
     }
 }
 
-fn overload(runner: &Runner<'_>, cluster: &OwnCluster) -> Result<Vec<Sample>> {
+/// The baseline of a round is its closed-loop peak or, with `steps`, its highest goodput at any load.
+fn overload(runner: &Runner<'_>, cluster: &OwnCluster, steps: &[f64]) -> Result<Vec<Sample>> {
     store_keys(&cluster.servers, KEYS as usize, Format::Raw)?;
-    let (mut samples, window) = (Vec::new(), 3 * SECOND);
-    for _ in 0..runner.rounds.min(LONG_ROUNDS_MAX) {
-        samples.extend(closed_loop(runner, PEAK, cluster, 256, window)?);
-        let peaks = samples.iter().filter(|it| it.series == PEAK).map(|it| it.answered_per_second);
-        let rate = 4 * Summary::of(peaks).map_or(1.0, |peak| peak.median.max(1.0)) as u32;
-        let load = Steady { warm_up: window, ..open_loop(&cluster.servers, rate, window) };
+    let (mut samples, mut peaks, window) = (Vec::new(), Vec::new(), 3 * SECOND);
+    let offer = |rate: f64| -> Result<Sample> {
+        let load = Steady { warm_up: window, ..open_loop(&cluster.servers, rate as u32, window) };
         let tally = load.run(&Signals::default(), &AtomicU64::new(0))?;
+        cluster.await_settled()?;
         let sent_per_second = tally.counts().sent as f64 / window.as_secs_f64();
-        samples.push(Sample {
+        Ok(Sample {
             series: VIOLET,
             sent_per_second,
             answered_per_second: tally.goodput(),
             ..Sample::default()
-        });
-        cluster.await_settled()?;
+        })
+    };
+    for _ in 0..runner.rounds.min(LONG_ROUNDS_MAX) {
+        let mut baselines = closed_loop(runner, PEAK, cluster, 256, window)?;
+        peaks.extend(baselines.iter().map(|it| it.answered_per_second));
+        let peak = Summary::of(peaks.iter().copied()).map_or(1.0, |peak| peak.median.max(1.0));
+        for step in steps {
+            baselines.push(offer(step * peak)?);
+        }
+        let overloaded = offer(OVERLOAD * peak)?;
+        baselines.extend((!steps.is_empty()).then(|| overloaded.clone()));
+        let best =
+            baselines.into_iter().max_by(|a, b| a.answered_per_second.total_cmp(&b.answered_per_second));
+        samples.extend(best.map(|best| Sample { series: PEAK, ..best }));
+        samples.push(overloaded);
     }
     Ok(samples)
 }

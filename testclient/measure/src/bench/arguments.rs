@@ -66,7 +66,7 @@ pub struct BenchArguments {
     /// Directory for server logs.
     #[arg(long, default_value = ".violet/bench", value_name = "DIR")]
     pub dir: PathBuf,
-    /// First server port. The next nine are also used; --goals uses 150 and --cluster 200.
+    /// First server port. The next nine are also used; --goals uses 300 and --cluster 200.
     #[arg(long, default_value_t = 28_410, value_parser = clap::value_parser!(u16).range(1..=65_530))]
     pub port: u16,
     /// CPUs for the server under test, comma separated. Default: chosen automatically and printed.
