@@ -6,6 +6,7 @@
 //! Invariant: only the controller publishes a [`ClusterView`](crate::cluster::ClusterView), and always a complete one.
 
 mod admission;
+mod archiving;
 mod awaiting;
 pub mod claim;
 mod duplicates;
@@ -35,7 +36,7 @@ use crate::cluster::layout::{Layout, Layouts};
 use crate::cluster::link::retry::Topic;
 use crate::cluster::membership::{Known, Membership, Name};
 use crate::cluster::tables::Tables;
-use crate::cluster::{Member, MemberState, Peer, Turn};
+use crate::cluster::{ArchivedPeer, Member, MemberState, Peer, Turn};
 use crate::config::{Config, Consistency};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
@@ -101,6 +102,8 @@ pub struct Control {
     /// The generation of each member that passed the cluster id check.
     admitted: VecMap<MemberId, Generation>,
     peers: VecMap<MemberId, Arc<Peer>>,
+    archived: VecMap<MemberId, ArchivedPeer>,
+    archived_at: Instant,
     published: VecMap<MemberId, Known>,
     layouts: Layouts,
     tables: Tables,
@@ -197,6 +200,8 @@ impl Control {
             node: Arc::clone(&node),
             key: FrameKey::gossip(&boot.accord),
             admitted: VecMap::new(),
+            archived: VecMap::new(),
+            archived_at: Instant::ZERO,
             applicants: Applicants::new(boot.accord.clone(), (me.id, address), boot.generation(), boot.seed),
             me,
             generation: boot.generation(),
@@ -362,7 +367,7 @@ impl Control {
         // A node with a stuck disk answers probes in time, but would delay writes again if it returned.
         let awaits_disk = states.condition().is_ejected()
             && states.dropped_write_at().is_some()
-            && view.alive_count() == view.members().len();
+            && view.alive_count() == view.size();
         let suspect_after = self.node.suspect_after(now);
         self.duty = self.node.review_progress(&mut Turn { now, view: &view, suspect_after, outbox });
         let is_withdrawn = self.duty != Duty::Serving;

@@ -515,6 +515,10 @@ fn bugs_of_identity_are_found() {
         (Bugs { live_members_are_forgotten: true, ..none }, forget),
         (Bugs { tombstones_are_not_persisted: true, ..none }, forget),
         (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("scenarios/forget_evicted.txt")),
+        (
+            Bugs { removed_members_lose_their_numbers: true, ..none },
+            include_str!("scenarios/forget_paused.txt"),
+        ),
         (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
         (Bugs { leaves_need_no_witness: true, ..none }, include_str!("scenarios/leave_while_cut_off.txt")),
     ];

@@ -219,7 +219,7 @@ fn probe(lateness: &Lateness, to: u16, now: Instant, round_trip: Duration) -> Du
 }
 
 fn share_of(view: &ClusterView, one_in: usize) -> usize {
-    (view.members().len() / one_in).max(1)
+    (view.size() / one_in).max(1)
 }
 
 /// Whether this node should eject itself now.

@@ -107,6 +107,11 @@ impl Default for Window {
 }
 
 impl Window {
+    /// A window that admits only higher numbers.
+    fn after(highest: u64) -> Self {
+        Self { highest, seen: [u64::MAX; WINDOW_WORDS] }
+    }
+
     /// Whether the number is new; remembers it.
     fn admit(&mut self, sequence: u64) -> bool {
         if self.highest < sequence {
@@ -135,7 +140,35 @@ impl Window {
     }
 }
 
+/// The part of an [`Inbound`] that keeps earlier frames from being accepted again.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Watermarks {
+    generation: Generation,
+    latest: Generation,
+    peer: u64,
+    gossip: u64,
+    stream: u64,
+}
+
+impl From<Watermarks> for Inbound {
+    fn from(Watermarks { generation, latest, peer, gossip, stream }: Watermarks) -> Self {
+        Self {
+            generation,
+            latest,
+            peer: Window::after(peer),
+            gossip: Window::after(gossip),
+            stream,
+            ..Self::default()
+        }
+    }
+}
+
 impl Inbound {
+    pub fn watermarks(&self) -> Watermarks {
+        let Self { generation, latest, stream, .. } = *self;
+        Watermarks { generation, latest, peer: self.peer.highest, gossip: self.gossip.highest, stream }
+    }
+
     /// Resets the state for another generation.
     pub fn begin(&mut self, generation: Generation) {
         *self = Self { generation, latest: self.latest.max(generation), ..Self::default() };

@@ -24,7 +24,7 @@ use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use addresses::Addresses;
 use layout::{Layout, Layouts};
-pub use peer::{FrameLane, Peer};
+pub use peer::{ArchivedPeer, FrameLane, Peer};
 use placement::PartitionTable;
 use smallvec::SmallVec;
 use std::net::SocketAddr;
@@ -74,6 +74,7 @@ impl Member {
 #[derive(Debug)]
 pub struct ClusterView {
     members: Vec<Member>,
+    size: usize,
     addresses: Addresses,
     me: u16,
     layout: u64,
@@ -173,6 +174,7 @@ impl ClusterView {
         MemberLists::push(&mut layout_lists, layouts.current().list(), others);
         Self {
             is_superseded: AtomicBool::new(false),
+            size: members.iter().filter(|member| !member.peer.is_gone()).count(),
             members,
             addresses,
             me: me as u16,
@@ -367,6 +369,12 @@ impl ClusterView {
     #[must_use]
     pub fn index_of(&self, id: MemberId) -> Option<u16> {
         self.members.binary_search_by_key(&id, |member| member.id).ok().map(|index| index as u16)
+    }
+
+    /// How many members have neither left nor been forgotten, this node included.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.size
     }
 
     /// How many members are alive, this node included.

@@ -6,6 +6,10 @@
 //! A peer is silent after `suspect-after-ms` without a frame despite pings, or a third of that for a client's retry.
 //! The RTT is added to these timeouts, and never shortens them.
 
+mod archive;
+
+pub use archive::ArchivedPeer;
+
 use super::ejection::Lateness;
 use super::inbound::Inbound;
 use super::link::Flow;
@@ -59,7 +63,7 @@ pub struct Peer {
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
     predecessor_heard_at: AtomicU64,
-    /// When a new process last replaced one that had announced no shutdown; 0 = never.
+    /// When a new process last replaced one that had not finished a shutdown; 0 = never.
     crash_noticed_at: AtomicU64,
     /// Its last report had it more than half full.
     is_half_full: AtomicBool,
@@ -299,7 +303,7 @@ impl Peer {
             }
             if self.member_status().joined {
                 self.predecessor_heard_at.store(self.heard_at().as_nanos(), Ordering::Relaxed);
-                if !self.member_status().stopping {
+                if !self.member_status().has_stopped() {
                     self.crash_noticed_at.store(now.as_nanos(), Ordering::Relaxed);
                 }
             }
@@ -728,6 +732,35 @@ mod tests {
         let envelope = Envelope { generation, sequence, sent_at: at(sent), ..Envelope::default() };
         let stale_after = Duration::from_millis(1_000);
         peer.accept(FrameLane::Peer, &envelope, || true, at(received), at(received), stale_after).map(drop)
+    }
+
+    #[test]
+    fn a_restored_peer_repeats_no_sequence_number() {
+        let peer = Peer::default();
+        assert_eq!((check(&peer, 5, 7, 100, 101), peer.next_sequence()), (Ok(()), 1));
+        let peer = ArchivedPeer::of(&peer).restore(at(200));
+        assert_eq!(check(&peer, 4, 8, 200, 201), Err(Metric::PeerUnknown));
+        assert_eq!(check(&peer, 5, 7, 100, 201), Err(Metric::PeerReplayed));
+        assert_eq!((check(&peer, 5, 8, 200, 201), peer.next_sequence()), (Ok(()), 2));
+    }
+
+    #[test]
+    fn a_process_that_is_killed_during_its_handover_has_crashed() {
+        for ejected in [false, true] {
+            let (peer, second) = (Peer::default(), Duration::from_secs(1));
+            let member_status =
+                MemberStatus { joined: true, stopping: true, ejected, ..MemberStatus::default() };
+            let last = Envelope {
+                generation: 1,
+                sequence: 1,
+                sent_at: at(100),
+                member_status,
+                ..Envelope::default()
+            };
+            assert!(peer.accept(FrameLane::Peer, &last, || true, at(100), at(100), second).is_ok());
+            assert_eq!(check(&peer, 2, 1, 200, 200), Ok(()));
+            assert_eq!(peer.has_recovered_within(at(200), second), !ejected);
+        }
     }
 
     #[test]

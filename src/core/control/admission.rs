@@ -63,6 +63,7 @@ impl Control {
         }
         let is_believed = !inject!(self.node.replica(), lower_generations_are_rejected);
         if let Some((address, start)) = outcome.proven.filter(|_| is_believed) {
+            self.restore_peer(now, greeting.id);
             self.peers.entry(greeting.id).or_default().prove(start);
             // Its gossip has been dropped until now.
             self.membership.announce_to(now, address, &mut sends);

@@ -216,7 +216,7 @@ impl Control {
         self.membership
             .known()
             .values()
-            .filter(|known| known.standing != Standing::Withdrawn)
+            .filter(|known| !matches!(known.standing, Standing::Withdrawn | Standing::Retired))
             .map(snapshot)
             .collect()
     }

@@ -77,9 +77,13 @@ impl Control {
             matches!(known.standing, Standing::Member | Standing::Recalled)
                 && (known.state == MemberState::Alive || is_placed)
         };
-        let tombstones = known().filter(|known| known.standing == Standing::Forgotten);
-        let mut forgotten: Vec<Name> = tombstones.map(|known| known.name).collect();
-        forgotten.compact_sort_by_key(|name| Reverse(name.generation));
+        let mut tombstones: Vec<&Known> = known()
+            .filter(|known| matches!(known.standing, Standing::Forgotten | Standing::Retired))
+            .collect();
+        tombstones.compact_sort_by_key(|known| {
+            (known.standing == Standing::Retired, Reverse(known.name.generation))
+        });
+        let mut forgotten: Vec<Name> = tombstones.iter().map(|known| known.name).collect();
         forgotten.truncate(if inject!(self.node.replica(), tombstones_are_not_persisted) {
             0
         } else {

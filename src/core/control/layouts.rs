@@ -259,6 +259,10 @@ impl Control {
     pub(super) fn publish(&mut self, now: Instant, outbox: &Outbox) {
         self.pace.is_calm = false;
         self.published.clone_from(self.membership.known());
+        let is_back = |id: &MemberId| is_in_view(&self.published[id], &self.layouts);
+        for id in self.archived.keys().copied().filter(is_back).collect::<Vec<_>>() {
+            self.restore_peer(now, id);
+        }
         let view = view_of(&self.me, &self.membership, &mut self.peers, &self.layouts);
         // Mark new partitions as syncing before any worker sees the view.
         self.node.anti_entropy().adopt(&self.node.view(), &view);
@@ -273,6 +277,12 @@ pub(super) fn site_numbers(membership: &Membership) -> VecMap<MemberId, u64> {
     names.filter(|name| !name.site.is_none()).map(|name| (name.id, name.site.number())).collect()
 }
 
+fn is_in_view(known: &Known, layouts: &Layouts) -> bool {
+    // A table that names an unknown member would take the next one for its replica.
+    let mut in_use = [layouts.current()].into_iter().chain(layouts.previous()).chain(layouts.retired());
+    !known.standing.is_removed() || in_use.any(|layout| layout.ids().contains(&known.name.id))
+}
+
 pub(super) fn view_of(
     me: &Member,
     membership: &Membership,
@@ -280,10 +290,8 @@ pub(super) fn view_of(
     layouts: &Layouts,
 ) -> ClusterView {
     let mut members = vec![me.clone()];
-    // A table that names an unknown member would take the next one for its replica.
-    let in_use = || [layouts.current()].into_iter().chain(layouts.previous()).chain(layouts.retired());
     for (id, known) in membership.known() {
-        if !known.standing.is_removed() || in_use().any(|layout| layout.ids().contains(id)) {
+        if is_in_view(known, layouts) {
             let peer = Arc::clone(peers.entry(*id).or_default());
             peer.set_gone(known.standing.is_gone());
             peer.set_guess(known.standing.is_guess());

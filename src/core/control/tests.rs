@@ -5,7 +5,7 @@ use super::duplicates::CHALLENGES_MAX;
 use super::identity::FORGOTTEN_MAX;
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
-use crate::cluster::membership::Standing;
+use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
 use crate::metrics::Metrics;
 use crate::node::identity::StoredIdentity;
 use crate::node::persisted_state::PersistedState;
@@ -141,5 +141,31 @@ fn only_the_newest_tombstones_are_persisted() {
             (forgotten.len(), forgotten.iter().map(|name| name.generation).min()),
             (FORGOTTEN_MAX, Some(2))
         );
+    });
+}
+
+#[test]
+fn only_the_latest_members_that_left_keep_their_state() {
+    with_controller(|control, mut now, outbox| {
+        let names = Vec::from_iter((10..10 + 3 * LEFT_LISTED_MAX).map(|number| Name::at(address(number), 1)));
+        // This node has known the first two thirds, and only hears of the others afterwards.
+        let (known, unknown) = names.split_at(2 * LEFT_LISTED_MAX);
+        for name in known {
+            now = now + Duration::from_millis(1);
+            control.membership.recall(now, *name);
+        }
+        names
+            .iter()
+            .for_each(|name| control.membership.apply_tombstone(now, *name, Standing::Left, &mut Vec::new()));
+        control.publish(now, outbox);
+        assert_eq!((control.node.view().members().len(), control.node.view().size()), (2 + known.len(), 2));
+
+        now = now + LEFT_LISTED_FOR;
+        control.membership.tick(now, &mut Vec::new());
+        control.publish(now, outbox);
+        control.archive_peers(now);
+        assert_eq!((control.peers.len(), control.archived.len()), (1 + LEFT_LISTED_MAX, LEFT_LISTED_MAX));
+        let is_listed = |name: &Name| control.node.view().index_of(name.id).is_some();
+        assert!(known[LEFT_LISTED_MAX..].iter().all(is_listed) && !unknown.iter().any(is_listed));
     });
 }

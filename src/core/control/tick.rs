@@ -90,6 +90,7 @@ impl Control {
                 self.log_events(now, outbox);
                 self.node.review_join(outbox);
                 self.log_warnings(now, outbox);
+                self.archive_peers(now);
                 self.persist_if_due(now);
                 return None;
             }
@@ -106,7 +107,7 @@ impl Control {
         let mut sends = Vec::new();
         self.membership.tick(now, &mut sends);
         let view = self.node.view();
-        self.pace.members = if self.node.replica().is_large(&view) { view.members().len() as u32 } else { 0 };
+        self.pace.members = if self.node.replica().is_large(&view) { view.size() as u32 } else { 0 };
         self.pace.is_calm &=
             self.condition == self.node.states().condition() && self.node.replica().hints.usage().0 == 0;
         let is_tick = self.pace.begin_tick(now, self.is_connected());

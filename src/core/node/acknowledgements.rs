@@ -102,8 +102,8 @@ impl Node {
 
     fn needs_round(&self, turn: &Turn<'_>, state: &Acknowledgements, has_absences: bool) -> bool {
         let is_short = self.replica.is_under_pressure();
-        let pause = if is_short { SHORT_PAUSE_PER_MEMBER } else { PAUSE_PER_MEMBER }
-            * turn.view.members().len() as u32;
+        let pause =
+            if is_short { SHORT_PAUSE_PER_MEMBER } else { PAUSE_PER_MEMBER } * turn.view.size() as u32;
         let has_tombstones = || {
             let counts = self.replica.usage().by_kind;
             0 < counts[Tombstone::Delete as usize] + counts[Tombstone::Transient as usize]

@@ -35,6 +35,11 @@ impl Node {
         }
     }
 
+    /// Stops keeping tombstones for the selected members.
+    pub(crate) fn end_absences(&self, is_selected: impl Fn(MemberId) -> bool) {
+        self.persisted.lock().departed.retain(|id, _| !is_selected(*id));
+    }
+
     /// Handles [`Notice::Absent`]. The next change of the persisted state stores them.
     pub(super) fn on_departures(&self, turn: &Turn<'_>, absent: &[(u64, u64)]) {
         let mut persisted = self.persisted.lock();

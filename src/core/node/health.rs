@@ -108,7 +108,7 @@ impl Reports {
 impl Node {
     /// Sends this node's report to the members that do not have it.
     pub(crate) fn send_reports(&self, turn: &mut Turn<'_>, stretch: u32) {
-        let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.members().len() as u32) * stretch;
+        let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.size() as u32) * stretch;
         // The report would be outdated right after the catch-up.
         if self.replica.is_large(turn.view) && self.states.condition().was_paused() {
             return;

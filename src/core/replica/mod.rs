@@ -241,7 +241,7 @@ impl Replica {
     /// Whether most pairs of these members rarely talk.
     #[must_use]
     pub fn is_large(&self, view: &crate::cluster::ClusterView) -> bool {
-        self.limits().small_cluster_max < view.members().len()
+        self.limits().small_cluster_max < view.size()
     }
 
     /// Replaces the default batch sizes; only the first call has an effect.

@@ -175,12 +175,12 @@ impl Link {
     /// Expires messages, opens and closes streams, and sends probes. Call it every [`REVIEW_EVERY`](super::REVIEW_EVERY).
     /// Returns `false` if no link is busy, so that the next review may come later.
     pub fn review(&self, turn: &mut Turn<'_>, limits: &Limits, fenced_at: Instant) -> bool {
-        let is_large = limits.small_cluster_max < turn.view.members().len();
+        let is_large = limits.small_cluster_max < turn.view.size();
         let (saves_packets_below, mut needs_cpu_load) = (self.saves_packets_below(turn, limits), false);
         let reviewed_at = Instant::from_nanos(self.common.reviewed_at.swap(turn.now.as_nanos(), Relaxed));
         let (elapsed_ms, mut is_any_busy) = (turn.now.since(reviewed_at).as_millis().max(1) as u64, false);
         let (view, now) = (turn.view, turn.now);
-        let (is_small, mut all_sent) = (view.members().len() <= WARM_MEMBERS_MAX, 0);
+        let (is_small, mut all_sent) = (view.size() <= WARM_MEMBERS_MAX, 0);
         for (index, member) in (0..).zip(view.members()).filter(|(index, _)| *index != view.me()) {
             let (peer, flow, is_usable) = (&*member.peer, &member.peer.flow, turn.is_usable(index));
             needs_cpu_load |= flow.is_far() && flow.rtt.least() < WIDE_AREA_FROM;

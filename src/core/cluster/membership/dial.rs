@@ -17,6 +17,8 @@ impl Membership {
         let known = self.known.values().filter(|known| !known.standing.is_removed());
         let absent = known.map(|known| known.name.address).chain(self.seeds.keys().copied());
         let absent = absent.filter(|address| *address != self.me && !active.contains(address));
+        self.dialled_at
+            .retain(|address, at| now.since(*at) < pace::DIAL_ONE_EVERY || self.seeds.contains_key(address));
         // Other members may not list a seed, and recalled addresses may all be outdated.
         let is_untried = |address: &SocketAddr| {
             self.seeds.get(address) == Some(&0) && !self.dialled_at.contains_key(address)

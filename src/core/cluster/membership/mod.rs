@@ -52,7 +52,7 @@ pub use name::Name;
 use pace::Pace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-pub use roster::{Known, Standing};
+pub use roster::{Known, LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
 use std::net::SocketAddr;
 use timers::{Timers, Waiting};
 

@@ -11,14 +11,18 @@
 use super::compare::record_packets;
 use super::{MemberState, Membership, Name, REFRESH_EVERY, SEED_GRACE};
 use crate::ids::{MemberId, Site};
-use crate::sorted::{VecMap, VecSet};
-use crate::time::Instant;
+use crate::sorted::{CompactSort, VecMap, VecSet};
+use crate::time::{Duration, Instant};
 use foca::{Incarnation, Member, State};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const FORGOTTEN: Incarnation = Incarnation::MAX;
 const LEFT: Incarnation = Incarnation::MAX - 1;
+/// The members that stay listed after they have left. Earlier ones are retired.
+pub const LEFT_LISTED_MAX: usize = 16;
+/// A known member is listed for at least this long after it has left, because the `leave` command looks for it.
+pub const LEFT_LISTED_FOR: Duration = Duration::from_secs(60);
 
 /// Why an ID is on the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub enum Standing {
     Member,
     /// It has completed a planned leave.
     Left,
+    /// It has left, and so have [`LEFT_LISTED_MAX`] others since. Each node decides that by itself.
+    Retired,
     /// An operator has removed it.
     Forgotten,
 }
@@ -41,7 +47,7 @@ impl Standing {
     /// Whether it is hidden from operators and never dialled.
     #[must_use]
     pub fn is_removed(self) -> bool {
-        matches!(self, Self::Withdrawn | Self::Forgotten)
+        matches!(self, Self::Withdrawn | Self::Retired | Self::Forgotten)
     }
 
     /// Whether only the seed list has ever named it.
@@ -259,6 +265,7 @@ impl Membership {
         self.dirty = false;
         self.refresh_at = now + REFRESH_EVERY;
         let (records, mut has_newcomers): (Vec<Member<Name>>, _) = (self.others().cloned().collect(), false);
+        let mut left_count = self.left().count();
         for record in &records {
             let (name, before) = (*record.id(), self.known.get(&record.id().id).copied());
             let state = match before.map(|before| before.state) {
@@ -266,7 +273,14 @@ impl Membership {
                 Some(down @ MemberState::Down(_)) => down,
                 Some(MemberState::Alive) | None => MemberState::Down(now),
             };
-            let known = Known { name, state, standing: Standing::of(record) };
+            let is_retired = before.map_or(LEFT_LISTED_MAX <= left_count, |it| {
+                it.standing == Standing::Retired && it.name == name
+            });
+            let standing = match Standing::of(record) {
+                Standing::Left if is_retired => Standing::Retired,
+                standing => standing,
+            };
+            let known = Known { name, state, standing };
             if before == Some(known) {
                 continue;
             }
@@ -274,14 +288,34 @@ impl Membership {
                 |before: Known| Known { name: Name { generation: name.generation, ..before.name }, ..before };
             self.changes += u64::from(before.map(renewed) != Some(known));
             self.has_own_ids |= name.has_own_id();
+            left_count += usize::from(standing == Standing::Left);
             has_newcomers |= before.is_none();
             self.known.insert(name.id, known);
             self.seeds.entry(name.address).and_modify(|latest| *latest = name.generation.max(*latest));
         }
         self.review_unconfirmed(now, &records);
+        self.retire_earliest(now);
         if has_newcomers {
             // A new member may come with others, and with news of the dead.
             self.note_unrest(now);
+        }
+    }
+
+    /// The listed members that have left, each with the time at which it went down.
+    fn left(&self) -> impl Iterator<Item = (Instant, MemberId)> {
+        self.known.values().filter_map(|known| match (known.standing, known.state) {
+            (Standing::Left, MemberState::Down(since)) => Some((since, known.name.id)),
+            _ => None,
+        })
+    }
+
+    fn retire_earliest(&mut self, now: Instant) {
+        let mut left: Vec<_> = self.left().collect();
+        left.compact_sort_by_key(|(since, _)| *since);
+        left.truncate(left.len().saturating_sub(LEFT_LISTED_MAX));
+        for (_, id) in left.into_iter().filter(|(since, _)| LEFT_LISTED_FOR <= now.since(*since)) {
+            self.known.entry(id).and_modify(|known| known.standing = Standing::Retired);
+            self.changes += 1;
         }
     }
 

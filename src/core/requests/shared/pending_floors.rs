@@ -58,3 +58,23 @@ impl PendingFloors {
         floor.map_or(next, |floor| Version { time: (held.time + 1).max(floor - RESERVED_NANOS), ..next })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Instant = Instant::from_nanos(1_800_000_000_000_000_000);
+
+    #[test]
+    fn beyond_the_limits_a_write_follows_the_flush() {
+        let (floors, clock) = (PendingFloors::default(), HybridClock::new(1, Duration::from_secs(1)));
+        (0..=ROUNDS_MAX as u64).for_each(|token| floors.open(NOW, token, &clock));
+        let rounds = floors.rounds.lock().clone();
+        assert_eq!(rounds.len(), ROUNDS_MAX);
+        let at = |time| Version { time, ..Version::default() };
+        let (last, next) = (rounds[ROUNDS_MAX - 1].1, at(clock.last() + 1));
+        assert!(floors.limit(at(1), next, 0).time <= rounds[0].1);
+        let held = (0..RESERVED_NANOS).fold(at(last - RESERVED_NANOS), |held, _| floors.limit(held, next, 0));
+        assert_eq!((held, floors.limit(held, next, 0)), (at(last), next));
+    }
+}

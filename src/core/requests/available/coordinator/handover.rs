@@ -284,7 +284,8 @@ impl Coordinator {
         let has_failed = |index: u16| {
             let member = turn.view.member(index);
             let is_only_too_old = turn.is_available(index) && !self.can_answer(turn, member.id);
-            let has_shut_down = member.peer.member_status().stopping && member.state != MemberState::Alive;
+            let has_shut_down =
+                member.peer.member_status().has_stopped() && member.state != MemberState::Alive;
             Instant::ZERO < member.peer.heard_at() && !member.has_left() && !has_shut_down && !is_only_too_old
         };
         let has_restarted = |index: u16| {

@@ -1,0 +1,43 @@
+//! Frees the state of removed members, so that a node's memory and timers do not follow the number of joins and leaves.
+//!
+//! Invariant: an ID has a [`Peer`](crate::cluster::Peer) or an [`ArchivedPeer`], never both.
+
+use super::Control;
+use crate::cluster::membership::{Known, LEFT_LISTED_FOR, Standing};
+use crate::cluster::{ArchivedPeer, MemberState};
+use crate::ids::MemberId;
+use crate::time::{Duration, Instant};
+use std::sync::Arc;
+
+/// It is long enough for a returning member to get from address validation into the view.
+const ARCHIVE_EVERY: Duration = Duration::from_secs(10);
+
+impl Control {
+    pub(super) fn archive_peers(&mut self, now: Instant) {
+        if now.since(self.archived_at) < ARCHIVE_EVERY {
+            return;
+        }
+        self.archived_at = now;
+        let known = self.membership.known();
+        let is_due = |it: &Known| {
+            matches!(it.standing, Standing::Retired | Standing::Forgotten)
+                && matches!(it.state, MemberState::Down(since) if LEFT_LISTED_FOR <= now.since(since))
+        };
+        self.peers.retain(|id, peer| {
+            let is_needed = 1 < Arc::strong_count(peer) || !known.get(id).is_some_and(is_due);
+            if !is_needed && !inject!(self.node.replica(), removed_members_lose_their_numbers) {
+                self.archived.insert(*id, ArchivedPeer::of(peer));
+            }
+            is_needed
+        });
+        // Such a member may never have been in this process's view.
+        self.node.end_absences(|id| known.get(&id).is_some_and(|it| it.standing == Standing::Retired));
+    }
+
+    /// Call it before a member gets a new `Peer`.
+    pub(super) fn restore_peer(&mut self, now: Instant, id: MemberId) {
+        if let Some(archived) = self.archived.remove(&id) {
+            self.peers.insert(id, Arc::new(archived.restore(now)));
+        }
+    }
+}
