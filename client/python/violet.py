@@ -125,6 +125,10 @@ _LOOKUP_INTERVAL = 30.0
 _POLL_INTERVAL, _POLL_INTERVAL_MAX = 0.05, 0.5
 # How often a thread that waits for sockets checks what other threads have done with its streams.
 _SHARED_POLL_INTERVAL = 0.005
+# Beside so many blocking calls in the process, further ones start one by one.
+_UNPACED_CALLS_MAX = 128
+# Beyond so many calls on a stream, each adds these seconds between the checks of those that do not watch its socket.
+_POLLING_CALLS_MAX, _POLL_INTERVAL_PER_CALL = 32, 0.002
 
 # The shortest first timeout. An older node relays its reply only to a second copy that comes at least 80 ms later.
 _FIRST_WAIT_MIN = 0.09
@@ -1005,6 +1009,43 @@ class _BaseClient:
                 self._router.fetch_from = -math.inf
 
 
+class _Admission:
+    """Paces the blocking calls of a process to what its interpreter can run.
+
+    A thread that waits for the GIL wakes every 5 ms, so thousands leave no CPU time for the one that has it. Here they
+    sleep on a lock instead, and one starts per turn at the GIL. Calls that wait for the network therefore delay no others.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self.reset)
+
+    def reset(self) -> None:
+        # The threads in a call. Each removes itself.
+        self.threads: Set[int] = set()
+        # It is reentrant for the calls of signal handlers.
+        self.lock = threading.RLock()
+
+    def enter(self, thread: int, started_at: float, deadline: float) -> float:
+        """Waits for the turn of a call, at most until its deadline. Returns the time."""
+        now = started_at
+        if _UNPACED_CALLS_MAX <= len(self.threads):
+            try:
+                if self.lock.acquire(timeout=min(deadline, _EXCUSED_MAX)):
+                    time.sleep(0)
+            finally:
+                # After an interrupt, only the lock knows whether it was acquired.
+                with contextlib.suppress(RuntimeError):
+                    self.lock.release()
+            now = time.monotonic()
+        self.threads.add(thread)
+        return now
+
+
+_ADMISSION = _Admission()
+
+
 class Client(_BaseClient):
     """A client of a cluster.
 
@@ -1165,10 +1206,12 @@ class Client(_BaseClient):
         self.close()
 
     def _ask(self, operation: Op[Answer]) -> Answer:
-        now, channel = time.monotonic(), self._take_channel()
+        now, thread, channel = time.monotonic(), threading.get_ident(), None
         try:
-            channel.resume(now)
-            self._tend(channel, now, 1)
+            admitted_at = _ADMISSION.enter(thread, now, self._deadline)
+            channel = self._take_channel()
+            channel.resume(admitted_at)
+            self._tend(channel, admitted_at, 1)
             lane, length = self._classify(operation, now)
             first: Union[None, _Shot, _Run] = None
             if lane != _SMALL_READS and lane != _SMALL_WRITES:
@@ -1185,27 +1228,33 @@ class Client(_BaseClient):
                 self._finish(call, first)
                 operation, reply = call.requests[0].operation(), call.requests[0].result()
         finally:
-            channel.paused_at = time.monotonic()
-            self._put_channel(channel)
+            self._release(thread, channel)
         return self._conclude(operation, reply, lane, length)
 
     def _ask_many(self, operations: Iterable[Op[Answer]]) -> List[Answer]:
         return _results(self._run_many(_ManyOperations(self, operations)))
 
     def _run_many(self, many: "_Many") -> _Outcome:
-        channel = self._take_channel()
+        thread, channel = threading.get_ident(), None
         try:
-            channel.resume(many.started_at)
-            self._tend(channel, many.started_at, many.count)
+            admitted_at = _ADMISSION.enter(thread, many.started_at, self._deadline)
+            channel = self._take_channel()
+            channel.resume(admitted_at)
+            self._tend(channel, admitted_at, many.count)
             if many.run is not None and many.run.commands:
                 _BlockingTransfer(self, channel, many.run).complete()
             call = None if many.is_settled() else many.remainder(channel)
             if call is not None:
                 self._finish(call, many.run)
         finally:
+            self._release(thread, channel)
+        return many.outcome(call)
+
+    def _release(self, thread: int, channel: Optional["_Channel"]) -> None:
+        _ADMISSION.threads.discard(thread)
+        if channel is not None:
             channel.paused_at = time.monotonic()
             self._put_channel(channel)
-        return many.outcome(call)
 
     def _finish(self, call: "_Call", first: Union[None, "_Shot", "_Run"]) -> None:
         """Runs a call until each request has its reply or an error."""
@@ -3801,6 +3850,10 @@ class _Stream:
         """Reading would leave the watching user asleep, so others do that only if it seems to be suspended."""
         return self.users[0] is user or self.progress_at + _POLL_INTERVAL <= now
 
+    def sleep_min(self, deadline: float) -> float:
+        """The shortest timeout of a user that will be woken. A crowd's checks would keep the lock from the reader."""
+        return min((len(self.users) - _POLLING_CALLS_MAX) * _POLL_INTERVAL_PER_CALL, deadline - time.monotonic())
+
     def wake_all(self) -> None:
         for user in self.users:
             user.wake()
@@ -4258,7 +4311,8 @@ class _BlockingTransfer(_StreamUser):
         if self.signal is not None and stream.users[:1] != [self]:
             # The watching thread does not see output that was added during its wait.
             is_sending = stream.is_blocked and bool(self.run.ids)
-            self.signal.acquire(timeout=min(self.timeout, _SHARED_POLL_INTERVAL) if is_sending else self.timeout)
+            timeout = min(self.timeout, _SHARED_POLL_INTERVAL) if is_sending else self.timeout
+            self.signal.acquire(timeout=max(timeout, stream.sleep_min(self.run.deadline)))
             channel.resumed_at = time.monotonic()
         elif len(self.run.values) < self.run.count:
             tcp, udp = stream.socket.fileno(), channel.socket.fileno()
@@ -4465,7 +4519,11 @@ class _Streams(_StreamUser):
         if not readers and not self.call.flights:
             # The watching thread does not see output that was added during its wait.
             is_sending = any(stream.is_blocked and stream.is_ready for stream in self.open)
-            self.signal.acquire(timeout=min(timeout, _SHARED_POLL_INTERVAL) if is_sending else timeout)
+            timeout = min(timeout, _SHARED_POLL_INTERVAL) if is_sending else timeout
+            if 0 < timeout and self.ready() is not None:
+                timeout = max(timeout, *(stream.sleep_min(self.call.deadline) for stream in self.open))
+                self.call.due_at = max(self.call.due_at, time.monotonic() + timeout)
+            self.signal.acquire(timeout=timeout)
             channel.resumed_at = time.monotonic()
         elif not self.inbox:
             if any(1 < len(stream.users) for stream in self.open):

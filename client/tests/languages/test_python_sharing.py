@@ -1,6 +1,7 @@
 """How the calls of violet.py share and keep sockets, against scripted nodes."""
 
 import asyncio
+import math
 import queue
 import struct
 import threading
@@ -84,6 +85,37 @@ class Sharing(Case):
         with mock.patch.object(violet._Stream, "push_commands", side_effect=KeyboardInterrupt):
             self.assertRaises(KeyboardInterrupt, client.set, "k", LARGE)
         self.assertEqual([client.set("k", LARGE), node.connections], [7, 2])
+
+
+class Crowds(Case):
+    def test_calls_beyond_the_limit_wait_for_their_turn_at_most_until_their_deadline(self) -> None:
+        node, admission = StreamNode(self), violet._Admission()
+        client, hasty = self.client(node), self.client(node, deadline=0.01)
+        admission.threads.update(range(1, violet._UNPACED_CALLS_MAX))
+        with mock.patch.object(violet, "_ADMISSION", admission), ThreadPoolExecutor(1) as pool:
+            with admission.lock:
+                self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
+                admission.threads.add(0)
+                node.udp.received.clear()
+                self.assertRaises(violet.TimedOut, pool.submit(hasty.set, "k", "v").result, 20)
+                [error] = pool.submit(hasty.batch, [violet.Op.set("k", "v")]).result(20)
+                self.assertEqual([type(error), node.udp.received], [violet.TimedOut, []])
+                # As from a signal handler.
+                self.assertEqual(client.set("k", "v"), 7)
+            # The other calls need not end first.
+            self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
+        self.assertEqual(len(admission.threads), violet._UNPACED_CALLS_MAX)
+
+    def test_the_calls_on_a_crowded_stream_rarely_poll(self) -> None:
+        client = self.client(StreamNode(self))
+        client.set("k", LARGE)
+        [stream] = client._stream_pool().streams
+        for users, deadline, timeout in [(32, math.inf, 0.05), (2_032, math.inf, 4), (2_032, -math.inf, 0.05)]:
+            transfer = violet._BlockingTransfer(client, mock.Mock(), violet._Run([], violet._READS, 0, deadline))
+            transfer.stream, transfer.signal = stream, mock.Mock()
+            with mock.patch.object(stream, "users", [None] * users):
+                transfer.block()
+            transfer.signal.acquire.assert_called_once_with(timeout=timeout)
 
 
 class Keeping(Case):
