@@ -969,7 +969,7 @@ class _BaseClient:
         if router is not None and download is not None and reply.id in download.offsets:
             router.on_reply(self, channel, download, reply)
             return True
-        if self._distances.on_reply(reply.id, channel.resumed_at) or self._link.on_reply(reply.id, channel.resumed_at):
+        if self._distances.on_reply(reply.id, channel) or self._link.on_reply(reply.id, channel.resumed_at):
             return True
         server = channel.probes.pop(reply.id, None)
         if server is not None and reply.status != Status.OVERLOAD:
@@ -1013,7 +1013,7 @@ class _Admission:
     """Paces the blocking calls of a process to what its interpreter can run.
 
     A thread that waits for the GIL wakes every 5 ms, so thousands leave no CPU time for the one that has it. Here they
-    sleep on a lock instead, and one starts per turn at the GIL. Calls that wait for the network therefore delay no others.
+    sleep on a lock instead, and one starts per turn at the GIL. Calls that wait for the network delay no others.
     """
 
     def __init__(self) -> None:
@@ -1827,6 +1827,8 @@ class _Shot:
             datagram = _item_datagram(id, operation._value)
         else:
             datagram = _envelope(id, _payload(command, operation._key, operation._value))
+        if client._distances.round_at < math.inf and client._distances.needs_probe_with_call(servers[0]):
+            client._send_background(channel, client._distances.new_probe(now, servers[0], with_call=True), servers[0])
         try:
             channel.send(datagram, servers[0], now, tag)
         except OSError as error:
@@ -3237,6 +3239,9 @@ class _Call:
             if request.timeouts or request.batch_timeouts:
                 if link.on_retried(now - sent_at, now - request.last_sent_at):
                     sent_at = request.last_sent_at
+                    if not request.server().is_loopback:
+                        # A far server's reply to the first attempt can look the same.
+                        self.client._distances.start_probing()
             elif flight is not None and not flight.is_batch:
                 link.add(now - flight.sent_at)
         if request.sent and not (flight and flight.is_batch and request.sent == 1):
@@ -5018,10 +5023,15 @@ class _Path:
         self.probe_id = b""
         # None until the samples are conclusive.
         self.distance: Optional[float] = None
+        # The last reply to a probe arrived between calls, and gave no sample.
+        self.has_missed_sample = False
+        # The unanswered probe left together with a request.
+        self.is_probed_with_call = False
 
     def record(self, rtt: float, was_unread: bool) -> float:
         """Returns the time until the next probe. A reply that waited in the socket can only shorten the distance."""
-        if was_unread and (self.distance or _LOCAL_RTT_MAX) < rtt:
+        self.has_missed_sample = was_unread and (self.distance or _LOCAL_RTT_MAX) < rtt
+        if self.has_missed_sample:
             is_settled = self.distance is not None and self.samples[0] <= _about(self.distance)
             return _DISTANCE_INTERVAL if is_settled else _RECHECK_INTERVAL
         self.samples = samples = (rtt, *self.samples[: _SAMPLES_MAX - 1])
@@ -5113,22 +5123,32 @@ class _Distances:
         due = [server for address, server in known.items() if paths[address].probe_at <= now]
         return sorted(due, key=lambda server: paths[server.address].probe_at)[:_PROBES_MAX]
 
-    def new_probe(self, now: float, server: _Server) -> bytes:
+    def needs_probe_with_call(self, server: _Server) -> bool:
+        """Whether to probe a server just before a request to it. A mostly idle client then sees the reply arrive."""
+        path = self.paths.get(server.address)
+        return path is not None and path.has_missed_sample and not path.probe_id
+
+    def new_probe(self, now: float, server: _Server, with_call: bool = False) -> bytes:
         """Returns the ID of a probe that leaves now."""
         path, id = self.paths[server.address], os.urandom(_ID_BYTES)
         is_silent = self.probes.pop(path.probe_id, None) is not None
         path.probe_at = now + (_DISTANCE_INTERVAL if is_silent else _RECHECK_INTERVAL)
         path.probe_id, path.probed_at, self.probes[id] = id, now, path
+        path.is_probed_with_call = with_call
         return id
 
-    def on_reply(self, id: bytes, resumed_at: float) -> bool:
+    def on_reply(self, id: bytes, channel: _Channel) -> bool:
         """Takes a sample if this is the ID of a probe, and returns whether it is. A refusal is as good as a success."""
         path = self.probes.pop(id, None)
         if path is None:
             return False
         now, path.probe_id = time.monotonic(), b""
-        was_unread = path.probed_at < resumed_at and now < resumed_at + _PAUSE
-        path.probe_at = now + path.record(now - path.probed_at, was_unread)
+        rtt, awaited = now - path.probed_at, channel.paused_at - path.probed_at
+        was_unread = path.probed_at < channel.resumed_at and now < channel.resumed_at + _PAUSE
+        if was_unread and path.is_probed_with_call and _about(path.distance or 0.0) < awaited:
+            # The call failed over before any reply, so only this lower bound can show that the server is far.
+            rtt, was_unread = awaited, False
+        path.probe_at = now + path.record(rtt, was_unread)
         return True
 
 

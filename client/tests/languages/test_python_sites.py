@@ -51,6 +51,17 @@ class Sites(unittest.TestCase):
         self.network.nodes[1] = self.node(1)
         self.check([1, 160, 70, 1], {1}, {1})
 
+    def test_a_mostly_idle_client_avoids_a_node_that_is_farther_than_its_timeouts(self) -> None:
+        for seed, (rtt_ms, pause) in enumerate([(160, 0.05), (160, 0.5), (300, 0.05), (300, 0.5)]):
+            with self.subTest(rtt_ms=rtt_ms, pause=pause):
+                self.start(1, 2, 3, 4)
+                self.rtts_ms = [rtt_ms, 1, 2, 1]
+                violet.random.seed(seed)
+                for key in KEYS * 3:
+                    self.client.get(key)
+                    self.network.now += pause
+                self.assertNotIn(1, self.network.ports(violet._GET)[-100:])
+
     def test_batches_use_the_nearest_node_also_if_it_is_not_listed(self) -> None:
         for ports, routing in [((1, 2, 3), False), ((1,), True)]:
             self.start(*ports, routing=routing)
