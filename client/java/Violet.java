@@ -3056,7 +3056,9 @@ public final class Violet implements AutoCloseable {
 
         /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
         long openingMsMax = 100;
-        /** How long the last one took. */
+        /** Whether streams probe the MTU even on loopback. Tests set it. */
+        boolean probesLoopback;
+        /** How long the last stream took to open. */
         private volatile long openingMs;
         private volatile long narrowUntilMs;
         /** A long reply was lost shortly before. */
@@ -3133,6 +3135,10 @@ public final class Violet implements AutoCloseable {
             boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * timeouts.distanceMs() < deadlineMs
                 || request.call.hasFuture && bytes <= INITIAL_WINDOW_BYTES;
             return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
+        }
+
+        private boolean needsMtuProbe(Server server) {
+            return !server.passesFullSegments && (!isLoopback || probesLoopback);
         }
 
         private boolean usesStreams(Call call) {
@@ -5102,6 +5108,14 @@ public final class Violet implements AutoCloseable {
                 // The other requests have an alternative, or may have executed on another stream.
                 throw new ProtocolException(answered("it", status));
             }
+            if (stream.lane.traffic.isWrite() && transports.needsMtuProbe(stream.server)) {
+                stream.probeMtu();
+            } else {
+                onOpened(stream);
+            }
+        }
+
+        private void onOpened(Stream stream) {
             stream.phase = Phase.READY;
             transports.openingMs = nowMs() - stream.openedAtMs;
             // The greeting takes two round trips.
@@ -5121,6 +5135,10 @@ public final class Violet implements AutoCloseable {
             Request request = engine.pending.get(engine.requestId(reply));
             if (stream.phase == Phase.PROVING) {
                 onHandshakeEnd(stream, reply.status);
+                return;
+            } else if (stream.phase == Phase.PROBING_MTU) {
+                stream.server.passesFullSegments = true;
+                onOpened(stream);
                 return;
             }
             stream.unanswered--;
@@ -5244,7 +5262,7 @@ public final class Violet implements AutoCloseable {
     }
 
     /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
-    private enum Phase { CONNECTING, GREETING, PROVING, READY }
+    private enum Phase { CONNECTING, GREETING, PROVING, PROBING_MTU, READY }
 
     /** The keys of an encrypted stream. A message's number in its direction is its nonce. */
     static final class StreamCipher {
@@ -5302,6 +5320,9 @@ public final class Violet implements AutoCloseable {
         private static final int REPLY_BYTES_MAX = ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
         /** The most that one system call reads or writes. */
         private static final int CHUNK_BYTES = 128 << 10;
+        /** Fills a jumbo frame, and fits TCP's initial window. */
+        private static final int MTU_PROBE_BYTES = 9_000;
+        private static final byte UNKNOWN_VERB = -1;
         private static final String CLOSED = "the connection was closed";
         /** Far below the 49 days after which a request's start limit would overflow. */
         private static final long AGE_MS_MAX = 86_400_000;
@@ -5337,7 +5358,6 @@ public final class Violet implements AutoCloseable {
         /** Null unless the client encrypts. */
         private StreamCipher cipher;
 
-        /** Java cannot set TCP_MAXSEG. The limit that a node announces holds in both directions. */
         Stream(Server server, Traffic traffic, Selector selector) throws IOException {
             this.server = server;
             lane = new Lane(server, traffic);
@@ -5437,7 +5457,7 @@ public final class Violet implements AutoCloseable {
                 input = null;
             }
             // The reply to the opening is the last plaintext.
-            boolean isEncrypted = cipher != null && phase == Phase.READY;
+            boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
             if (inputBytes != Integer.BYTES) {
                 inputBytes = Integer.BYTES;
                 return isEncrypted ? cipher.decrypt(take(message, message.remaining())) : message;
@@ -5474,14 +5494,29 @@ public final class Violet implements AutoCloseable {
             queue(ByteBuffer.wrap(cipher.opening));
         }
 
+        /**
+         * Sends a long request that the node rejects. Java cannot set TCP_MAXSEG, and nodes before 0.4.0 announce no
+         * limit, so the path may drop full segments. A write that found this out could no longer move to datagrams.
+         */
+        void probeMtu() {
+            byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
+            Arrays.fill(command, UNKNOWN_VERB);
+            phase = Phase.PROBING_MTU;
+            queueRequest(new byte[ID_BYTES], greetedAtMs, command);
+        }
+
         /** Appends a request to the output. */
         void send(Request request, long startByMs) {
             unsent.remove(request);
             sent.add(request);
             unanswered++;
-            int length = ID_BYTES + Integer.BYTES + request.command.field.length;
+            queueRequest(request.id.array(), startByMs, request.command.field);
+        }
+
+        private void queueRequest(byte[] id, long startByMs, byte[] command) {
+            int length = ID_BYTES + Integer.BYTES + command.length;
             ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
-            frame.put(request.id.array()).putInt((int) (startByMs - greetedAtMs)).put(request.command.field);
+            frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
             queue(cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array()));
         }
 
@@ -6787,6 +6822,8 @@ public final class Violet implements AutoCloseable {
 
     /** One server of the list. */
     static final class Server {
+        /** It has answered the MTU probe of a stream. */
+        volatile boolean passesFullSegments;
         final String name;
         final InetSocketAddress address;
 

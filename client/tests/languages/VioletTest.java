@@ -133,6 +133,7 @@ final class VioletTest {
         tests.put("long values use streams, where reads pass writes and bulk", VioletTest::longValues);
         tests.put("a read with a lost piece moves to a stream, and back if that lacks items", VioletTest::movedReads);
         tests.put("a read leaves a silent stream, and a write gets a new one", VioletTest::silentStreams);
+        tests.put("writes use datagrams until a stream has passed full segments", VioletTest::mtuProbes);
         tests.put("lengths are predicted by key, and else by trend", VioletTest::predictions);
         tests.put("reads and small calls pass a full window", VioletTest::fullWindows);
         tests.put("a key's backlog is merged, with the results of call order", VioletTest::merges);
@@ -1548,6 +1549,28 @@ final class VioletTest {
             try (Socket silent = greet(server, 0, 1 << 20)) {
                 nextRequest(silent);
                 read.get();
+            }
+        }
+    }
+
+    private static void mtuProbes() throws Exception {
+        try (Server server = new Server(new Joiner(VioletTest::storingBatches));
+                Violet violet = streaming(server, PATIENT)) {
+            violet.transports.probesLoopback = true;
+            Future<Long> token = violet.async().set("key", filler(3_000));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                ByteBuffer probe = nextRequest(stream);
+                equal(List.of(probe.capacity(), (int) probe.get(20)), List.of(9_020, -1));
+                violet.transports.openingMsMax = 0;
+                violet.async().set("impatient", filler(3_000)).get();
+                equal(List.of(commands(server).get(0), stream.getInputStream().available()), List.of(0x2e, 0));
+                respond(stream, probe, 5);
+                nextRequest(stream);
+            }
+            // The server needs no second probe.
+            try (Socket stream = greet(server, 0, 1 << 20)) {
+                respond(stream, nextRequest(stream), 0);
+                equal(token.get(), 5L);
             }
         }
     }
