@@ -155,7 +155,7 @@ impl TcpClients {
         let is_full = self.connections_max <= self.connections.count.load(Relaxed);
         let displace = |shortage| {
             self.connections.displace_pending()
-                || (shortage == Shortage::Descriptor && self.displace_stream(now))
+                || (shortage == Shortage::Descriptor && self.displace_stream(now, shortage))
         };
         if !acceptor::make_room(Port::Memcached, &mut stream, is_full, displace) {
             self.credentials.audit.report("memcached", from, &Incident::Full);
@@ -173,8 +173,10 @@ impl TcpClients {
         })
     }
 
-    fn displace_stream(&self, now: Instant) -> bool {
-        let Some((from, was_unproven)) = self.connections.displace_stream(now) else { return false };
+    fn displace_stream(&self, now: Instant, shortage: Shortage) -> bool {
+        let Some((from, was_unproven)) = self.connections.displace_stream(now, shortage) else {
+            return false;
+        };
         self.credentials.audit.count(Metric::StreamsDisplaced);
         if was_unproven {
             self.credentials.audit.report("native", from, &Incident::Unproven);
@@ -188,7 +190,8 @@ impl TcpClients {
         let (admission, is_full) =
             (connections.node.access().admission(), STREAMS_MAX <= connections.stream_count.load(Relaxed));
         let displace = |shortage| {
-            (shortage == Shortage::Descriptor && connections.displace_pending()) || self.displace_stream(now)
+            (shortage == Shortage::Descriptor && connections.displace_pending())
+                || self.displace_stream(now, shortage)
         };
         // Where streams prove a key, that may be the cluster key, which is valid from any address.
         let status = if !admission.requires_key() && !admission.allows(from.ip()) {

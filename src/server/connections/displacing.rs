@@ -2,17 +2,20 @@
 //! of them retry.
 
 use super::{Connections, Entry, held_bytes};
-use crate::acceptor::DISPLACED;
 use crate::acceptor::unproven::{self, Arrival, Standing};
+use crate::acceptor::{DISPLACED, Shortage};
 use crate::client_socket::ClientSocket;
 use crate::memcached::Connection;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 /// So many streams may be in their handshake for so long before they rank below idle ones. Otherwise the clients that
 /// reach a full node together would displace each other.
 const HANDSHAKES_KEPT: (usize, Duration) = (64, Duration::from_secs(1));
+/// A new stream keeps its place for so long while its first request is on the way. Among busy streams it is the only idle
+/// one, so clients that arrive within one RTT would otherwise displace each other, and none would be served.
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(1);
 
 impl Connections {
     /// Records a socket whose handshake or login is in progress. Returns a connection that must make room for it.
@@ -56,7 +59,7 @@ impl Connections {
     }
 
     /// Closes an unproven stream, or else the longest idle one. Returns its source, and whether it was unproven.
-    pub(crate) fn displace_stream(&self, now: Instant) -> Option<(SocketAddr, bool)> {
+    pub(crate) fn displace_stream(&self, now: Instant, shortage: Shortage) -> Option<(SocketAddr, bool)> {
         let streams =
             Vec::from_iter(self.table.read().iter().flatten().filter(|entry| entry.is_stream).cloned());
         let (mut unproven, mut idle) = (Vec::new(), Vec::new());
@@ -79,10 +82,31 @@ impl Connections {
         if !idle.is_empty() && unproven.len() <= HANDSHAKES_KEPT.0 {
             unproven.retain(|(_, arrival)| HANDSHAKES_KEPT.1 <= now.since(arrival.since));
         }
+        idle.retain(|((entry, _), _)| {
+            !keeps_place(shortage, entry.is_used.load(Relaxed), now.since(entry.opened_at))
+        });
         let longest_idle = idle.iter().min_by_key(|(_, since)| *since).map(|(stream, _)| stream);
         let (entry, source) =
             unproven::choose(unproven.iter().map(|(stream, arrival)| (stream, arrival))).or(longest_idle)?;
         self.close(entry);
         Some((*source, !unproven.is_empty()))
+    }
+}
+
+/// Whether an idle stream of this age is exempt. Memcached clients need descriptors too, and do not retry.
+fn keeps_place(shortage: Shortage, is_used: bool, age: Duration) -> bool {
+    shortage == Shortage::Place && !is_used && age < FIRST_REQUEST_WITHIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_stream_keeps_its_place_until_its_first_request_is_due() {
+        assert!(keeps_place(Shortage::Place, false, FIRST_REQUEST_WITHIN / 2));
+        assert!(!keeps_place(Shortage::Place, false, FIRST_REQUEST_WITHIN));
+        assert!(!keeps_place(Shortage::Place, true, Duration::ZERO));
+        assert!(!keeps_place(Shortage::Descriptor, false, Duration::ZERO));
     }
 }
