@@ -1,8 +1,9 @@
 //! Estimates how much fits into this node, for restores, joins and leaves. The caller supplies the filesystem's figures.
 
-use super::Node;
 use super::disk::ENTRY_BYTES;
+use super::{Node, RECORDS_SHARE};
 use crate::log::{self, Log, SEGMENT_BYTES, Writer};
+use crate::storage::Usage;
 use crate::storage::chunks::CHUNK_BYTES;
 use std::sync::atomic::Ordering;
 use violet_client::members::room::{Demand, Room, Space};
@@ -40,6 +41,19 @@ impl Node {
     /// The size of the files in which its log grows.
     pub(super) fn slot_bytes(&self) -> u64 {
         self.replica.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64
+    }
+
+    /// The capacity for metrics and statistics: the engine's, without a last chunk that the budget cannot grant now.
+    pub(super) fn reachable_capacity_bytes(&self, usage: &Usage) -> usize {
+        let capacity_bytes = self.replica.capacity_bytes();
+        if self.replica.tiered().is_some() || self.replica.eviction.is_on() {
+            return capacity_bytes;
+        }
+        let log_bytes = self.replica.local_log().map_or(0, |log| log.limit_bytes());
+        let memory_bytes = self.budget.limit_bytes() + self.overhead_bytes + log_bytes;
+        let ceiling_bytes = self.budget.limit_bytes().saturating_sub(memory_bytes / RECORDS_SHARE);
+        let lost_bytes = unreachable_bytes(ceiling_bytes, self.budget.used_bytes(), usage.held_bytes);
+        capacity_bytes.saturating_sub(lost_bytes).max(usage.live_bytes.min(capacity_bytes))
     }
 
     /// The live bytes at which the memory or the disk refuses new keys. A cache reports when it evicts.
@@ -119,5 +133,32 @@ impl Node {
             bytes.saturating_add(bytes / 8 * RESERVE_EIGHTHS).div_ceil(self.slot_bytes()) + RESERVE_SLOTS;
         let growth = slots.saturating_mul(self.slot_bytes()).saturating_sub(log.state().held_bytes);
         growth.max(if log.is_full() { self.slot_bytes() } else { 0 })
+    }
+}
+
+/// How far an engine that holds `held_bytes` stays below its last chunk's end, if the budget grants chunks up to `ceiling_bytes`.
+/// At most one chunk counts, because hints and cached replies that take more do so only for a while.
+fn unreachable_bytes(ceiling_bytes: usize, used_bytes: usize, held_bytes: usize) -> usize {
+    let in_chunks = |bytes: usize| bytes - bytes % CHUNK_BYTES;
+    let reachable_bytes = held_bytes + in_chunks(ceiling_bytes.saturating_sub(used_bytes));
+    in_chunks(ceiling_bytes).saturating_sub(reachable_bytes).min(CHUNK_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indexes_can_keep_the_last_chunk_out_of_reach() {
+        const INDEX_BYTES: usize = 128 * 1024;
+        let ceiling_bytes = 2 * CHUNK_BYTES + INDEX_BYTES;
+        for held_bytes in [INDEX_BYTES, INDEX_BYTES + CHUNK_BYTES] {
+            assert_eq!(unreachable_bytes(ceiling_bytes, held_bytes, held_bytes), 0);
+            assert_eq!(
+                unreachable_bytes(ceiling_bytes - 1, held_bytes, held_bytes),
+                CHUNK_BYTES - INDEX_BYTES
+            );
+        }
+        assert_eq!(unreachable_bytes(ceiling_bytes, ceiling_bytes + 1, 0), CHUNK_BYTES);
     }
 }

@@ -154,7 +154,7 @@ impl Node {
         NodeState {
             memory_bytes: (self.used_bytes(&usage), self.budget.limit_bytes()),
             allocated_bytes: self.budget.used_bytes(),
-            live_bytes: (usage.live_bytes, self.replica.capacity_bytes()),
+            live_bytes: (usage.live_bytes, self.reachable_capacity_bytes(&usage)),
             failover_fits: self.failover_fits.load(Ordering::Relaxed),
             redundancy: self.redundancy(),
             clock: self.clock().health(),

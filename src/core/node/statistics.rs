@@ -133,7 +133,7 @@ impl Node {
                 "used_bytes": self.used_bytes(&usage),
                 "allocated_bytes": self.budget.used_bytes(),
                 "live_bytes": usage.live_bytes,
-                "capacity_bytes": self.replica.capacity_bytes(),
+                "capacity_bytes": self.reachable_capacity_bytes(&usage),
                 "failover_fits": self.failover_fits.load(Ordering::Relaxed),
                 "site_loss_fits": *self.site_loss_fits.lock(),
                 "keys": usage.keys,
