@@ -93,6 +93,8 @@ class Wire:
         source, target = zip(map(socket.inet_ntoa, (ip[12:16], ip[16:20])), struct.unpack("!HH", body[:4]), strict=True)
         if protocol == socket.IPPROTO_UDP:
             lane = "gossip" if body[8:12] == b"VltG" else "frame"
+            # A starting node tests its sockets with datagrams that are no frames.
+            lane = lane if body[8:].startswith(b"Vlt") and len(body) > 12 else "other"
             path = "request" if source[0] == CLIENT_HOST else "reply" if target[0] == CLIENT_HOST else lane
             return Packet(path, body[8:], source, target)
         payload, connection = body[(body[12] >> 4) * 4 :], frozenset((source, target))
