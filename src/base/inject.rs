@@ -388,6 +388,8 @@ pub struct Bugs {
     pub tombstones_are_not_persisted: bool,
     /// Tombstone GC keeps waiting for a forgotten member.
     pub forgotten_members_hold_gc: bool,
+    /// The cluster ID for an empty node is addressed to the member that had its address before.
+    pub offers_go_to_predecessors: bool,
     /// The sequence numbers for a forgotten member begin again if it returns.
     pub removed_members_lose_their_numbers: bool,
     /// Only nodes that saw a member leave know that it is not down.

@@ -519,6 +519,10 @@ fn bugs_of_identity_are_found() {
             Bugs { removed_members_lose_their_numbers: true, ..none },
             include_str!("scenarios/forget_paused.txt"),
         ),
+        (
+            Bugs { offers_go_to_predecessors: true, ..none },
+            include_str!("scenarios/new_id_at_used_address.txt"),
+        ),
         (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
         (Bugs { leaves_need_no_witness: true, ..none }, include_str!("scenarios/leave_while_cut_off.txt")),
     ];

@@ -7,7 +7,7 @@ use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// The least time between two challenges to one sender.
+/// The least time between two challenges, or two corrections, to one sender.
 const CHALLENGE_EVERY: Duration = Duration::from_millis(100);
 /// The most senders. The oldest makes room, and is challenged again if it returns.
 const SENDERS_MAX: usize = 1_024;
@@ -25,6 +25,7 @@ struct Sender {
     from: SocketAddr,
     nonce: Option<u64>,
     challenged_at: Instant,
+    corrected_at: Instant,
     is_due: bool,
     is_running: bool,
     /// Its last gossip frame, until it answers.
@@ -44,6 +45,7 @@ impl Liveness {
                     from,
                     nonce: None,
                     challenged_at: now,
+                    corrected_at: Instant::ZERO,
                     is_due: true,
                     is_running: false,
                     held: None,
@@ -56,6 +58,15 @@ impl Liveness {
             sender.held = gossip.map(Vec::from).or(sender.held.take());
         }
         sender.is_running
+    }
+
+    /// Whether to tell a running sender of this process now. Its answer may be misaddressed again, and must not start a loop.
+    pub fn may_correct(&mut self, now: Instant, process: Process) -> bool {
+        let sender = self.0.iter_mut().find(|it| it.process == process);
+        sender
+            .filter(|it| CHALLENGE_EVERY <= now.since(it.corrected_at))
+            .map(|it| it.corrected_at = now)
+            .is_some()
     }
 
     /// The address and nonce of each challenge that is due.
@@ -101,6 +112,9 @@ mod tests {
         assert_eq!([senders.on_answer(8, 5), senders.on_answer(7, 6)], [None, None]);
         assert_eq!(senders.on_answer(7, 5), Some((from, b"frame".to_vec())));
         assert!(check(&mut senders, 0));
+        let corrections =
+            [1, 1, 2].map(|it| senders.may_correct(now + CHALLENGE_EVERY * it, (MemberId(0), 5)));
+        assert_eq!(corrections, [true, false, true]);
         assert!((1..=SENDERS_MAX as u64).chain([0]).all(|id| !check(&mut senders, id)));
     }
 }

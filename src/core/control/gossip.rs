@@ -85,7 +85,7 @@ impl Control {
             return self.challenge_senders(now, outbox);
         }
         if !self.admit(now, datagram, (sender, envelope.generation), theirs, outbox)
-            || !self.admits_format(now, (datagram.from, sender), theirs, packet, outbox)
+            || !self.admits_format(now, (datagram.from, sender, &envelope), theirs, packet, outbox)
         {
             return outbox.count(Metric::PeerUnknown);
         }
@@ -99,7 +99,9 @@ impl Control {
             Some(_) => {
                 outbox.count_many(Metric::PeerMisaddressed, (!was_held).into());
                 let mut sends = Vec::new();
-                self.membership.announce_to(now, sender.address, &mut sends);
+                if self.node.liveness.lock().may_correct(now, process) {
+                    self.membership.announce_to(now, sender.address, &mut sends);
+                }
                 return self.respond(now, Some((sender.address, &envelope)), sends, outbox);
             }
         }
@@ -153,7 +155,7 @@ impl Control {
     }
 
     /// Sends packets. Those for the address of `asker` are made for the process that sent that envelope.
-    fn respond(
+    pub(super) fn respond(
         &mut self,
         now: Instant,
         asker: Option<(SocketAddr, &Envelope)>,

@@ -8,6 +8,7 @@ use crate::cluster::membership::cluster_id::{ClusterTag, Founded};
 use crate::control::Control;
 use crate::ids::MemberId;
 use crate::outbox::Outbox;
+use crate::peer::Envelope;
 use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
@@ -33,7 +34,7 @@ impl Control {
     pub(in crate::control) fn admits_format(
         &mut self,
         now: Instant,
-        (from, sender): (SocketAddr, Name),
+        (from, sender, envelope): (SocketAddr, Name, &Envelope),
         theirs: ClusterTag,
         packet: &[u8],
         outbox: &mut Outbox,
@@ -52,7 +53,7 @@ impl Control {
                 return true;
             }
             (Founded::WithItems, Founded::Undecided) if is_stranger && self.node.refuses_older_clusters() => {
-                self.offer_cluster_id(now, sender, packet, outbox);
+                self.offer_cluster_id(now, (sender, envelope), packet, outbox);
             }
             (Founded::WithItems, Founded::WithoutItems) if is_stranger && self.may_have_items(now) => {
                 self.founder.check.refused_seeds.extend(is_seed.then_some(sender.address));
@@ -78,14 +79,23 @@ impl Control {
     }
 
     /// Every release answers an announcement, and the answer shows which ID its sender has taken.
-    fn offer_cluster_id(&mut self, now: Instant, sender: Name, packet: &[u8], outbox: &mut Outbox) {
+    fn offer_cluster_id(
+        &mut self,
+        now: Instant,
+        (sender, envelope): (Name, &Envelope),
+        packet: &[u8],
+        outbox: &mut Outbox,
+    ) {
         let (held, mut sends) = (&mut self.founder.check.held, Vec::new());
         if HELD_MAX <= held.len() {
             held.clear();
         }
         held.insert(sender.id, packet.to_vec());
         self.membership.announce_to(now, sender.address, &mut sends);
-        self.send(now, sends, outbox);
+        // Another member may have had this address, and the stranger would drop a frame that was made for that one.
+        let asker = Some((sender.address, envelope))
+            .filter(|_| !inject!(self.node.replica(), offers_go_to_predecessors));
+        self.respond(now, asker, sends, outbox);
     }
 
     /// An empty node accepts the frames of all its seeds. From now on, those that gossip has not named must be admitted again.
