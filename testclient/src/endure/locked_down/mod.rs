@@ -7,7 +7,7 @@ mod load;
 mod topology;
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -19,7 +19,7 @@ use serde_json::Value;
 use violet_cli_support::child;
 use violet_cli_support::process;
 use violet_client::overview::{self, Answer};
-use violet_client::{AccessKey, Client, Error, Format};
+use violet_client::{AccessKey, Client, Format};
 
 use super::held_back;
 use super::trial::Trial;
@@ -180,17 +180,29 @@ impl Deployment {
     fn check_environment(&self) -> StageResult {
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         let pid = self.nodes.pid(0).map_or(0, |pid| pid.as_raw_pid());
-        let mut client = self.client(0).with_deadline(Duration::from_secs(1));
         let problem = if process::field(pid.cast_unsigned(), "status", "Uid:") != Some(NOBODY.into()) {
             "the nodes run as root"
         } else if !read(&self.files.join("node-0.log")).contains("receive buffers 212992") {
             "the nodes' socket buffers are not limited; the binary must be dynamically linked"
-        } else if !matches!(client.put(b"large", &[0; 5_000], 0), Err(Error::TimedOut { .. })) {
+        } else if self.put_in_one_datagram(100).is_err() {
+            "a short datagram gets no reply"
+        } else if self.put_in_one_datagram(5_000).is_ok() {
             "IP fragments are not dropped"
         } else {
             return Ok(());
         };
         Err(Finding::Undecided(problem.to_owned()))
+    }
+
+    /// Sends a PUT in the raw format, and waits for any reply. The library would move a long one to TCP.
+    fn put_in_one_datagram(&self, value_bytes: u16) -> std::io::Result<usize> {
+        let (id, command, key) = ([value_bytes as u8; 16], [1], [b'f'; 32]);
+        let request =
+            [&id[..], &command, &key, &value_bytes.to_le_bytes(), &vec![0; value_bytes.into()]].concat();
+        let socket = UdpSocket::bind("0.0.0.0:0")?;
+        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        socket.send_to(&request, self.nodes.addresses()[0])?;
+        socket.recv(&mut [0; 256])
     }
 
     /// Batches, statistics and `top`, whose replies all exceed the MTU unless they are split.
