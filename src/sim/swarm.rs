@@ -257,6 +257,10 @@ impl Stage {
         let variant = if is_strict { Variant::of_strict } else { Variant::of }(profile, options.seed);
         if 0 < features.backups {
             limits.segment_bytes_max = [512, 4 << 10, 64 << 10][rng.index(3)];
+            if profile == FaultProfile::Congested {
+                // A new segment takes three RTTs, so tiny ones would be the bottleneck instead of the links.
+                limits.segment_bytes_max = 1 << 20;
+            }
         }
         let has_item_load = options.has_items;
         // The other seeds have items because their cluster is new, which one with earlier releases need not be.

@@ -25,7 +25,9 @@ impl Stage {
             match (self.rng.index(6), spare) {
                 (0, Some(spare)) => self.start_clone(node, spare),
                 (1, Some(spare)) => self.reuse_address(node, spare),
-                (2, _) if 3 < self.world.living().len() => self.forget_dead(node),
+                (2, _) if (self.config.backups + 1).max(3) < self.world.living().len() => {
+                    self.forget_dead(node)
+                }
                 (kind, _) => {
                     if kind % 2 == 0 {
                         self.move_in_turn()
