@@ -486,6 +486,8 @@ pub struct Bugs {
     pub backups_keep_no_reserve: bool,
     /// Backups: masters write until the disks refuse.
     pub masters_ignore_disk_space: bool,
+    /// A master admits writes however long its rounds take.
+    pub rounds_are_unlimited: bool,
     /// Backups: a log is replayed although a segment is missing.
     pub gaps_are_ignored: bool,
     /// Backups: cleaned segments are freed before a digest omits them.

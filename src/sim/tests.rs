@@ -523,6 +523,7 @@ fn bugs_of_identity_are_found() {
             Bugs { offers_go_to_predecessors: true, ..none },
             include_str!("scenarios/new_id_at_used_address.txt"),
         ),
+        (Bugs { rounds_are_unlimited: true, ..none }, include_str!("scenarios/flow_backups.txt")),
         (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
         (Bugs { leaves_need_no_witness: true, ..none }, include_str!("scenarios/leave_while_cut_off.txt")),
     ];

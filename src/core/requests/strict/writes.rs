@@ -45,7 +45,10 @@ impl Strict {
         if !link.is_head() {
             return link.members().first().map_or(Routed::Hold, |head| {
                 match self.link_admits(turn, *head, request) {
-                    true => self.towards(turn, *head, link.members(), request),
+                    // A forwarded write takes the links that this node's own rounds need.
+                    true => self
+                        .await_round(turn, request)
+                        .unwrap_or_else(|| self.towards(turn, *head, link.members(), request)),
                     false => self.await_link(turn, request),
                 }
             });
@@ -104,6 +107,9 @@ impl Strict {
             || (self.space.is_congested(link.members()) && action.is_some_and(Action::may_write_much))
         {
             return self.await_link(turn, request);
+        }
+        if let Some(routed) = self.await_round(turn, request) {
+            return routed;
         }
         let may_fill_up =
             is_short && !is_full && !matches!(request.command, Command::Mutate(_, None) | Command::Expire(_));

@@ -4,6 +4,7 @@
 //! controller has dropped all data.
 
 use super::RamCloud;
+use super::backlog::RoundMeter;
 use super::replies::Batch;
 use crate::backup::message::{Ack, Append};
 use crate::backup::replicator::Replicator;
@@ -32,6 +33,7 @@ pub(super) struct Master {
     pub(super) replicator: Option<Replicator>,
     /// The replies of the running round.
     batch: Batch,
+    meter: RoundMeter,
     /// The register's epoch and the time of the last review.
     reviewed: (Epoch, Instant),
     /// The last anchor that was requested, and when.
@@ -85,6 +87,7 @@ impl Strict {
         if master.log.is_some() && master.log != log {
             *master = Master { needs_reset: true, ..Master::default() };
             cloud.replies.lock().void();
+            cloud.backlog.lift();
         }
         master.log = log;
     }
@@ -109,7 +112,8 @@ impl Strict {
     pub(in super::super) fn pump(&self, turn: &mut Turn<'_>, cloud: &RamCloud) {
         let Some(chains) = self.chains.load_full() else { return };
         let mut guard = cloud.master.lock();
-        let Master { replicator: Some(replicator), batch, reviewed, anchored, .. } = &mut *guard else {
+        let Master { replicator: Some(replicator), batch, meter, reviewed, anchored, .. } = &mut *guard
+        else {
             return;
         };
         let (now, log) = (turn.now, &*cloud.log);
@@ -122,16 +126,28 @@ impl Strict {
             replicator.poll_fsyncs(&mut Frames { strict: self, turn });
         }
         let committed = replicator.advance(log).then(|| std::mem::take(batch));
+        if committed.is_some() {
+            let round_trips = turn
+                .view
+                .members()
+                .iter()
+                .filter(|it| chains.is_active(it.id.0))
+                .map(|it| it.peer.flow.rtt.path());
+            meter.end(now, || round_trips.max().unwrap_or_default(), &cloud.backlog);
+        }
         if !replicator.is_busy() {
             let mut replies = cloud.replies.lock();
             replies.end();
             if let Some(next) = replies.begin(replicator.has_news(log)) {
                 drop(replies);
                 *batch = next;
+                let from = replicator.taken();
                 replicator.begin_round(log);
                 if replicator.advance(log) {
                     self.send_replies(turn, std::mem::take(batch));
                     cloud.replies.lock().end();
+                } else if !inject!(self, rounds_are_unlimited) {
+                    meter.begin(now, (from, replicator.taken()), &cloud.backlog);
                 }
             }
         }

@@ -12,6 +12,7 @@
 //! Invariant: a reply that depends on a partition leaves only after a round that began later.
 
 mod admission;
+mod backlog;
 mod backup;
 mod copies;
 mod master;
@@ -57,6 +58,7 @@ pub struct RamCloud {
     pub disk_bytes_max: u64,
     log: Arc<Log>,
     admission: admission::Admission,
+    backlog: backlog::Backlog,
     master: Mutex<master::Master>,
     replies: Mutex<replies::Replies>,
     /// Other masters' segments. The disk threads take their tasks from it.
@@ -153,6 +155,7 @@ impl RamCloud {
             disk_bytes_max: if config.disk_mib == 0 { u64::MAX } else { config.disk_mib << 20 },
             log,
             admission: admission::Admission::default(),
+            backlog: backlog::Backlog::default(),
             master: Mutex::default(),
             replies: Mutex::default(),
             store: Mutex::new(Store::new(buffers.store_bytes, Duration::from_millis(config.flush_ms))),

@@ -1,0 +1,125 @@
+//! Limits the writes that wait for the next round to what a round carries in time.
+//!
+//! Every reply waits for a round. On a slow link, the log's buffer alone would admit more than can be replicated before the clients
+//! time out, so an overloaded master would answer nothing.
+
+use crate::cluster::Turn;
+use crate::metrics::Metric;
+use crate::requests::strict::Strict;
+use crate::requests::strict::message::Request;
+use crate::requests::strict::routing::Routed;
+use crate::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// A round should take at most this long, beyond the RTTs.
+const ROUND_TARGET: Duration = Duration::from_millis(250);
+/// A write that has waited this long for room is dropped.
+const WAITED_MAX: Duration = Duration::from_millis(750);
+/// While rounds are shorter, there is no limit.
+const SLOW_FROM: Duration = Duration::from_millis(50);
+/// The range of the limit. A log begins with the maximum.
+const BYTES_MIN: u64 = 32 << 10;
+const BYTES_MAX: u64 = 1 << 30;
+/// What a round may carry after a slow one that had few writes.
+const UNPROVEN_BYTES_MAX: u64 = 128 << 10;
+
+/// Measures the rounds of one log.
+#[derive(Debug)]
+pub(super) struct RoundMeter {
+    began_at: Instant,
+    bytes: u64,
+    was_slow: bool,
+    bytes_max: u64,
+}
+
+impl Default for RoundMeter {
+    fn default() -> Self {
+        Self { began_at: Instant::ZERO, bytes: 0, was_slow: false, bytes_max: BYTES_MAX }
+    }
+}
+
+/// The limit, for the request path.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// Writes wait at this log offset; 0 between rounds.
+    end: AtomicU64,
+    /// They do so from this time on, in nanoseconds.
+    applies_from: AtomicU64,
+}
+
+impl Strict {
+    /// Holds or drops a write if the next round has as many as it can carry in time.
+    #[inline]
+    pub(in super::super) fn await_round(&self, turn: &Turn<'_>, request: &Request<'_>) -> Option<Routed> {
+        let cloud = self.ramcloud.as_ref().filter(|it| it.backlog.is_full(turn.now, it.log.end()))?;
+        // Small writes have a reserve, so that large ones cannot starve them.
+        let is_large = request.action().is_some_and(|action| action.may_write_much());
+        if !is_large && !cloud.backlog.is_full(turn.now, cloud.log.end().saturating_sub(BYTES_MIN)) {
+            None
+        } else if Duration::from_millis(request.waited_ms.into()) < WAITED_MAX {
+            Some(self.await_link(turn, request))
+        } else {
+            // The rounds would otherwise carry only writes whose clients are about to give up.
+            turn.outbox.count(Metric::ShedPeerFull);
+            Some(Routed::Done)
+        }
+    }
+}
+
+impl Backlog {
+    #[inline]
+    fn is_full(&self, now: Instant, log_end: u64) -> bool {
+        (1..=log_end).contains(&self.end.load(Relaxed)) && self.applies_from.load(Relaxed) <= now.as_nanos()
+    }
+
+    pub(super) fn lift(&self) {
+        self.end.store(0, Relaxed);
+    }
+}
+
+impl RoundMeter {
+    /// A round begins, with the log between these offsets.
+    pub(super) fn begin(&mut self, now: Instant, (from, to): (u64, u64), backlog: &Backlog) {
+        (self.began_at, self.bytes) = (now, to - from);
+        backlog.applies_from.store(if self.was_slow { now } else { now + SLOW_FROM }.as_nanos(), Relaxed);
+        backlog.end.store(to + self.bytes_max, Relaxed);
+    }
+
+    /// The round has ended. A short one shows only a lower bound of the links' rate.
+    pub(super) fn end(&mut self, now: Instant, round_trip: impl FnOnce() -> Duration, backlog: &Backlog) {
+        backlog.lift();
+        let took = now.since(self.began_at);
+        self.was_slow = SLOW_FROM <= took;
+        if !self.was_slow {
+            self.bytes_max = BYTES_MAX.min(2 * self.bytes_max);
+            return;
+        }
+        let target = ROUND_TARGET + 2 * round_trip();
+        let fitting =
+            (self.bytes * target.as_millis() as u64 / took.as_millis() as u64).clamp(BYTES_MIN, BYTES_MAX);
+        self.bytes_max =
+            if target < took { fitting } else { fitting.max(self.bytes_max.min(UNPROVEN_BYTES_MAX)) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_follows_the_rate_of_the_rounds() {
+        let (mut meter, backlog, now) = (RoundMeter::default(), Backlog::default(), Instant::ZERO);
+        let mut limit_after = |bytes, took| {
+            meter.begin(now, (0, bytes), &backlog);
+            meter.end(now + took, Duration::default, &backlog);
+            assert!(!backlog.is_full(Instant::FAR, u64::MAX));
+            meter.bytes_max
+        };
+        assert_eq!(limit_after(BYTES_MAX, SLOW_FROM), BYTES_MAX);
+        assert_eq!(limit_after(100, SLOW_FROM), UNPROVEN_BYTES_MAX);
+        assert_eq!(limit_after(400_000, 4 * ROUND_TARGET), 100_000);
+        assert_eq!(limit_after(100, SLOW_FROM), 100_000);
+        assert_eq!(limit_after(100, 2 * ROUND_TARGET), BYTES_MIN);
+        assert_eq!(limit_after(100, SLOW_FROM / 2), 2 * BYTES_MIN);
+    }
+}
