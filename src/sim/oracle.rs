@@ -79,6 +79,8 @@ pub struct Write {
     pub window: Window,
     /// That reply.
     pub reply: Reply,
+    /// The last read that returned its value before it was replaced. In a cache, that may have written it again.
+    pub last_hit: Option<Window>,
 }
 
 /// One read that was answered.

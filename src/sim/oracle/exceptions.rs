@@ -133,9 +133,13 @@ impl Exceptions<'_> {
 
     /// A member keeps the keys "that it wrote around its departure or later, or whose replicas were all absent".
     fn may_escape_pruning(&self, value: &Write, removal: &Write) -> bool {
-        let around = value.window.extended(DEPARTURE_MARGIN + self.clock_error());
+        let is_around_absence = |stored: Window| {
+            let around = stored.extended(DEPARTURE_MARGIN + self.clock_error());
+            self.absences().any(|it| self.with_recovery(it).overlaps(around))
+        };
         let has_other_replicas = self.replicas() < self.nodes;
-        self.absences().any(|it| self.with_recovery(it).overlaps(around))
+        is_around_absence(value.window)
+            || (self.may_evict() && value.last_hit.is_some_and(is_around_absence))
             || self.may_be_copied_before_departure(value, removal)
             || (has_other_replicas && self.replicas() <= self.nodes_unreachable(removal.window))
             || (has_other_replicas && self.may_delay_handoff(removal.window))

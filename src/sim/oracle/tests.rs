@@ -1,7 +1,7 @@
 //! Each exception applies to its own faults and settings, and to no others.
 
 use super::*;
-use crate::config::Config;
+use crate::config::{Config, WhenFull};
 use crate::sim::fault_log::{FaultLog, OutageKind, Partition};
 use Verb::{Delete, Expire, Set};
 
@@ -34,7 +34,7 @@ fn claim_of(
     let window = |second| Window { since: at(second), until: at(second) };
     let writes: Vec<_> = writes
         .iter()
-        .map(|&(second, verb)| Write { verb, window: window(second), reply: Reply::Done })
+        .map(|&(second, verb)| Write { verb, window: window(second), reply: Reply::Done, last_hit: None })
         .collect();
     // The read follows the writes of its second.
     let now = at(second) + Duration::from_nanos(1);
@@ -98,4 +98,18 @@ fn a_network_partition_excuses_a_stale_read_but_no_expired_item() {
     assert_eq!(claim_of(&config, &crashes(2), &writes, (30, Some(0))), REGULAR);
     assert_eq!(claim_of(&config, &split, &writes, (30, Some(0))), "");
     assert_eq!(claim_of(&config, &split, &writes, (32, Some(1))), NO_EXPIRED_ITEM);
+}
+
+#[test]
+fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
+    let window = |second| Window { since: at(second), until: at(second) };
+    for (when_full, hit, may_revive) in
+        [(WhenFull::Evict, 19, true), (WhenFull::Evict, 14, false), (Config::default().when_full, 19, false)]
+    {
+        let value = Write { verb: Set, window: window(5), reply: Reply::Done, last_hit: Some(window(hit)) };
+        let removal = Write { verb: Expire, window: window(30), last_hit: None, ..value };
+        let (config, faults) = (&Config { when_full, ..config(32) }, &crashes(1));
+        let exceptions = Exceptions { config, faults, nodes: 3, now: at(100) };
+        assert_eq!(exceptions.may_revive(&value, &removal, &[value, removal]), may_revive);
+    }
 }

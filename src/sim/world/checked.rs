@@ -32,7 +32,7 @@ impl World {
     pub fn send_checked_write(&mut self, via: usize, verb: Verb, key: &str) -> usize {
         let writes = self.checked.writes.entry(key.into()).or_default();
         let (index, window) = (writes.len(), Window { since: self.now, until: Instant::FAR });
-        writes.push(Write { verb, window, reply: Reply::Unknown });
+        writes.push(Write { verb, window, reply: Reply::Unknown, last_hit: None });
         let set = |ttl| format!("set {key} 0 {ttl} {}\r\n{index}\r\n", index.to_string().len());
         let command = match verb {
             Verb::Set => set(0),
@@ -98,6 +98,12 @@ impl World {
         self.checked.reads += 1;
         if let Some(violation) = oracle::check(key, &self.checked.writes[key], read, &self.exceptions()) {
             self.fail(violation.claim, violation.story);
+        }
+        let writes = self.checked.writes.get_mut(key).expect("only written keys are read");
+        if let Some([write, later @ ..]) = read.found.and_then(|value| writes.get_mut(value..))
+            && later.iter().all(|it| it.reply != Reply::Done || read.window.since <= it.window.until)
+        {
+            write.last_hit = Some(read.window);
         }
     }
 
