@@ -52,21 +52,40 @@ impl Strict {
     #[inline]
     pub(in super::super) fn await_round(&self, turn: &Turn<'_>, request: &Request<'_>) -> Option<Routed> {
         let cloud = self.ramcloud.as_ref().filter(|it| it.backlog.is_full(turn.now, it.log.end()))?;
-        // Small writes have a reserve, so that large ones cannot starve them.
         let is_large = request.action().is_some_and(|action| action.may_write_much());
-        if !is_large && !cloud.backlog.is_full(turn.now, cloud.log.end().saturating_sub(BYTES_MIN)) {
-            None
-        } else if Duration::from_millis(request.waited_ms.into()) < WAITED_MAX {
-            Some(self.await_link(turn, request))
-        } else {
-            // The rounds would otherwise carry only writes whose clients are about to give up.
-            turn.outbox.count(Metric::ShedPeerFull);
-            Some(Routed::Done)
+        let waited = Duration::from_millis(request.waited_ms.into());
+        match cloud.backlog.admission(turn.now, cloud.log.end(), is_large, waited) {
+            Admission::Admit => None,
+            Admission::Hold => Some(self.await_link(turn, request)),
+            Admission::Drop => {
+                turn.outbox.count(Metric::ShedPeerFull);
+                Some(Routed::Done)
+            }
         }
     }
 }
 
+#[derive(Debug, PartialEq, Eq)]
+enum Admission {
+    Admit,
+    Hold,
+    Drop,
+}
+
 impl Backlog {
+    fn admission(&self, now: Instant, log_end: u64, is_large: bool, waited: Duration) -> Admission {
+        // Small writes have a reserve, so that large ones cannot starve them.
+        let reserve = if is_large { 0 } else { BYTES_MIN };
+        if !self.is_full(now, log_end.saturating_sub(reserve)) {
+            Admission::Admit
+        } else if waited < WAITED_MAX {
+            Admission::Hold
+        } else {
+            // The rounds would otherwise carry only writes whose clients are about to give up.
+            Admission::Drop
+        }
+    }
+
     #[inline]
     fn is_full(&self, now: Instant, log_end: u64) -> bool {
         (1..=log_end).contains(&self.end.load(Relaxed)) && self.applies_from.load(Relaxed) <= now.as_nanos()
@@ -105,6 +124,18 @@ impl RoundMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_round_holds_writes_for_a_limited_time_and_small_ones_have_a_reserve() {
+        let backlog = Backlog::default();
+        RoundMeter::default().begin(Instant::ZERO, (0, 0), &backlog);
+        let admission = |end, is_large, waited| backlog.admission(Instant::FAR, end, is_large, waited);
+        for (is_large, limit) in [(true, BYTES_MAX), (false, BYTES_MAX + BYTES_MIN)] {
+            assert_eq!(admission(limit - 1, is_large, WAITED_MAX), Admission::Admit);
+            assert_eq!(admission(limit, is_large, WAITED_MAX - Duration::from_millis(1)), Admission::Hold);
+            assert_eq!(admission(limit, is_large, WAITED_MAX), Admission::Drop);
+        }
+    }
 
     #[test]
     fn the_limit_follows_the_rate_of_the_rounds() {
