@@ -46,6 +46,8 @@ pub struct Bugs {
     pub groups_ignore_refusals: bool,
     /// A full node collects the tombstones of expired items although an absent member has no receipts.
     pub expiries_need_no_receipts: bool,
+    /// A member without receipts gets a missed write only from a routine comparison.
+    pub older_members_lag: bool,
     /// A write group keeps no hints for the replicas that it skips.
     pub groups_keep_no_hints: bool,
     /// Compaction fills the log buffer beyond the level at which client writes are shed.

@@ -38,10 +38,6 @@ fn each_broken_rule_changes_its_restart() {
     let none = Bugs::default();
     for (bugs, scenario) in [
         (
-            Bugs { expiries_need_no_receipts: true, ..none },
-            include_str!("scenarios/expiry_behind_one_cut_link.txt"),
-        ),
-        (
             Bugs { read_repair_fills_gaps: true, ..none },
             include_str!("scenarios/read_repair_after_collection.txt"),
         ),

@@ -20,6 +20,7 @@ macro_rules! needed {
 needed! {
     String::from, Bugs::default();
     expiries_need_no_receipts: "expiry_without_receipts",
+    older_members_lag: "return_beside_lagging_older_member",
     restarts_close_gaps: "gap_outlives_restart",
     evictions_close_gaps: "gap_outlives_restart",
     failed_listings_are_empty: "restart_without_tcp",
@@ -42,6 +43,16 @@ needed! {
     newer_directory_is_discarded: "restart_after_evicting_all",
     skipped_writes_are_not_marked: "restart_twice_keeps_sole_writes",
     old_copies_keep_their_marks: "restore_with_sole_writes",
+}
+
+/// In a large cluster, comparisons with an older member are several seconds apart.
+mod with_rare_comparisons {
+    use super::*;
+
+    needed! {
+        String::from, Bugs { older_members_lag: true, ..Bugs::default() };
+        expiries_need_no_receipts: "expiry_behind_one_cut_link",
+    }
 }
 
 /// Release `f78e63c` relies on the marks after a rollback.

@@ -178,6 +178,12 @@ impl Link {
         version <= self.key.newest().min(peer.newest_frames())
     }
 
+    /// The newest frame version that this node speaks.
+    #[must_use]
+    pub fn newest_frames(&self) -> u8 {
+        self.key.newest()
+    }
+
     /// The advertised status.
     #[must_use]
     pub fn member_status(&self) -> MemberStatus {

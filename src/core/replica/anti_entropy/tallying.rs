@@ -123,10 +123,27 @@ impl State {
         let due = Checkpoint::before((local.clock.latest(turn.now) - IN_FLIGHT_MAX / 2).as_nanos());
         if self.sealed < due && local.states.condition().has_joined() {
             (self.sealed, self.needed) = local.replica.seal(due);
-            let is_older = |index| !local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE);
-            let mut usable = self.partners.keys().filter_map(|member| usable_index(turn, *member));
-            if usable.any(|index| turn.view.member(index).peer.newest_frames() != 0 && is_older(index)) {
-                local.replica.note_untracked(due.plus(2));
+            self.follow_older_members(local, turn, due);
+        }
+    }
+
+    /// A member without receipts is assumed to have each write within [`DEPARTURE_MARGIN`](crate::replica::reconcile::DEPARTURE_MARGIN).
+    /// If its link to the coordinator is cut, only anti-entropy delivers the write, so comparisons take the place of the tallies.
+    fn follow_older_members(&mut self, local: &Local, turn: &Turn<'_>, sealed: Checkpoint) {
+        let compares =
+            RECEIPTS_SINCE <= local.link.newest_frames() && !inject!(local.replica, older_members_lag);
+        let interval = IN_FLIGHT_MAX * checkpoints_per_round(turn);
+        for (member, partner) in &mut self.partners {
+            let is_older = usable_index(turn, *member).is_some_and(|index| {
+                let peer = &turn.view.member(index).peer;
+                peer.newest_frames() != 0 && !local.link.speaks(peer, RECEIPTS_SINCE)
+            });
+            if !is_older {
+                continue;
+            }
+            local.replica.note_untracked(sealed.plus(2));
+            for &partition in self.owned.iter().filter(|_| compares) {
+                partner.retry_compare(partition, interval);
             }
         }
     }
@@ -134,13 +151,13 @@ impl State {
     /// Begins the rounds that are due, and sends their queries.
     pub(super) fn send_tallies(&mut self, local: &Local, turn: &mut Turn<'_>) {
         let Self { partners, owned, sealed, needed, next_ticket, .. } = self;
-        let (members, sources) = (turn.view.members().len() as u32, partners.len());
+        let sources = partners.len();
         for (member, partner) in partners.iter_mut().filter(|_| Checkpoint::ZERO < *sealed) {
             let speaks = |index: &u16| local.link.speaks(&turn.view.member(*index).peer, RECEIPTS_SINCE);
             let Some(index) = usable_index(turn, *member).filter(speaks) else { continue };
             if partner.tallying.queries.is_empty() && partner.tallying.next_round <= *sealed {
                 // Each member has its own phase, so that a large cluster sends no bursts.
-                let interval = (members / MEMBERS_PER_CHECKPOINT).max(1);
+                let interval = checkpoints_per_round(turn);
                 partner.tallying.next_round = sealed.plus(interval - sealed.plus(index.into()).0 % interval);
                 partner.begin_round(owned, (*sealed, *needed), next_ticket);
                 let offered = partner.new_leftovers(local, owned, *sealed);
@@ -156,6 +173,10 @@ impl State {
             }
         }
     }
+}
+
+fn checkpoints_per_round(turn: &Turn<'_>) -> u32 {
+    (turn.view.members().len() as u32 / MEMBERS_PER_CHECKPOINT).max(1)
 }
 
 impl Partner {
