@@ -48,6 +48,13 @@ fn sixteen_busy_connections_reach_the_workers_and_get_their_replies_in_order() {
                     let mut replies = vec![0; expected.len()];
                     client.read_exact(&mut replies).unwrap();
                     assert!(replies == expected);
+                    // A worker polls only input that arrives just as its job ends, so input must keep arriving.
+                    let (misses, mut replies) = ("mg absent v\r\n".repeat(50), [0; 200]);
+                    for _ in 0..50 {
+                        client.write_all(misses.as_bytes()).unwrap();
+                        client.read_exact(&mut replies).unwrap();
+                        assert_eq!(replies, "EN\r\n".repeat(50).as_bytes());
+                    }
                 });
             }
         });
