@@ -354,13 +354,13 @@ fn the_core_touches_nothing_outside() {
     let mut wrong = Vec::new();
     for (path, _, code) in PURE.into_iter().flat_map(sources_in) {
         // It reads the scenario files and plays them in parallel.
-        if path.ends_with("sim/script_tests.rs") {
+        if path.ends_with("sim/suite/script_tests.rs") {
             continue;
         }
         let is_allowed = |impure: &str| match impure {
             "std::thread" => THREADED.iter().any(|file| path.ends_with(file)),
             // The swarm tests read how many seeds to run.
-            "std::env" => path.ends_with("sim/tests.rs"),
+            "std::env" => path.ends_with("sim/suite/tests.rs"),
             _ => false,
         };
         let impure = IMPURE.iter().filter(|impure| code.contains(**impure) && !is_allowed(impure));
@@ -375,7 +375,7 @@ fn the_core_touches_nothing_outside() {
 #[test]
 fn every_test_file_belongs_to_its_program() {
     let programs = [
-        ("src/sim/suite.rs", "tests.rs"),
+        ("src/sim/suite/main.rs", ".rs"),
         ("tests/processes/main.rs", ".rs"),
         ("tests/embedded/main.rs", ".rs"),
         ("client/tests/main.rs", ".rs"),

@@ -13,7 +13,7 @@
 //! A p99 of a few milliseconds is easily disturbed by whatever else a small machine does: healthy runs may differ by
 //! more than what is promised. So their ratios are reported beside the others'. A p99 ratio breaks no claim if it is
 //! within what nine tenths of the healthy ones stay below; the report says when that was needed. The simulator asks the
-//! same question without a machine (`sim/bad_node_tests`).
+//! same question without a machine (`sim/suite/bad_node_tests`).
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;

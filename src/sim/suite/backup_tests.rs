@@ -104,13 +104,13 @@ fn until<'a>(scenario: &'a str, command: &str) -> &'a str {
 
 #[test]
 fn backups_keep_no_reserve() {
-    let scenario = until(include_str!("scenarios/backups_full_disk.txt"), "start n0-n4");
+    let scenario = until(include_str!("../scenarios/backups_full_disk.txt"), "start n0-n4");
     check_shows(Bugs { backups_keep_no_reserve: true, ..Bugs::default() }, scenario, "once\n  no answer");
 }
 
 #[test]
 fn masters_ignore_disk_space() {
-    let scenario = until(include_str!("scenarios/backups_quota.txt"), "puts 40");
+    let scenario = until(include_str!("../scenarios/backups_quota.txt"), "puts 40");
     check_shows(Bugs { masters_ignore_disk_space: true, ..Bugs::default() }, scenario, "once\n  ok");
 }
 
@@ -119,7 +119,7 @@ macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
         #[test]
         fn $bug() {
-            let scenario = include_str!(concat!("scenarios/backups_", $scenario, ".txt"));
+            let scenario = include_str!(concat!("../scenarios/backups_", $scenario, ".txt"));
             check_shows(Bugs { $bug: true, ..Bugs::default() }, scenario, $wrong);
         }
     )*};

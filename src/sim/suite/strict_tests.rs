@@ -58,7 +58,7 @@ macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
         #[test]
         fn $bug() {
-            let scenario = include_str!(concat!("scenarios/strict_", $scenario, ".txt"));
+            let scenario = include_str!(concat!("../scenarios/strict_", $scenario, ".txt"));
             check_shows(Bugs { $bug: true, ..Bugs::default() }, scenario, $wrong);
         }
     )*};

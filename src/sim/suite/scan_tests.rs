@@ -14,7 +14,7 @@ fn assert_caught(script: &str, bugs: Bugs) {
 #[test]
 fn a_scan_of_a_syncing_copy_is_caught() {
     assert_caught(
-        include_str!("scenarios/scan_syncing.txt"),
+        include_str!("../scenarios/scan_syncing.txt"),
         Bugs { scans_trust_syncing_copies: true, ..Bugs::default() },
     );
 }
@@ -22,7 +22,7 @@ fn a_scan_of_a_syncing_copy_is_caught() {
 #[test]
 fn a_scan_of_an_orphaned_partition_is_caught() {
     assert_caught(
-        include_str!("scenarios/scan_orphans.txt"),
+        include_str!("../scenarios/scan_orphans.txt"),
         Bugs { scans_ignore_orphans: true, ..Bugs::default() },
     );
 }
@@ -30,7 +30,7 @@ fn a_scan_of_an_orphaned_partition_is_caught() {
 #[test]
 fn a_scan_that_overtakes_hints_is_caught() {
     assert_caught(
-        include_str!("scenarios/scan_hints.txt"),
+        include_str!("../scenarios/scan_hints.txt"),
         Bugs { scans_ignore_hints: true, ..Bugs::default() },
     );
 }
@@ -39,7 +39,7 @@ fn a_scan_that_overtakes_hints_is_caught() {
 fn a_scan_of_one_of_several_different_copies_is_caught() {
     let (bugs, scenario) = (
         Bugs { scans_list_one_copy: true, ..Bugs::default() },
-        include_str!("scenarios/scan_different_copies.txt"),
+        include_str!("../scenarios/scan_different_copies.txt"),
     );
     crate::strict_tests::check_shows(bugs, scenario, "via k.1\n  0 of 0\n");
 }
@@ -47,7 +47,7 @@ fn a_scan_of_one_of_several_different_copies_is_caught() {
 #[test]
 fn a_cursor_that_outlives_its_copy_is_caught() {
     assert_caught(
-        include_str!("scenarios/scan_moves.txt"),
+        include_str!("../scenarios/scan_moves.txt"),
         Bugs { scans_ignore_stamps: true, ..Bugs::default() },
     );
 }
@@ -55,7 +55,7 @@ fn a_cursor_that_outlives_its_copy_is_caught() {
 #[test]
 fn a_copy_that_was_only_begun_ahead_is_caught() {
     assert_caught(
-        include_str!("scenarios/scan_ahead.txt"),
+        include_str!("../scenarios/scan_ahead.txt"),
         Bugs { scans_take_parts_for_copies: true, ..Bugs::default() },
     );
 }
@@ -63,9 +63,9 @@ fn a_copy_that_was_only_begun_ahead_is_caught() {
 #[test]
 fn a_scan_on_a_node_that_is_cut_off_is_caught() {
     for scenario in [
-        include_str!("scenarios/scan_partition.txt"),
-        include_str!("scenarios/scan_strict.txt"),
-        include_str!("scenarios/scan_backups.txt"),
+        include_str!("../scenarios/scan_partition.txt"),
+        include_str!("../scenarios/scan_strict.txt"),
+        include_str!("../scenarios/scan_backups.txt"),
     ] {
         assert_caught(scenario, Bugs { scans_need_no_other_member: true, ..Bugs::default() });
     }

@@ -9,7 +9,7 @@ macro_rules! needed {
     ($edit:expr, $base:expr; $($bug:ident: $scenario:literal,)*) => {$(
         #[test]
         fn $bug() {
-            let scenario = $edit(include_str!(concat!("scenarios/", $scenario, ".txt")));
+            let scenario = $edit(include_str!(concat!("../scenarios/", $scenario, ".txt")));
             let played = play_with(&scenario, $base).unwrap();
             assert!(!played.contains("FAILED"), "{played}");
             assert_ne!(play_with(&scenario, Bugs { $bug: true, ..$base }).unwrap(), played);
@@ -77,7 +77,7 @@ fn older_releases_keep_receipts() {
     let older = Bugs { losses_keep_receipts: true, ..Bugs::default() };
     let is_pruned = [false, true].map(|older_releases_keep_receipts| {
         let played = play_with(
-            include_str!("scenarios/receipt_after_rollback.txt"),
+            include_str!("../scenarios/receipt_after_rollback.txt"),
             Bugs { older_releases_keep_receipts, ..older },
         );
         !played.unwrap().ends_with("20 keys on 2 nodes\nsaid n2\n  none\n")

@@ -8,7 +8,7 @@ macro_rules! breaks {
     ($($name:ident: $bug:ident, $scenario:literal, $lost:literal;)*) => {$(
         #[test]
         fn $name() {
-            let scenario = include_str!(concat!("scenarios/", $scenario, ".txt"));
+            let scenario = include_str!(concat!("../scenarios/", $scenario, ".txt"));
             let played = play_with(scenario, Bugs { $bug: true, ..Bugs::default() }).unwrap();
             assert!(scenario.contains($lost) && !played.contains($lost), "{played}");
         }

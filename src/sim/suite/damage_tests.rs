@@ -53,7 +53,7 @@ fn the_local_log_heals_with_backups() {
 #[test]
 fn salvaged_logs_are_trusted() {
     let bugs = Bugs { salvaged_logs_are_trusted: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("scenarios/damage_waits.txt"), "get k via n0 once\n  outdated");
+    check_shows(bugs, include_str!("../scenarios/damage_waits.txt"), "get k via n0 once\n  outdated");
 }
 
 #[test]
@@ -61,5 +61,5 @@ fn salvaged_logs_are_not_pruned() {
     // Otherwise the other replicas would report the value after the node has begun to serve it.
     let bugs =
         Bugs { salvaged_logs_are_not_pruned: true, deleted_values_are_copied_back: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("scenarios/damage_tombstone.txt"), "get doomed via n0\n  value");
+    check_shows(bugs, include_str!("../scenarios/damage_tombstone.txt"), "get doomed via n0\n  value");
 }

@@ -293,7 +293,7 @@ fn hints_that_are_confirmed_before_their_fsync_are_lost_in_some_power_cut() {
     let loses_keys = |bugs| {
         (2..16).any(|tenths| {
             let scenario =
-                include_str!("scenarios/power_after_hints.txt").replace("800ms", &format!("{tenths}00ms"));
+                include_str!("../scenarios/power_after_hints.txt").replace("800ms", &format!("{tenths}00ms"));
             play_with(&scenario, bugs).expect("every scenario can be played").contains("no such key")
         })
     };
@@ -306,22 +306,25 @@ fn broken_rules_of_the_state_machine_are_found() {
     let scenarios = [
         (
             Bugs { reader_status_is_trusted: true, ..none },
-            include_str!("scenarios/leave_preempted_controller.txt"),
+            include_str!("../scenarios/leave_preempted_controller.txt"),
         ),
-        (Bugs { any_frame_proves_liveness: true, ..none }, include_str!("scenarios/deaf_coordinator.txt")),
+        (Bugs { any_frame_proves_liveness: true, ..none }, include_str!("../scenarios/deaf_coordinator.txt")),
         (
             Bugs { fence_timeout_is_not_lowered: true, ..none },
-            include_str!("scenarios/fence_after_too_long.txt"),
+            include_str!("../scenarios/fence_after_too_long.txt"),
         ),
         (
             Bugs { evicted_majority_is_forgotten: true, ..none },
-            include_str!("scenarios/partition_beyond_eviction.txt"),
+            include_str!("../scenarios/partition_beyond_eviction.txt"),
         ),
-        (Bugs { evicted_members_are_not_told: true, ..none }, include_str!("scenarios/evicted_unaware.txt")),
-        (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/gradual_drop.txt")),
-        (Bugs { drops_are_unbounded: true, ..none }, include_str!("scenarios/strict_gradual_drop.txt")),
-        (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/shed_retry.txt")),
-        (Bugs { retries_are_shed: true, ..none }, include_str!("scenarios/retry_at_waiting_node.txt")),
+        (
+            Bugs { evicted_members_are_not_told: true, ..none },
+            include_str!("../scenarios/evicted_unaware.txt"),
+        ),
+        (Bugs { drops_are_unbounded: true, ..none }, include_str!("../scenarios/gradual_drop.txt")),
+        (Bugs { drops_are_unbounded: true, ..none }, include_str!("../scenarios/strict_gradual_drop.txt")),
+        (Bugs { retries_are_shed: true, ..none }, include_str!("../scenarios/shed_retry.txt")),
+        (Bugs { retries_are_shed: true, ..none }, include_str!("../scenarios/retry_at_waiting_node.txt")),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
     check_is_found(Bugs { absent_keys_get_no_tombstone: true, ..none }, FaultProfile::Split, 60);
@@ -332,96 +335,108 @@ fn broken_rules_of_the_state_machine_are_found() {
 fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     let none = Bugs::default();
     let bug = Bugs { tombstones_without_agreement: true, ..none };
-    check_changes(bug, include_str!("scenarios/old_tombstone.txt"));
+    check_changes(bug, include_str!("../scenarios/old_tombstone.txt"));
     let bug = Bugs { late_holders_do_not_count: true, ..none };
-    check_changes(bug, include_str!("scenarios/late_write.txt"));
-    check_changes(Bugs { no_bound_per_peer: true, ..none }, include_str!("scenarios/stuck_peer.txt"));
-    check_changes(Bugs { hedges_without_budget: true, ..none }, include_str!("scenarios/hedge_budget.txt"));
-    check_changes(Bugs { round_trips_do_not_count: true, ..none }, include_str!("scenarios/wan_writes.txt"));
-    let fast_path = include_str!("scenarios/wan_early.txt");
+    check_changes(bug, include_str!("../scenarios/late_write.txt"));
+    check_changes(Bugs { no_bound_per_peer: true, ..none }, include_str!("../scenarios/stuck_peer.txt"));
+    check_changes(
+        Bugs { hedges_without_budget: true, ..none },
+        include_str!("../scenarios/hedge_budget.txt"),
+    );
+    check_changes(
+        Bugs { round_trips_do_not_count: true, ..none },
+        include_str!("../scenarios/wan_writes.txt"),
+    );
+    let fast_path = include_str!("../scenarios/wan_early.txt");
     check_changes(Bugs { witnesses_serve_old_values: true, ..none }, fast_path);
     check_changes(Bugs { witnesses_forget: true, ..none }, fast_path);
-    let late = include_str!("scenarios/late_forward.txt");
+    let late = include_str!("../scenarios/late_forward.txt");
     check_changes(Bugs { long_waits_do_not_count: true, ..none }, late);
-    let latency_jump = include_str!("scenarios/latency_jump.txt");
+    let latency_jump = include_str!("../scenarios/latency_jump.txt");
     // A handover also prevents this one, except beside earlier releases.
     let earlier = Bugs { coordinators_do_not_hand_over: true, ..none };
     check_changes_beside(earlier, Bugs { forwards_have_the_pause_limit: true, ..earlier }, latency_jump);
-    let repeat = include_str!("scenarios/wan_repeat.txt");
+    let repeat = include_str!("../scenarios/wan_repeat.txt");
     check_changes(Bugs { retries_are_witnessed: true, ..none }, repeat);
     let bug = Bugs { wiped_writes_start_over: true, ..none };
-    check_changes(bug, include_str!("scenarios/wipe_after_early_answer.txt"));
-    check_changes(bug, include_str!("scenarios/wipe_while_coordinator_paused.txt"));
+    check_changes(bug, include_str!("../scenarios/wipe_after_early_answer.txt"));
+    check_changes(bug, include_str!("../scenarios/wipe_while_coordinator_paused.txt"));
     let bug = Bugs { wiped_writes_are_done: true, ..none };
-    check_changes(bug, include_str!("scenarios/wipe_of_coordinator.txt"));
+    check_changes(bug, include_str!("../scenarios/wipe_of_coordinator.txt"));
     let bug = Bugs { isolation_is_not_detected: true, ..none };
-    check_changes(bug, include_str!("scenarios/cut_off_and_back.txt"));
+    check_changes(bug, include_str!("../scenarios/cut_off_and_back.txt"));
     let bug = Bugs { pause_counts_as_partition: true, ..none };
-    check_changes(bug, include_str!("scenarios/most_stand_still.txt"));
+    check_changes(bug, include_str!("../scenarios/most_stand_still.txt"));
     let bug = Bugs { frozen_clock_is_not_detected: true, ..none };
-    check_changes(bug, include_str!("scenarios/clock_stood_still.txt"));
+    check_changes(bug, include_str!("../scenarios/clock_stood_still.txt"));
     let bug = Bugs { own_clocks_are_trusted: true, ..none };
-    check_changes(bug, include_str!("scenarios/clock_behind.txt"));
+    check_changes(bug, include_str!("../scenarios/clock_behind.txt"));
     let bug = Bugs { worker_pauses_are_not_detected: true, ..none };
-    check_changes(bug, include_str!("scenarios/stalled_threads.txt"));
-    check_changes(Bugs { chains_end_early: true, ..none }, include_str!("scenarios/chain.txt"));
+    check_changes(bug, include_str!("../scenarios/stalled_threads.txt"));
+    check_changes(Bugs { chains_end_early: true, ..none }, include_str!("../scenarios/chain.txt"));
     let bug = Bugs { startup_barrier_is_skipped: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_early.txt"));
-    check_changes(Bugs { own_lateness_is_blamed: true, ..none }, include_str!("scenarios/late_itself.txt"));
+    check_changes(bug, include_str!("../scenarios/power_early.txt"));
+    check_changes(
+        Bugs { own_lateness_is_blamed: true, ..none },
+        include_str!("../scenarios/late_itself.txt"),
+    );
     let bug = Bugs { new_members_skip_barrier: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_newcomers.txt"));
+    check_changes(bug, include_str!("../scenarios/power_newcomers.txt"));
     let bug = Bugs { unseen_members_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_unheard.txt"));
+    check_changes(bug, include_str!("../scenarios/power_unheard.txt"));
     let bug = Bugs { absent_replicas_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_few_left.txt"));
+    check_changes(bug, include_str!("../scenarios/power_few_left.txt"));
     let bug = Bugs { outdated_directory_is_trusted: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_long_away.txt"));
+    check_changes(bug, include_str!("../scenarios/power_long_away.txt"));
     let bug = Bugs { leftovers_are_served: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_leftover.txt"));
+    check_changes(bug, include_str!("../scenarios/power_leftover.txt"));
     let bug = Bugs { restored_fallback_data_is_ignored: true, ..none };
-    check_changes(bug, include_str!("scenarios/power_stand_in.txt"));
+    check_changes(bug, include_str!("../scenarios/power_stand_in.txt"));
     let bug = Bugs { awaited_handoffs_are_not_retried: true, ..none };
-    check_changes(bug, include_str!("scenarios/handoff_confirmation_lost.txt"));
+    check_changes(bug, include_str!("../scenarios/handoff_confirmation_lost.txt"));
     let bug = Bugs { recalled_members_are_not_confirmed: true, ..none };
-    check_changes(bug, include_str!("scenarios/member_list_lost.txt"));
+    check_changes(bug, include_str!("../scenarios/member_list_lost.txt"));
     let bug = Bugs { stale_frames_of_down_members_are_ignored: true, ..none };
-    check_changes(bug, include_str!("scenarios/down_member_with_frozen_clock.txt"));
+    check_changes(bug, include_str!("../scenarios/down_member_with_frozen_clock.txt"));
     let bug = Bugs { moved_seeds_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("scenarios/seed_moves_before_contact.txt"));
+    check_changes(bug, include_str!("../scenarios/seed_moves_before_contact.txt"));
 
-    let readmit = include_str!("scenarios/some_of_many_come_back.txt");
+    let readmit = include_str!("../scenarios/some_of_many_come_back.txt");
     let outlive = Bugs { layouts_survive_pause: true, ..none };
     check_changes(outlive, readmit);
     check_changes_beside(outlive, Bugs { non_replicas_report_misses: true, ..outlive }, readmit);
     let bug = Bugs { layouts_settle_in_one_step: true, ..none };
-    check_changes(bug, include_str!("scenarios/settled_unheard.txt"));
+    check_changes(bug, include_str!("../scenarios/settled_unheard.txt"));
     check_changes(
         Bugs { layout_history_is_assumed_shared: true, ..none },
-        include_str!("scenarios/power_two_pasts.txt"),
+        include_str!("../scenarios/power_two_pasts.txt"),
     );
     let bug = Bugs { tombstone_gc_ignores_peers: true, ..none };
-    check_changes(bug, include_str!("scenarios/tombstones_clock_ahead.txt"));
+    check_changes(bug, include_str!("../scenarios/tombstones_clock_ahead.txt"));
     let bug = Bugs { late_requests_are_lost: true, ..none };
-    check_changes(bug, include_str!("scenarios/slow_request.txt"));
-    check_changes(Bugs { sites_are_ignored: true, ..none }, include_str!("scenarios/site_dies.txt"));
-    check_changes(Bugs { hint_keeps_older: true, ..none }, include_str!("scenarios/cut_off_hints.txt"));
-    check_changes(Bugs { absence_is_not_awaited: true, ..none }, include_str!("scenarios/removed_twice.txt"));
+    check_changes(bug, include_str!("../scenarios/slow_request.txt"));
+    check_changes(Bugs { sites_are_ignored: true, ..none }, include_str!("../scenarios/site_dies.txt"));
+    check_changes(Bugs { hint_keeps_older: true, ..none }, include_str!("../scenarios/cut_off_hints.txt"));
+    check_changes(
+        Bugs { absence_is_not_awaited: true, ..none },
+        include_str!("../scenarios/removed_twice.txt"),
+    );
     let bug = Bugs { full_hints_pause_new_keys: true, ..none };
-    check_changes(bug, include_str!("scenarios/hints_full_new_keys.txt"));
-    let larger = include_str!("scenarios/out_of_space_larger.txt");
+    check_changes(bug, include_str!("../scenarios/hints_full_new_keys.txt"));
+    let larger = include_str!("../scenarios/out_of_space_larger.txt");
     check_changes(Bugs { memory_is_not_reserved: true, ..none }, larger);
-    let far = include_str!("scenarios/out_of_space_far.txt");
+    let far = include_str!("../scenarios/out_of_space_far.txt");
     check_changes(Bugs { memory_is_not_reserved: true, ..none }, far);
     check_changes(
         Bugs { leftovers_are_dropped_unconfirmed: true, ..none },
-        include_str!("scenarios/stand_ins_keep.txt"),
+        include_str!("../scenarios/stand_ins_keep.txt"),
     );
     check_changes(
         Bugs { read_acks_are_not_flushed: true, ..none },
-        include_str!("scenarios/answered_reads.txt"),
+        include_str!("../scenarios/answered_reads.txt"),
     );
     let bug = Bugs { no_completion_lookup_after_partition: true, ..none };
-    check_changes(bug, include_str!("scenarios/repeat_after_split.txt"));
+    check_changes(bug, include_str!("../scenarios/repeat_after_split.txt"));
 }
 
 #[test]
@@ -430,15 +445,15 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
     let scenarios = [
         (
             Bugs { forgotten_members_stay_unchecked: true, ..none },
-            include_str!("scenarios/forget_unchecked.txt"),
+            include_str!("../scenarios/forget_unchecked.txt"),
         ),
         (
             Bugs { snapshots_ignore_absences: true, ..none },
-            include_str!("scenarios/snapshot_after_partition.txt"),
+            include_str!("../scenarios/snapshot_after_partition.txt"),
         ),
         (
             Bugs { only_active_backups_are_read: true, ..none },
-            include_str!("scenarios/backups_read_only_start.txt"),
+            include_str!("../scenarios/backups_read_only_start.txt"),
         ),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
@@ -448,14 +463,17 @@ fn bugs_that_random_seeds_found_change_their_scenarios() {
 fn whoever_does_not_fit_gets_in_with_a_bug() {
     let none = Bugs::default();
     let bug = Bugs { settings_are_not_compared: true, ..none };
-    check_changes(bug, include_str!("scenarios/other_settings.txt"));
+    check_changes(bug, include_str!("../scenarios/other_settings.txt"));
     let bug = Bugs { addresses_are_not_proven: true, ..none };
-    check_changes(bug, include_str!("scenarios/wrong_address.txt"));
+    check_changes(bug, include_str!("../scenarios/wrong_address.txt"));
     let bug = Bugs { addresses_make_members: true, ..none };
-    check_changes(bug, include_str!("scenarios/address_used_again.txt"));
+    check_changes(bug, include_str!("../scenarios/address_used_again.txt"));
     let bug = Bugs { lower_generations_are_rejected: true, ..none };
-    check_changes(bug, include_str!("scenarios/clock_set_back.txt"));
-    check_changes(Bugs { all_probe_down_members: true, ..none }, include_str!("scenarios/dead_address.txt"));
+    check_changes(bug, include_str!("../scenarios/clock_set_back.txt"));
+    check_changes(
+        Bugs { all_probe_down_members: true, ..none },
+        include_str!("../scenarios/dead_address.txt"),
+    );
 }
 
 #[test]
@@ -483,7 +501,7 @@ fn bugs_of_operations_are_found() {
     check_is_found(Bugs { listings_are_truncated: true, ..none }, FaultProfile::Full, 50);
     check_changes(
         Bugs { capacity_is_not_checked: true, ..none },
-        include_str!("scenarios/capacity_check.txt"),
+        include_str!("../scenarios/capacity_check.txt"),
     );
 }
 
@@ -499,33 +517,36 @@ fn bugs_of_identity_are_found() {
     check_is_found(Bugs { reused_addresses_reuse_ids: true, ..none }, FaultProfile::Moves, 10);
     check_is_found(Bugs { newcomers_displace_members: true, ..none }, FaultProfile::Moves, 20);
     let (mixed, forget) =
-        (include_str!("scenarios/move_mixed_cluster.txt"), include_str!("scenarios/forget.txt"));
+        (include_str!("../scenarios/move_mixed_cluster.txt"), include_str!("../scenarios/forget.txt"));
     let scenarios = [
         (Bugs { ids_diverge_in_mixed_clusters: true, ..none }, mixed),
         (Bugs { old_releases_are_admitted: true, ..none }, mixed),
-        (Bugs { claims_ignore_clones: true, ..none }, include_str!("scenarios/clone.txt")),
-        (Bugs { twins_are_ignored: true, ..none }, include_str!("scenarios/twins.txt")),
-        (Bugs { sole_members_keep_ids: true, ..none }, include_str!("scenarios/twins.txt")),
-        (Bugs { twins_with_members_stay: true, ..none }, include_str!("scenarios/twins_with_members.txt")),
+        (Bugs { claims_ignore_clones: true, ..none }, include_str!("../scenarios/clone.txt")),
+        (Bugs { twins_are_ignored: true, ..none }, include_str!("../scenarios/twins.txt")),
+        (Bugs { sole_members_keep_ids: true, ..none }, include_str!("../scenarios/twins.txt")),
+        (Bugs { twins_with_members_stay: true, ..none }, include_str!("../scenarios/twins_with_members.txt")),
         (
             Bugs { separate_clusters_recall_members: true, ..none },
-            include_str!("scenarios/separate_cluster.txt"),
+            include_str!("../scenarios/separate_cluster.txt"),
         ),
-        (Bugs { bootstrap_expect_is_ignored: true, ..none }, include_str!("scenarios/bootstrap_expect.txt")),
+        (
+            Bugs { bootstrap_expect_is_ignored: true, ..none },
+            include_str!("../scenarios/bootstrap_expect.txt"),
+        ),
         (Bugs { live_members_are_forgotten: true, ..none }, forget),
         (Bugs { tombstones_are_not_persisted: true, ..none }, forget),
-        (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("scenarios/forget_evicted.txt")),
+        (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("../scenarios/forget_evicted.txt")),
         (
             Bugs { removed_members_lose_their_numbers: true, ..none },
-            include_str!("scenarios/forget_paused.txt"),
+            include_str!("../scenarios/forget_paused.txt"),
         ),
         (
             Bugs { offers_go_to_predecessors: true, ..none },
-            include_str!("scenarios/new_id_at_used_address.txt"),
+            include_str!("../scenarios/new_id_at_used_address.txt"),
         ),
-        (Bugs { rounds_are_unlimited: true, ..none }, include_str!("scenarios/flow_backups.txt")),
+        (Bugs { rounds_are_unlimited: true, ..none }, include_str!("../scenarios/flow_backups.txt")),
         (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
-        (Bugs { leaves_need_no_witness: true, ..none }, include_str!("scenarios/leave_while_cut_off.txt")),
+        (Bugs { leaves_need_no_witness: true, ..none }, include_str!("../scenarios/leave_while_cut_off.txt")),
     ];
     scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
 }
@@ -534,11 +555,12 @@ fn bugs_of_identity_are_found() {
 fn bugs_of_slow_starts_are_found() {
     let none = Bugs::default();
     let (slow, faults) =
-        (include_str!("scenarios/slow_replay.txt"), include_str!("scenarios/slow_replay_faults.txt"));
+        (include_str!("../scenarios/slow_replay.txt"), include_str!("../scenarios/slow_replay_faults.txt"));
     check_changes(Bugs { loading_members_are_evicted: true, ..none }, slow);
-    for awaited in
-        [include_str!("scenarios/slow_replay_awaited.txt"), include_str!("scenarios/slow_replay_sync.txt")]
-    {
+    for awaited in [
+        include_str!("../scenarios/slow_replay_awaited.txt"),
+        include_str!("../scenarios/slow_replay_sync.txt"),
+    ] {
         check_changes(Bugs { loading_members_are_not_awaited: true, ..none }, awaited);
     }
     check_changes(Bugs { eviction_is_deferred_without_agreement: true, ..none }, faults);
@@ -557,7 +579,7 @@ fn sync_durability_loses_nothing_acknowledged_or_read() {
         Bugs { reads_skip_fsync: true, ..none },
         Bugs { chains_skip_fsync: true, ..none },
     ];
-    bugs.into_iter().for_each(|bug| check_changes(bug, include_str!("scenarios/sync.txt")));
+    bugs.into_iter().for_each(|bug| check_changes(bug, include_str!("../scenarios/sync.txt")));
 }
 
 #[test]
@@ -572,7 +594,7 @@ fn values_on_disk_are_never_missing_or_wrong() {
 fn an_unchecked_sibling_write_executes_twice_after_some_vm_pause() {
     let (bugs, scenario) = (
         Bugs { sibling_writes_are_not_checked: true, ..Bugs::default() },
-        include_str!("scenarios/siblings_after_vm_pause.txt"),
+        include_str!("../scenarios/siblings_after_vm_pause.txt"),
     );
     assert!((15_000..17_000).step_by(50).any(|millis| {
         let scenario = scenario.replace("15050ms", &format!("{millis}ms"));

@@ -58,7 +58,8 @@ fn every_two_features_meet_unless_they_exclude_each_other() {
 
 #[test]
 fn every_release_is_upgraded_in_every_mode_that_it_has() {
-    let promised = include_str!("../../Makefile").lines().find_map(|line| line.strip_prefix("RELEASE ?= "));
+    let promised =
+        include_str!("../../../Makefile").lines().find_map(|line| line.strip_prefix("RELEASE ?= "));
     assert!(promised.unwrap().split(' ').eq(Release::ALL.iter().map(|release| release.name)));
     let runs: Vec<_> = drawn("", FaultProfile::Upgrades).map(|features| features.names()).collect();
     for release in Release::ALL {

@@ -13,20 +13,23 @@ fn each_broken_rule_changes_its_scenario() {
     for (bugs, scenario) in [
         (
             Bugs { newcomers_ignore_absences: true, ..none },
-            include_str!("scenarios/acknowledged_newcomer.txt"),
+            include_str!("../scenarios/acknowledged_newcomer.txt"),
         ),
-        (Bugs { writes_precede_admission: true, ..none }, include_str!("scenarios/out_of_space_final.txt")),
+        (
+            Bugs { writes_precede_admission: true, ..none },
+            include_str!("../scenarios/out_of_space_final.txt"),
+        ),
         (
             Bugs { acknowledgements_ignore_absences: true, ..none },
-            include_str!("scenarios/acknowledged_absence.txt"),
+            include_str!("../scenarios/acknowledged_absence.txt"),
         ),
         (
             Bugs { acknowledgements_skip_fsync: true, ..none },
-            include_str!("scenarios/acknowledged_fsync.txt"),
+            include_str!("../scenarios/acknowledged_fsync.txt"),
         ),
         (
             Bugs { acknowledgements_ignore_backlog: true, ..none },
-            include_str!("scenarios/acknowledged_backlog.txt"),
+            include_str!("../scenarios/acknowledged_backlog.txt"),
         ),
     ] {
         check_changes_beside(none, bugs, scenario);
@@ -39,15 +42,15 @@ fn each_broken_rule_changes_its_restart() {
     for (bugs, scenario) in [
         (
             Bugs { read_repair_fills_gaps: true, ..none },
-            include_str!("scenarios/read_repair_after_collection.txt"),
+            include_str!("../scenarios/read_repair_after_collection.txt"),
         ),
         (
             Bugs { frames_end_absences: true, ..none },
-            include_str!("scenarios/restart_hears_deaf_members.txt"),
+            include_str!("../scenarios/restart_hears_deaf_members.txt"),
         ),
         (
             Bugs { late_values_hide_between_checkpoints: true, ..none },
-            include_str!("scenarios/restart_keeps_late_hint.txt"),
+            include_str!("../scenarios/restart_keeps_late_hint.txt"),
         ),
     ] {
         check_changes_beside(none, bugs, scenario);
