@@ -51,6 +51,12 @@ const LAYERS: &[(&str, &[&str])] = &[
             "items",
             "scan",
             "overview",
+            "bin",
+        ],
+    ),
+    (
+        "client/src/bin/violet-client",
+        &[
             "dump_line",
             "report",
             "site",

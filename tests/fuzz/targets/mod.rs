@@ -42,7 +42,7 @@ mod state;
 mod wire;
 
 /// The dump parser belongs to the `violet-client` binary, so it is included as source.
-#[path = "../../../client/src"]
+#[path = "../../../client/src/bin/violet-client"]
 pub mod cli {
     #[allow(dead_code, reason = "the binary uses more of it")]
     pub mod dump_line;
