@@ -15,7 +15,7 @@ use violet::admin::profile::build_id;
 use violet_cli_support::process;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_violet");
-const LISTENER: &str = "violet_server::listener::Listener";
+const LISTENER: &str = "violet_server::data_plane::listener::Listener";
 
 /// A node as in a container after an upgrade: it has no temporary directory, and its binary has been replaced.
 struct Node {

@@ -10,8 +10,9 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use violet::admin::Options;
 use violet::config::Config;
+use violet::server::Clock;
 use violet::server::credentials::Credentials;
-use violet::server::{Clock, preflight, startup};
+use violet::server::startup::{self, preflight};
 
 /// Fails as a start would. A host name that does not resolve is an error here, because the node would wait for it.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {

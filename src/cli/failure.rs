@@ -10,7 +10,7 @@ use violet::config::ConfigError;
 use violet::local_cluster::ClusterError;
 use violet::server::StartError;
 use violet::server::credentials::CredentialsError;
-use violet::server::data::DataError;
+use violet::server::persistence::data::DataError;
 use violet::server::startup::BootError;
 
 /// Most directories that [`Failure::NoLog`] suggests.

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use violet::cluster::placement::key_hash;
 use violet::log::{Entry, Integrity, Loaded, Log, RepairPlan, Slots, load, salvage, slot_name};
-use violet::server::data::{self, NewLog};
+use violet::server::persistence::data::{self, NewLog};
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
 

@@ -9,7 +9,7 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use violet::log::{Damage, Entry, Loaded, Log, load};
-use violet::server::data::Files;
+use violet::server::persistence::data::Files;
 use violet_cli_support::usage::CLOSED_PIPE;
 use violet_client::members::dump_writer;
 use violet_client::members::questions::Copied;

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use violet::log::slot_name;
-use violet::server::data::DataError;
+use violet::server::persistence::data::DataError;
 use violet_cli_support::directory;
 
 /// A new or empty directory.

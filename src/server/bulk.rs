@@ -24,14 +24,14 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-use super::clock::Clock;
-use crate::acceptor::unproven::Standing;
-use crate::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
 use crate::ids::{Generation, MemberId};
 use crate::metrics::{Metric, Sheet};
+use crate::net::acceptor::unproven::Standing;
+use crate::net::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
 use crate::outbox::BulkAsk;
 use crate::peer::bulk::{BulkKey, NONCE_BYTES};
 use crate::requests::access::Credential;
+use crate::system::clock::Clock;
 use crate::time::{Duration, Instant};
 use answering::Answering;
 use asking::Asking;

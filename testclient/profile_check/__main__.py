@@ -22,7 +22,7 @@ CLIENTS = 2
 # A profile of one second that takes longer than this has hung.
 HANG_SECONDS = 60
 # How each format names the listener. The node's child process renders the first two.
-FORMATS = {"svg": "Listener::", "folded": "violet_server::listener", "raw": "v-listener"}
+FORMATS = {"svg": "Listener::", "folded": "::listener::Listener", "raw": "v-listener"}
 
 
 def get(port: int, path: str, seconds: float) -> tuple[int, str]:

@@ -7,9 +7,9 @@
 use super::transport::{Tls, Transport};
 use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
 use crate::Clock;
-use crate::acceptor::unproven::{self, Arrival, Standing};
-use crate::acceptor::{self, Acceptor, DISPLACED};
-use crate::descriptors::Port;
+use crate::net::acceptor::unproven::{self, Arrival, Standing};
+use crate::net::acceptor::{self, Acceptor, DISPLACED};
+use crate::system::descriptors::Port;
 use crate::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;

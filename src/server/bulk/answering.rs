@@ -12,15 +12,15 @@
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn, new_nonce};
-use crate::acceptor;
-use crate::acceptor::unproven::{self, Arrival};
-use crate::descriptors::{self, Port};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
+use crate::net::acceptor;
+use crate::net::acceptor::unproven::{self, Arrival};
 use crate::outbox::BulkAsk;
 use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
 use crate::requests::access::Credential;
+use crate::system::descriptors::{self, Port};
 use crate::time::{Duration, Instant};
 use mio::Token;
 use mio::net::TcpStream;

@@ -113,7 +113,7 @@ impl Pipe {
     ) -> Option<(Token, Self)> {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP)).ok()?;
         socket.set_nonblocking(true).ok()?;
-        crate::acceptor::limit_segments(&socket, to);
+        crate::net::acceptor::limit_segments(&socket, to);
         bind_source(&socket, tools.identity.listen);
         let is_in_progress =
             |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error());
@@ -287,7 +287,7 @@ fn bind_source(socket: &Socket, mut listen: SocketAddr) {
     }
     listen.set_port(0);
     #[cfg(target_os = "linux")]
-    let _ = crate::udp::defer_port_choice(socket);
+    let _ = crate::net::udp::defer_port_choice(socket);
     // If the system refuses, the route chooses the address.
     let _ = socket.bind(&listen.into());
 }

@@ -10,10 +10,10 @@ mod outbound;
 
 use super::pipe::Pipe;
 use super::{Bulk, Identity, Times, Tools, WAKER};
+use crate::data_plane::job::{Runner, Shared};
 use crate::ids::MemberId;
 use crate::node::Node;
 use crate::outbox::Outbox;
-use crate::server::job::{Runner, Shared};
 use crate::time::{Duration, Instant};
 use inbound::Inbound;
 use mio::{Events, Poll, Waker};
@@ -118,7 +118,7 @@ impl Inputs {
         let tools = Tools::new(&self.poll, identity, runner.clock, node.metrics().sheet(), Times::default())?;
         let is_stopping = Arc::clone(&stop);
         let run = move || self.run(Driver { node, runner, tools }, &data_plane, &is_stopping);
-        Ok(Bulk { stop, waker, thread: crate::server::spawn("v-stream".into(), run)? })
+        Ok(Bulk { stop, waker, thread: crate::spawn("v-stream".into(), run)? })
     }
 
     fn run(mut self, mut driver: Driver, data_plane: &Shared, stop: &AtomicBool) -> io::Result<()> {

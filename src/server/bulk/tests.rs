@@ -11,11 +11,11 @@ mod tls;
 use super::answering::INBOUND_PER_MEMBER_MAX;
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
 use super::*;
-use crate::descriptors::unproven_max;
 use crate::metrics::Metrics;
 use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
-use crate::server::tests::{PATIENCE, wait_until};
+use crate::system::descriptors::unproven_max;
+use crate::tests::{PATIENCE, wait_until};
 use foe::Foe;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
@@ -456,9 +456,9 @@ fn an_idle_connection_is_closed_and_opened_again() {
 
 #[test]
 fn a_server_listens_on_its_port_by_tcp_too() {
+    use crate::Server;
     use crate::config::Config;
     use crate::node::Boot;
-    use crate::server::Server;
     use std::io::{Read, Write};
 
     let listen = "127.0.0.1:0".parse().expect("an address");

@@ -2,10 +2,10 @@
 //!
 //! Invariant: each event has its own rate limit, so a port scanner cannot hide a client's expired certificate.
 
-use crate::acceptor::DISPLACED;
 use crate::events::{Event, Level};
 use crate::logging::log_format;
 use crate::metrics::{Metric, Sheet};
+use crate::net::acceptor::DISPLACED;
 use crate::tls::Failure;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

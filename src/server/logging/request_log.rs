@@ -35,7 +35,7 @@ pub fn set(switch: Switch) {
 
 /// Logs a client's request.
 pub(crate) fn note_request(now: Instant, datagram: &Datagram<'_>) {
-    if crate::server::is_peer(datagram.bytes) {
+    if crate::is_peer(datagram.bytes) {
         return;
     }
     let waited_ms = now.since(datagram.received_at).as_secs_f64() * 1_000.0;

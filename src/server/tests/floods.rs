@@ -1,7 +1,7 @@
 //! Clients that flood a node, and those that do not.
 
-use super::super::floods::{ADDRESSES_MAX, Flooder, SOCKETS_MAX};
 use super::*;
+use crate::net::floods::{ADDRESSES_MAX, Flooder, SOCKETS_MAX};
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;

@@ -1,6 +1,8 @@
 //! Sockets, receivers and senders: what the kernel steers, loses, joins and cuts.
 
 use super::*;
+#[cfg(target_os = "linux")]
+use crate::net::udp;
 use violet_cli_support::signals::uninterrupted;
 
 /// Receives what is waiting in a lane, as text.

@@ -62,11 +62,11 @@ mod tests {
     fn boilerplate_is_folded_and_paths_are_cut() {
         let stack = [
             "v-listener",
-            "violet_server::listener::Listener<P>::run",
+            "violet_server::data_plane::listener::Listener<P>::run",
             "std::panic::catch_unwind",
             "<core::panic::unwind_safe::AssertUnwindSafe<F> as core::ops::function::FnOnce<()>>::call_once",
-            "violet_server::listener::Listener<P>::run::{{closure}}",
-            "<violet_core::node::Node as violet_server::job::DataPlane>::handle",
+            "violet_server::data_plane::listener::Listener<P>::run::{{closure}}",
+            "<violet_core::node::Node as violet_server::data_plane::job::DataPlane>::handle",
             "violet_core::node::frames::<impl violet_core::node::Node>::on_frame",
             "[libc.so.6]",
         ];

@@ -7,7 +7,7 @@
 
 use super::objects::own_program;
 use super::{Format, Profile, Raw, RenderError, render};
-use crate::cgroup;
+use crate::system::cgroup;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Responses that wait for an fsync.
 
 use super::*;
-use crate::server::bulk::answering::WORKING_MAX;
+use crate::bulk::answering::WORKING_MAX;
 
 /// Starts a host whose request is held by the server.
 fn held_by(server: &Host) -> Host {

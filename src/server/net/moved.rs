@@ -1,0 +1,37 @@
+//! What a call has received or sent, in numbers.
+
+use crate::metrics::Metric;
+use crate::outbox::Outbox;
+
+/// What one call has brought, besides the batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Intake {
+    /// Whether more datagrams may be waiting.
+    pub(crate) more: bool,
+    /// Datagrams that the socket has lost since it was opened, if the kernel said so.
+    pub(crate) dropped: Option<u32>,
+}
+
+/// What became of some datagrams.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sent {
+    pub(crate) datagrams: u64,
+    pub(crate) bytes: u64,
+    pub(crate) failed: u64,
+}
+
+impl Sent {
+    pub(crate) fn count(self, outbox: &Outbox) {
+        outbox.count_many(Metric::SendDatagrams, self.datagrams);
+        outbox.count_many(Metric::SendBytes, self.bytes);
+        outbox.count_many(Metric::SendsFailed, self.failed);
+    }
+}
+
+impl std::ops::AddAssign for Sent {
+    fn add_assign(&mut self, other: Self) {
+        self.datagrams += other.datagrams;
+        self.bytes += other.bytes;
+        self.failed += other.failed;
+    }
+}
