@@ -3,10 +3,12 @@
 use clap::{Parser, Subcommand};
 use violet_cli_support::manual::Print;
 
-#[cfg(target_os = "linux")]
-use crate::bench;
+use crate::load::grid;
+use crate::plan::agents;
 use crate::settings::CheckArguments;
-use crate::{agents, endure, flame, grid_command, load_command, plan, reports};
+use crate::{endure, flame, load, plan, reports};
+#[cfg(target_os = "linux")]
+use violet_measure::bench;
 
 /// Conformance checker and load generator for any key-value server that speaks the UDP course protocol.
 #[derive(Debug, Parser)]
@@ -25,9 +27,9 @@ pub enum Command {
     Check(CheckArguments),
     /// Runs closed-loop load tests: S sends to the first server, R to a random server, Z to a replica of the
     /// key. Wipes the servers unless they report existing keys.
-    Grid(grid_command::GridArguments),
+    Grid(grid::GridArguments),
     /// Generates open-loop load at a fixed rate (closed-loop with --clients) and verifies every reply.
-    Load(load_command::LoadArguments),
+    Load(load::LoadArguments),
     /// Runs fault scenarios: starts Violet nodes, then kills, pauses, adds and removes them under load and
     /// verifies what clients read.
     Endure(endure::EndureArguments),

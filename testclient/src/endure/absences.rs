@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::trial::{Tolerance, Trial};
-use crate::cluster::StageResult;
+use crate::session::cluster::StageResult;
 
 /// Load before the fault.
 const LOAD_BEFORE: Duration = Duration::from_secs(2);

@@ -25,9 +25,9 @@ use violet_client::Status;
 
 use super::network;
 use super::trial::Trial;
-use crate::cluster::{Finding, StageResult};
-use crate::judge::traffic::{Kind, Share, Split};
 use crate::machine::HalfStopped;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::traffic::{Kind, Share, Split};
 use violet_results::table::Table;
 use violet_results::words::milliseconds;
 

@@ -7,8 +7,8 @@ use anyhow::{Result, anyhow};
 use violet_client::{Client, Operation, Status};
 
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::traffic::{Kind, Traffic};
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::traffic::{Kind, Traffic};
 
 /// The private command that tells a node to hand its data over and end.
 const LEAVE: u32 = 0x24;

@@ -8,8 +8,8 @@
 use std::time::{Duration, Instant};
 
 use super::trial::{CONVERGED_MAX, Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::traffic::{Kind, Traffic};
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::traffic::{Kind, Traffic};
 
 /// Load before the cut, and after the halves are joined.
 const LOAD_AROUND: Duration = Duration::from_secs(3);

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::rounds::{self, KILLED_PER_ROUND, READERS_MAX};
 use super::trial::{CONVERGED_MAX, Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::OperationKind;
-use crate::judge::traffic::{Kind, Traffic};
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::OperationKind;
+use crate::session::judge::traffic::{Kind, Traffic};
 
 /// One node in so many is suspended.
 const SUSPENDED_ONE_IN: usize = 10;

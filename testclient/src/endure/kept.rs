@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 
 use super::power_loss::PowerLoss;
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::OperationKind;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::OperationKind;
 
 /// What was acknowledged so long before a kill is there afterwards: 10 ms and a busy machine.
 const WRITTEN_WITHIN: Duration = Duration::from_millis(150);

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::held_back::HeldBack;
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::OperationKind;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::OperationKind;
 
 /// A guest knows nothing of its pause before another member sends it something. They do that several times a second;
 /// the rest of this time is for reads that wait until the node has caught up.

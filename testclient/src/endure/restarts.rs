@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::kept::give_directories;
 use super::trial::{CONVERGED_MAX, Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::OperationKind;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::OperationKind;
 
 /// Load between faults.
 const LOAD_BETWEEN_SECONDS: u64 = 2;

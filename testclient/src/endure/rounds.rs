@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
-use crate::judge::sweep::Swept;
-use crate::judge::{Judge, OperationKind};
 use crate::servers::health::Holders;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::sweep::Swept;
+use crate::session::judge::{Judge, OperationKind};
 
 /// So many die at once in each of the two rounds.
 pub const KILLED_PER_ROUND: usize = 5;
@@ -202,10 +202,10 @@ fn report_stores(trial: &mut Trial, when: &str, nodes: &[usize]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::judge::{Fault, KeySet, Observations};
-    use crate::load::End;
+    use crate::session::judge::{Fault, KeySet, Observations};
     use crate::values::{Random, Sizes};
     use violet_client::{Format, MessageId, Response, Status};
+    use violet_measure::load::End;
 
     #[test]
     fn lost_is_what_was_there_and_had_no_other_holder() {

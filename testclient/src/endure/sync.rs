@@ -10,7 +10,7 @@ use super::held_back::build;
 use super::kept::{cut_power, directory_of, give_directories};
 use super::restarts::{end, roll};
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult};
+use crate::session::cluster::{Finding, StageResult};
 
 /// How long the disk is slow. It outlasts `forget-after-ms`.
 const SLOW_SECONDS: u64 = 15;

@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use super::trial::Trial;
 use super::{growth, held_back};
-use crate::cluster::{Finding, StageResult};
+use crate::session::cluster::{Finding, StageResult};
 
 const SOURCE: &str = include_str!("thread_stalls.c");
 

@@ -15,18 +15,18 @@ use violet_client::{Format, Status};
 
 use super::EndureArguments;
 use super::network::Network;
-use crate::cluster::{Finding, StageResult};
-use crate::judge::sweep::{self, Swept, Task};
-use crate::judge::traffic::{Kind, Traffic};
-use crate::judge::writes::{self, Via};
-use crate::judge::{Judge, KeySet, OperationKind};
-use crate::load::Plan;
-use crate::load::course_policy;
 use crate::report::Progress;
 use crate::servers::health::{Account, HealthPoller, Holders};
 use crate::servers::nodes::Nodes;
+use crate::session::cluster::{Finding, StageResult};
+use crate::session::judge::sweep::{self, Swept, Task};
+use crate::session::judge::traffic::{Kind, Traffic};
+use crate::session::judge::writes::{self, Via};
+use crate::session::judge::{Judge, KeySet, OperationKind};
 use crate::tally::{Tally, TallyRecord};
 use crate::values::{Random, Sizes};
+use violet_measure::load::Plan;
+use violet_measure::load::course_policy;
 
 /// Within this everything must be right through every node.
 pub const CONVERGED_MAX: Duration = Duration::from_secs(60);

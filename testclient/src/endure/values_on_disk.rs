@@ -18,11 +18,11 @@ use violet_client::Status;
 use super::growth;
 use super::kept::give_directories;
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult, fail};
-use crate::judge::OperationKind;
-use crate::judge::traffic::{Kind, Traffic};
 use crate::servers::health::Account;
 use crate::servers::scratch::directory_bytes;
+use crate::session::cluster::{Finding, StageResult, fail};
+use crate::session::judge::OperationKind;
+use crate::session::judge::traffic::{Kind, Traffic};
 use crate::values::Sizes;
 
 /// The settings of its nodes.

@@ -11,7 +11,7 @@ use violet_measure::load::IdKind;
 use violet_measure::load::steady::Entry;
 
 #[cfg(target_os = "linux")]
-use crate::client_loads::{ClientLoad, Interface};
+use crate::servers::client_loads::{ClientLoad, Interface};
 
 /// Settings of nodes, `(name, value)`.
 pub type Settings = &'static [(&'static str, &'static str)];

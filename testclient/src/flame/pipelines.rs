@@ -10,7 +10,7 @@ use violet_measure::bench::Stream;
 use super::record::{LoadRecord, ResultRecord};
 use super::sampler::{self, Sampler, Target};
 use super::stacks::Stacks;
-use crate::client_loads::ClientLoad;
+use crate::servers::client_loads::ClientLoad;
 use crate::servers::own::Home;
 
 /// Both sides get the same keys.

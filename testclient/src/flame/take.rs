@@ -19,12 +19,12 @@ use super::sampler::{self, Sampler, Target};
 use super::stacks::Stacks;
 use super::{diff, noise, picture};
 use crate::batch;
-#[cfg(target_os = "linux")]
-use crate::client_loads::{CLIENTS, ClientLoad, Interface};
 use crate::interrupt::Stop;
-use crate::load::steady::Steady;
-use crate::load::{Ask, Call, IdKind, Signals};
+#[cfg(target_os = "linux")]
+use crate::servers::client_loads::{CLIENTS, ClientLoad, Interface};
 use crate::servers::own::{Home, OwnCluster};
+use violet_measure::load::steady::Steady;
+use violet_measure::load::{Ask, Call, IdKind, Signals};
 
 /// From a node's UDP port to the TCP port of its admin server.
 const ADMIN_PORT_OFFSET: u16 = 500;
@@ -289,7 +289,7 @@ pub fn store_keys(servers: &[SocketAddr], keys: usize, format: violet_client::Fo
         value.resize(VALUE_BYTES, b'v');
         Some((Call { server: number % servers.len(), ask: Ask::Put { key, version: 0 } }, ()))
     };
-    let on_end = |(), end: crate::load::End<'_>| {
+    let on_end = |(), end: violet_measure::load::End<'_>| {
         failed += usize::from(end.status() != Some(violet_client::Status::Success));
     };
     batch::run(servers, format, &STORING_WAITS, STORING_CLIENTS, next, on_end)?;

@@ -53,5 +53,5 @@ impl CanaryKeys {
 
 fn client(servers: &[SocketAddr], format: Format) -> Result<Client> {
     let client = Client::new(servers.to_vec())?;
-    Ok(client.with_format(format).with_policy(crate::load::course_policy(format)))
+    Ok(client.with_format(format).with_policy(violet_measure::load::course_policy(format)))
 }

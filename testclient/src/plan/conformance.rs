@@ -2,8 +2,8 @@
 
 use super::course::Course;
 use super::step::{self, Step};
-use crate::orders::{CheckOrder, Checked};
-use crate::stages::{Needs, STAGES, Stage};
+use crate::check::stages::{Needs, STAGES, Stage};
+use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::Result;
 use violet_results::result::Check;
 

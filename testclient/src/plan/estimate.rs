@@ -6,7 +6,7 @@ use super::faults;
 use super::loads::rest_seconds;
 use super::scaling;
 use super::step::{Kind, Plan, Step};
-use crate::orders::settings::mean_bytes;
+use crate::plan::orders::settings::mean_bytes;
 use violet_results::table::Table;
 use violet_results::words;
 
@@ -29,8 +29,9 @@ fn describe(step: &Step) -> (String, f64, bool) {
     let each = settings.seconds + settings.warm_up;
     match &step.kind {
         Kind::Conformance(kind) => {
-            let harmless =
-                crate::stages::STAGES.iter().filter(|stage| stage.needs == crate::stages::Needs::Nothing);
+            let harmless = crate::check::stages::STAGES
+                .iter()
+                .filter(|stage| stage.needs == crate::check::stages::Needs::Nothing);
             let count = if kind.stages.is_empty() { harmless.count() } else { kind.stages.len() };
             let count = count.saturating_sub(if kind.stages.is_empty() { kind.without.len() } else { 0 });
             (

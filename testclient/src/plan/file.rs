@@ -16,8 +16,8 @@ use toml::de::{DeTable, DeValue};
 
 use super::step::{ClusterSettings, Fault, Head, KINDS, Kind, Plan, Step};
 use super::words;
-use crate::load::waits;
-use crate::orders::settings::{SETTINGS, Settings};
+use crate::plan::orders::settings::{SETTINGS, Settings};
+use violet_measure::load::waits;
 
 /// Words of every step.
 const STEP_WORDS: [&str; 2] = ["do", "name"];
@@ -367,7 +367,7 @@ fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
     };
     match kind {
         Kind::Conformance(step) => {
-            let known: Vec<&str> = crate::stages::STAGES.iter().map(|stage| stage.name).collect();
+            let known: Vec<&str> = crate::check::stages::STAGES.iter().map(|stage| stage.name).collect();
             for (word, list) in [("stages", &step.stages), ("without", &step.without)] {
                 if let Some(stage) = list.iter().find(|stage| !known.contains(&stage.as_str())) {
                     let instead = words::instead(stage, known.iter().copied());
@@ -464,7 +464,7 @@ fn text_of<'t>(table: &'t Table<'_>, word: &str) -> Option<&'t str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::orders::settings::FormatName;
+    use crate::plan::orders::settings::FormatName;
     use crate::workload::KeyOrder;
 
     const PLAN: &str = "name = \"mine\"

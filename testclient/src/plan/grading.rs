@@ -5,7 +5,7 @@ use violet_results::cell::Asked;
 use super::shipped::{SHIPPED, file_name};
 use super::step::{Fault, Kind};
 use super::{conformance, file};
-use crate::stages::Grading;
+use crate::check::stages::Grading;
 
 /// Reads the grading plans.
 pub fn grading() -> Grading {

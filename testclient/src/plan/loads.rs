@@ -7,10 +7,10 @@ use violet_client::Format;
 
 use super::course::Course;
 use super::step::{self, Step};
-use crate::load::course_policy;
-use crate::orders::settings::Settings;
-use crate::orders::{Order, Work};
+use crate::plan::orders::settings::Settings;
+use crate::plan::orders::{Order, Work};
 use crate::workload::{KeyOrder, Route};
+use violet_measure::load::course_policy;
 use violet_results::cell::Asked;
 use violet_results::result::Loop;
 
@@ -51,7 +51,7 @@ pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<(
 
 /// How many keys make so many bytes of keys and values.
 fn keys_of(settings: &Settings, bytes: f64) -> Result<u64> {
-    let mean = crate::orders::settings::mean_bytes(&settings.value_bytes);
+    let mean = crate::plan::orders::settings::mean_bytes(&settings.value_bytes);
     let mean = mean.context("memory-multiple needs value-bytes whose mean is known, not a file")?;
     Ok((bytes / mean).ceil().max(1.0) as u64)
 }

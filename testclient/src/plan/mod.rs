@@ -2,8 +2,9 @@
 //!
 //! [`mod@file`] reads a plan, [`course`] does its steps, which have modules of their own, and what was seen is one
 //! [`violet_results::result::RunResult`]. The servers are given, or nodes of violet that the run starts ([`targets`]); the loads
-//! are made here ([`crate::orders::own`]) or by agents on several machines ([`crate::agents`]).
+//! are made here ([`crate::plan::orders::own`]) or by agents on several machines ([`crate::plan::agents`]).
 
+pub mod agents;
 mod arguments;
 mod canary_keys;
 mod conformance;
@@ -15,7 +16,9 @@ mod fault_injector;
 mod faults;
 mod file;
 mod grading;
+mod live;
 mod loads;
+mod orders;
 mod scaling;
 mod search;
 mod shipped;
@@ -46,18 +49,18 @@ pub use self::grading::grading;
 use self::shipped::SHIPPED;
 use self::step::{Kind, Plan};
 use self::targets::TargetServers;
-use crate::agents::Crew;
 use crate::batch;
-use crate::host;
 use crate::interrupt::Stop;
-use crate::load::{Ask, Call};
+use crate::load::host;
 use crate::machine::Ticks;
-use crate::orders::Loader;
-use crate::orders::own::OwnLoader;
-use crate::orders::settings::Settings;
 use crate::servers::own::Home;
 use crate::values::Random;
 use crate::workload::ValueBytes;
+use agents::Crew;
+use orders::Loader;
+use orders::own::OwnLoader;
+use orders::settings::Settings;
+use violet_measure::load::{Ask, Call};
 use violet_results::reports;
 use violet_results::reports::thresholds::{self, Threshold};
 use violet_results::result::{LAYOUT, Machine, RunResult};
@@ -154,10 +157,10 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     // Agents send from other addresses, which the servers may treat differently.
     if let Some(servers) = given.as_ref().filter(|_| arguments.agents.is_empty()) {
         let format = plan.steps.first().map_or(Format::Protobuf, |step| step.settings.format.format());
-        crate::watch::check_access(servers, format)?;
+        crate::session::watch::check_access(servers, format)?;
     }
     let stop = Stop::on_signals().context("cannot catch signals")?;
-    let token = arguments.token_file.as_deref().map(crate::agents::read_token).transpose()?;
+    let token = arguments.token_file.as_deref().map(crate::plan::agents::read_token).transpose()?;
     let mut own = OwnLoader::default();
     let mut crew = None;
     let mut machines = vec![host::this_machine()];

@@ -5,9 +5,9 @@
 
 use super::course::Course;
 use super::step::{self, Step};
-use crate::load::PhasePlan;
 use anyhow::{Result, bail};
 use violet_measure::calm::Calm;
+use violet_measure::load::PhasePlan;
 use violet_measure::search::{Found, SearchPlan, search_with};
 use violet_results::result::{Loop, Phase};
 

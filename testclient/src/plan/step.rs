@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::words;
-use crate::orders::settings::{Settings, text_of};
+use crate::plan::orders::settings::{Settings, text_of};
 use violet_results::cell::Cell;
 
 /// A whole plan.

@@ -18,8 +18,8 @@ use self::fault::{Fault, Moment};
 use self::redundancy::{Inspector, SegmentCopies};
 use super::kept::give_directories;
 use super::trial::{Tolerance, Trial};
-use crate::cluster::{Finding, StageResult, fail};
-use crate::judge::OperationKind;
+use crate::session::cluster::{Finding, StageResult, fail};
+use crate::session::judge::OperationKind;
 use crate::values::Random;
 
 /// Fast enough for a scrub to cover these small logs within a round.

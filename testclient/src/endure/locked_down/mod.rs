@@ -23,9 +23,9 @@ use violet_client::{AccessKey, Client, Format};
 
 use super::held_back;
 use super::trial::Trial;
-use crate::cluster::{Finding, StageResult};
 use crate::servers::nodes::{Nodes, Recipe};
 use crate::servers::scratch::Scratch;
+use crate::session::cluster::{Finding, StageResult};
 use violet_measure::bench::with_loopback_mtu;
 
 /// The default number of keys in the batch commands.

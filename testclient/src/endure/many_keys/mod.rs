@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use self::cost::{Cost, GROWTH_MAX};
 use super::trial::Trial;
-use crate::cluster::{Finding, StageResult};
+use crate::session::cluster::{Finding, StageResult};
 use crate::workload::dataset::Dataset;
 
 /// The scenario's name.

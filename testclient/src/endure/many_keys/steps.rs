@@ -13,10 +13,10 @@ use violet_cli_support::child;
 
 use super::Setup;
 use super::cost::{Costs, JoinBudget, MIB, Meter};
-use crate::cluster::{Finding, StageResult};
 use crate::endure::trial::Trial;
 use crate::servers::health::Account;
 use crate::servers::scratch::Scratch;
+use crate::session::cluster::{Finding, StageResult};
 use crate::workload::dataset::Dataset;
 
 /// The interval between samples.

@@ -1,0 +1,128 @@
+//! The rows that compare a [`ClientLoad`] with Redis, with memcached or with Violet's best case.
+//!
+//! Each side has servers of its own, which run throughout and take turns. See "Client goals" in `docs/benchmarks.md`.
+
+use anyhow::{Context, Result};
+use violet_cli_support::child;
+use violet_measure::bench::pipelined::{Protocol, ThroughLibrary};
+use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
+
+use super::outcome::{Measured, skip};
+use super::rows::Baseline;
+use super::runner::Runner;
+use super::sample::{BEST_CASE, MEMCACHED, VIOLET};
+use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
+use crate::bench::turns::with_long_timeouts;
+use crate::servers::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
+use crate::servers::own::Home;
+
+/// A Violet node's default `memory-mib`.
+const MEMCACHED_MIB: &str = "160";
+/// Commands that memcached takes from a connection before it turns to the next. Its default of 20 splits a pipeline.
+const MEMCACHED_COMMANDS_PER_EVENT: &str = "200";
+
+struct Side {
+    series: &'static str,
+    load: ClientLoad,
+    endpoint: Endpoint,
+    cluster: Running,
+    note: Option<String>,
+}
+
+pub fn measure(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measured {
+    let compare = || compare(runner, load, baseline);
+    match load.mtu {
+        Some(mtu) => with_loopback_mtu(mtu, compare).map_err(|reason| skip(format!("{reason:#}")))?,
+        None => compare(),
+    }
+}
+
+fn compare(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measured {
+    let pinning = if load.nodes == 1 { Pinning::Apart } else { Pinning::Free };
+    let mut sides = runner.pinned(pinning, || start(runner, load, baseline))?;
+    for side in &mut sides {
+        side.run(|side| side.load.preload(&side.endpoint, runner.seed))?;
+    }
+    let samples = runner.interleave(&mut sides, |side, round| {
+        side.run(|side| {
+            let mut stream = side.load.open(&side.endpoint, runner.seed, round)?;
+            if side.series == VIOLET && side.load.interface == Interface::Library {
+                let stream = &mut ThroughLibrary::new(stream, &side.endpoint.servers)?;
+                return runner.take_round(side.series, stream, &side.cluster);
+            }
+            runner.take_round(side.series, &mut stream, &side.cluster)
+        })
+    })?;
+    let notes: Vec<_> = sides.into_iter().filter_map(|side| side.note).collect();
+    Ok((samples, notes.join("; ")))
+}
+
+fn start(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Result<Vec<Side>> {
+    let port = |index: u16| runner.arguments.port + index * PORTS;
+    let mut sides = match baseline {
+        _ if runner.arguments.no_baseline => Vec::new(),
+        Baseline::Redis if runner.peers.is_empty() => {
+            return Err(skip("neither redis nor valkey is installed"));
+        }
+        Baseline::Redis => {
+            let peers = runner.peers.iter().zip(1..);
+            peers.map(|(&peer, index)| Side::peer(runner, peer, load, port(index))).collect::<Result<_>>()?
+        }
+        Baseline::Memcached => vec![Side::memcached(runner, load, port(1))?],
+        Baseline::Violet(best) => vec![Side::violet(runner, BEST_CASE, *best, port(1))?],
+    };
+    sides.push(Side::violet(runner, VIOLET, load, port(0))?);
+    Ok(sides)
+}
+
+impl Side {
+    fn violet(runner: &Runner<'_>, series: &'static str, load: ClientLoad, port: u16) -> Result<Self> {
+        let (cluster, endpoint) = load.start_violet(Home {
+            violet: runner.violet.clone(),
+            directory: runner.directory.join(format!("violet-{port}")),
+            port,
+            admin_port: None,
+            settings: with_long_timeouts(&runner.arguments.settings, load.nodes),
+            has_data: false,
+        })?;
+        let note = matches!(endpoint.protocol, Protocol::VioletUnbatched)
+            .then(|| "single datagrams: these nodes do not batch items".to_owned());
+        Ok(Self { series, load, endpoint, cluster: cluster.into(), note })
+    }
+
+    fn peer(runner: &Runner<'_>, peer: Peer, load: ClientLoad, port: u16) -> Result<Self> {
+        let cluster = subjects::peer(peer, &runner.directory, port, load.nodes, &[])?;
+        let protocol = Protocol::Resp(REPLICAS.min(load.nodes - 1));
+        let endpoint = Endpoint { protocol, servers: cluster.servers.clone() };
+        Ok(Self { series: peer.name(), load, endpoint, cluster, note: Some(peer.describe()) })
+    }
+
+    /// It gets one thread for each CPU of the calling thread.
+    fn memcached(runner: &Runner<'_>, load: ClientLoad, port: u16) -> Result<Self> {
+        if !is_installed(MEMCACHED) {
+            return Err(skip("memcached is not installed"));
+        }
+        let mut command = child::command(MEMCACHED);
+        command.args(["-l", "127.0.0.1", "-p", &port.to_string(), "-m", MEMCACHED_MIB]);
+        command.args([
+            "-t",
+            &std::thread::available_parallelism()?.to_string(),
+            "-R",
+            MEMCACHED_COMMANDS_PER_EVENT,
+        ]);
+        if rustix::process::geteuid().is_root() {
+            command.args(["-u", "root"]);
+        }
+        let cluster = subjects::tcp_server(MEMCACHED, command, &runner.directory, port)?;
+        let note = format!("memcached {}", memcached_stat(cluster.servers[0], "version")?);
+        let protocol = load.memcached_protocol().context("memcached cannot take a native load")?;
+        let endpoint = Endpoint { protocol, servers: cluster.servers.clone() };
+        Ok(Self { series: MEMCACHED, load, endpoint, cluster, note: Some(note) })
+    }
+
+    /// Runs `work`, checks that no process exited meanwhile, and names the series in errors.
+    fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let result = self.cluster.take_turn(|| work(self));
+        self.cluster.check().and(result).context(self.series)
+    }
+}

@@ -1,0 +1,380 @@
+//! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
+
+use super::rows::Scale;
+use super::sample::RELEASE;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use anyhow::{Result, anyhow};
+use serde::Serialize;
+use violet_measure::bench::Peer;
+use violet_results::statistics::Estimate;
+
+use super::rows::{Comparison, Goal, Method, Row, Storage};
+use super::sample::{
+    BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, OTHER, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
+    WRITE_CALLS,
+};
+use crate::bench::noise::spread;
+use crate::servers::client_loads::ClientLoad;
+use violet_measure::load::IdKind;
+
+/// The samples of a row, and a note on its setup.
+pub type Measured = Result<(Vec<Sample>, String)>;
+
+/// The median and range of some figures.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Summary {
+    pub median: f64,
+    pub min: f64,
+    pub max: f64,
+    /// The interquartile range, relative to the median.
+    pub spread: f64,
+}
+
+impl Summary {
+    /// Ignores the results of division by zero.
+    pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
+        let mut sorted: Vec<f64> = figures.into_iter().filter(|figure| figure.is_finite()).collect();
+        sorted.sort_by(f64::total_cmp);
+        let (median, last) = (Estimate::of(&sorted)?.median, sorted.len() - 1);
+        Some(Self { median, min: sorted[0], max: sorted[last], spread: spread(&sorted) })
+    }
+}
+
+/// How a row ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    Reached,
+    Missed,
+    /// The row has no goal.
+    Measured,
+    /// Every run had a high steal time or spread.
+    Undecided,
+    /// A peer or a privilege is missing.
+    Skipped,
+    /// A server failed, a reply was wrong, a datagram was fragmented, or a steady row had a second without service.
+    Failed,
+}
+
+/// A measured row.
+#[derive(Debug, Serialize)]
+pub struct Outcome {
+    #[serde(flatten)]
+    pub row: Row,
+    pub figure: Option<Summary>,
+    /// The series that the figure is relative to.
+    pub baseline: Option<&'static str>,
+    /// Violet relative to each other series.
+    pub ratios: BTreeMap<&'static str, Summary>,
+    /// Only in the steady rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_without_service: Option<usize>,
+    pub verdict: Verdict,
+    pub notes: Vec<String>,
+    /// In chronological order.
+    pub samples: Vec<Sample>,
+}
+
+impl Outcome {
+    pub fn unmeasured(row: Row, verdict: Verdict, reason: &anyhow::Error) -> Self {
+        Self { verdict, notes: vec![format!("{reason:#}")], ..Self::of(row, Vec::new()) }
+    }
+
+    /// An error from [`skip`] skips the row; any other fails it.
+    pub fn of_measured(row: Row, measured: Measured) -> Self {
+        match measured {
+            Ok((samples, note)) => {
+                let mut outcome = Self::of(row, samples);
+                outcome.notes.extend(Some(note).filter(|note| !note.is_empty()));
+                outcome
+            }
+            Err(error) if error.is::<Skip>() => Self::unmeasured(row, Verdict::Skipped, &error),
+            Err(error) => Self::unmeasured(row, Verdict::Failed, &error),
+        }
+    }
+
+    pub fn of(row: Row, samples: Vec<Sample>) -> Self {
+        let is_ratio = !matches!(row.method, Method::Storage(storage) if storage.quantity().is_some());
+        let ratios = if is_ratio { ratios(&samples) } else { BTreeMap::new() };
+        let baseline = baseline(row.method, &ratios);
+        let total = |count: fn(&Sample) -> u64| series(&samples, VIOLET).map(count).sum::<u64>();
+        let unserved = total(|sample| sample.refused + sample.lost);
+        let rates = || series(&samples, VIOLET).map(|sample| sample.answered_per_second);
+        let (range, sum) = (Summary::of(rates()), rates().sum::<f64>());
+        let mean = sum / rates().count() as f64;
+        let figure = match row.method {
+            Method::LoadCommand => Summary::of([unserved as f64 / (sum + unserved as f64)]),
+            Method::SustainedBatches(IdKind::Session) => Summary::of(range.map(|range| mean / range.max)),
+            Method::SustainedBatches(IdKind::Course)
+            | Method::SustainedOpen(_)
+            | Method::Steady(_)
+            | Method::Scale(_, Scale::Steadiness) => Summary::of(range.map(|range| range.min / mean)),
+            Method::Scale(_, Scale::Crash(_) | Scale::Pause | Scale::Start | Scale::Datagrams) => {
+                Summary::of(samples.iter().map(compared))
+            }
+            Method::Course(course) if course.quantity().is_some() => {
+                Summary::of(series(&samples, VIOLET).map(compared))
+            }
+            Method::Compare(_)
+            | Method::Course(_)
+            | Method::Scale(..)
+            | Method::Overload(_)
+            | Method::Memory
+            | Method::Storage(Storage::GetRate)
+            | Method::Clients(..)
+            | Method::Strict(_) => baseline.map(|name| ratios[name]),
+            Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
+            Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),
+            Method::Storage(Storage::PeakRss(_)) => {
+                Summary::of(samples.iter().map(compared).reduce(f64::max))
+            }
+        };
+        let seconds_without_service = (matches!(row.method, Method::Steady(_)) && !samples.is_empty())
+            .then(|| rates().filter(|rate| *rate == 0.0).count());
+        let mut notes = faults(row.method, &samples);
+        let verdict = match (figure.map(|figure| figure.median), row.goal) {
+            _ if !notes.is_empty() || Some(0) < seconds_without_service => Verdict::Failed,
+            (None, _) => Verdict::Skipped,
+            (Some(_), None) => Verdict::Measured,
+            (Some(median), Some(Goal::AtLeast(goal))) if goal <= median => Verdict::Reached,
+            (Some(median), Some(Goal::AtMost(goal))) if median <= goal => Verdict::Reached,
+            (Some(median), Some(Goal::LosslessAtLeast(goal))) if goal <= median && unserved == 0 => {
+                Verdict::Reached
+            }
+            (Some(_), Some(_)) => Verdict::Missed,
+        };
+        notes.extend(seconds_without_service.map(|seconds| format!("{seconds} s without service")));
+        notes.extend(caveats(row.method, &samples));
+        Self { row, figure, baseline, ratios, seconds_without_service, verdict, notes, samples }
+    }
+}
+
+/// Why this machine cannot measure a row.
+#[derive(Debug)]
+struct Skip(String);
+
+impl fmt::Display for Skip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The error for a row that this machine cannot measure.
+pub fn skip(reason: impl Into<String>) -> anyhow::Error {
+    anyhow!(Skip(reason.into()))
+}
+
+/// The names of all series, in report order.
+pub fn series_names() -> impl Iterator<Item = &'static str> {
+    [
+        VIOLET,
+        PEAK,
+        MEMCACHED,
+        WITHOUT_IO,
+        BARE_IO,
+        WRITE_CALLS,
+        RESTARTED,
+        DEFAULT_MODE,
+        BEST_CASE,
+        ETCD,
+        RELEASE,
+        OTHER,
+    ]
+    .into_iter()
+    .chain(Peer::ALL.map(Peer::name))
+}
+
+pub fn series<'a>(samples: &'a [Sample], name: &'a str) -> impl Iterator<Item = &'a Sample> {
+    samples.iter().filter(move |sample| sample.series == name)
+}
+
+fn compared(sample: &Sample) -> f64 {
+    sample.quantity.or(sample.rss_growth_bytes_per_key).unwrap_or(sample.answered_per_second)
+}
+
+/// What waiting for the disk adds to a request, in units of the bare I/O.
+fn added_latency(samples: &[Sample]) -> Option<Summary> {
+    let p50 = |name| series(samples, name).map(compared);
+    let rounds = p50(VIOLET).zip(p50(WITHOUT_IO)).zip(p50(BARE_IO));
+    Summary::of(rounds.map(|((with, without), bare)| (with - without) / bare))
+}
+
+fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
+    let ratio = |name| {
+        let rounds = series(samples, VIOLET).zip(series(samples, name));
+        Some((name, Summary::of(rounds.map(|(own, other)| compared(own) / compared(other)))?))
+    };
+    series_names().filter(|&name| name != VIOLET).filter_map(ratio).collect()
+}
+
+/// The least favourable comparison, except that the 15-node goals on plain loopback are set against Valkey.
+fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
+    let mut names: Vec<_> = ratios.keys().copied().collect();
+    names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
+    match method {
+        Method::Compare(Comparison { nodes: 15, mtu: None, .. }) => {
+            names.into_iter().find(|&name| name == Peer::Valkey.name())
+        }
+        Method::Memory => names.pop(),
+        Method::Course(course) if course.quantity().is_some() => None,
+        _ => names.first().copied(),
+    }
+}
+
+/// What invalidates the figure.
+fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
+    let mut faults = Vec::new();
+    for name in series_names() {
+        let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
+        let (wrong, fragments) = (total(|sample| sample.wrong), total(|sample| sample.fragments));
+        if 0 < wrong {
+            faults.push(format!("{name}: {wrong} wrong replies"));
+        }
+        // Outside a private namespace, the counter includes other programs.
+        if 0 < fragments
+            && matches!(
+                method,
+                Method::Compare(Comparison { mtu: Some(_), .. })
+                    | Method::Clients(ClientLoad { mtu: Some(_), .. }, _)
+            )
+        {
+            faults.push(format!("{name}: {fragments} IP fragments"));
+        }
+        let rates = series(samples, name).filter(|sample| sample.quantity.is_none());
+        if rates.map(compared).reduce(f64::max) == Some(0.0) {
+            faults.push(format!("{name}: no request succeeded"));
+        }
+    }
+    faults
+}
+
+/// What qualifies the figure.
+fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
+    let mut notes = Vec::new();
+    let rounds = series(samples, VIOLET).zip(series(samples, PEAK));
+    let offered = Summary::of(rounds.map(|(open, peak)| open.sent_per_second / peak.answered_per_second));
+    notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
+    // An overloaded node is expected to shed load.
+    let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
+    for name in [own, MEMCACHED, DEFAULT_MODE, BEST_CASE, ETCD, OTHER] {
+        let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
+        let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
+        if 0 < refused + lost || (name == own && matches!(method, Method::Steady(_))) {
+            notes.push(format!("{name}: {refused} refused, {lost} lost"));
+        }
+    }
+    if matches!(method, Method::Compare(_) | Method::Memory) {
+        let missing = Peer::ALL.into_iter().filter(|peer| series(samples, peer.name()).next().is_none());
+        notes.extend(missing.map(|peer| format!("{} was not measured", peer.name())));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rows::select;
+    use super::*;
+
+    fn rates(series: &'static str, rates: &[f64]) -> Vec<Sample> {
+        rates.iter().map(|&rate| Sample { series, answered_per_second: rate, ..Sample::default() }).collect()
+    }
+
+    #[track_caller]
+    fn check(row: &str, samples: &[Sample], median: Option<f64>, verdict: Verdict) {
+        let outcome = Outcome::of(select(&[row.to_owned()]).unwrap()[0], samples.to_vec());
+        assert_eq!((outcome.figure.map(|figure| figure.median), outcome.verdict), (median, verdict));
+    }
+
+    #[test]
+    fn a_second_without_service_fails_a_steady_row() {
+        check("steady-incr", &rates(VIOLET, &[3.0, 5.0]), Some(0.75), Verdict::Reached);
+        check("steady-ttl", &rates(VIOLET, &[1.0, 7.0]), Some(0.25), Verdict::Missed);
+        let stalled =
+            Outcome::of(select(&["steady".to_owned()]).unwrap()[2], rates(VIOLET, &[0.0, 8.0, 0.0]));
+        assert_eq!(stalled.verdict, Verdict::Failed);
+        assert_eq!(stalled.notes, ["2 s without service", "violet: 0 refused, 0 lost"]);
+    }
+
+    #[test]
+    fn course_rates_are_relative_and_retries_are_absolute() {
+        let samples = [rates(VIOLET, &[6.0]), rates(OTHER, &[4.0])].concat();
+        check("course-busy", &samples, Some(1.5), Verdict::Reached);
+        check("course-busy", &samples[..1], None, Verdict::Skipped);
+        for (retries, verdict) in [(0.0, Verdict::Reached), (0.3, Verdict::Missed)] {
+            check(
+                "course-retries",
+                &[Sample::of_quantity(VIOLET, retries), Sample::of_quantity(OTHER, 3.0)],
+                Some(retries),
+                verdict,
+            );
+        }
+    }
+
+    #[test]
+    fn each_comparison_uses_its_baseline() {
+        let mut samples =
+            [rates(VIOLET, &[6.0, 60.0]), rates("redis", &[3.0, 30.0]), rates("valkey", &[2.0, 20.0])]
+                .concat();
+        check("n1-d16", &samples, Some(2.0), Verdict::Reached);
+        check("n1-d64", &samples, Some(2.0), Verdict::Missed);
+        check("memory", &samples, Some(3.0), Verdict::Missed);
+        check("n15-d64", &samples, Some(3.0), Verdict::Reached);
+        check("n15-d64", &samples[..4], None, Verdict::Skipped);
+        check("n1-d64-mtu", &samples, Some(2.0), Verdict::Measured);
+        samples[0].fragments = 1;
+        check("n1-d64-mtu", &samples, Some(2.0), Verdict::Failed);
+        samples[5].wrong = 1;
+        check("n1-d16", &samples, Some(2.0), Verdict::Failed);
+    }
+
+    #[test]
+    fn client_rows_have_goals_and_use_the_faster_baseline() {
+        let rows = select(&["clients".to_owned()]).unwrap();
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (19, 18));
+        let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
+        check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
+        samples[0].fragments = 1;
+        check("application", &samples, Some(1.0), Verdict::Failed);
+        check(
+            "items",
+            &[rates(VIOLET, &[6.0]), rates(BEST_CASE, &[8.0])].concat(),
+            Some(0.75),
+            Verdict::Reached,
+        );
+    }
+
+    #[test]
+    fn storage_rows_subtract_the_baseline_and_take_the_higher_peak() {
+        let latency = |p50| [(VIOLET, p50), (WITHOUT_IO, 20.0), (BARE_IO, 40.0)];
+        let samples = |all: &[(&'static str, f64)]| -> Vec<Sample> {
+            all.iter().map(|&(series, quantity)| Sample::of_quantity(series, quantity)).collect()
+        };
+        check("disk-cold-p50", &samples(&latency(80.0)), Some(1.5), Verdict::Reached);
+        check("sync-p50", &samples(&latency(80.0)), Some(1.5), Verdict::Missed);
+        check("rss-disk", &samples(&[(VIOLET, 0.0), (RESTARTED, 9.0)]), Some(9.0), Verdict::Missed);
+        check("disk-get", &rates(VIOLET, &[5.0]), None, Verdict::Skipped);
+    }
+
+    #[test]
+    fn strict_mode_is_relative_to_the_other_cluster() {
+        let against = |name, rate| [rates(VIOLET, &[6.0]), rates(name, &[rate])].concat();
+        check("strict", &against(DEFAULT_MODE, 8.0), Some(0.75), Verdict::Reached);
+        check("strict", &against(DEFAULT_MODE, 12.0), Some(0.5), Verdict::Missed);
+        check("strict-etcd", &against(ETCD, 1.5), Some(4.0), Verdict::Reached);
+        check("strict-etcd", &against(ETCD, 0.0), None, Verdict::Failed);
+    }
+
+    #[test]
+    fn stalls_and_refusals_miss_the_sustained_goals() {
+        check("sustained-course", &rates(VIOLET, &[9.0, 0.0, 9.0]), Some(0.0), Verdict::Missed);
+        check("sustained-course", &rates(VIOLET, &[0.0]), None, Verdict::Failed);
+        let mut samples = rates(VIOLET, &[10.0, 9.0]);
+        check("sustained-session", &samples, Some(0.95), Verdict::Reached);
+        check("load", &samples, Some(0.0), Verdict::Reached);
+        samples[1].refused = 1;
+        check("sustained-session", &samples, Some(0.95), Verdict::Missed);
+        check("load", &samples, Some(0.05), Verdict::Missed);
+    }
+}

@@ -1,0 +1,651 @@
+//! The rows of the benchmark: what each measures and the figure it must reach.
+
+use anyhow::{Result, bail};
+use serde::Serialize;
+use violet_client::Format;
+
+pub use crate::servers::client_loads::CLIENTS;
+use crate::servers::client_loads::{ClientLoad, Encrypted, Interface};
+use crate::workload::KeyOrder;
+use violet_measure::load::IdKind;
+
+/// The skew of the storage rows.
+pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };
+/// Selects every row with a [`Storage`] method.
+const STORAGE: &str = "storage";
+/// Selects every row with a [`Scale`] method.
+const SCALE: &str = "scale";
+/// Selects every row with a [`Course`] method.
+const COURSE: &str = "course";
+/// Selects every row with a [`Steady`] method.
+const STEADY: &str = "steady";
+/// Selects every row with a [`ClientLoad`], and [`OTHER_CLIENT_ROWS`].
+const CLIENT_ROWS: &str = "clients";
+const OTHER_CLIENT_ROWS: [&str; 3] = ["n1-d64", "n15-d64-mtu", "strict-batched"];
+
+/// The target for a row's median.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Goal {
+    AtLeast(f64),
+    AtMost(f64),
+    /// Also requires that no write was refused or lost.
+    LosslessAtLeast(f64),
+}
+
+/// A closed-loop comparison with the peers.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison {
+    pub nodes: usize,
+    pub clients: usize,
+    pub depth: usize,
+    /// Runs in a network namespace with this MTU.
+    pub mtu: Option<u16>,
+    /// Only writes, which every server fsyncs before it replies.
+    pub is_sync: bool,
+}
+
+/// How a row is measured.
+#[derive(Clone, Copy, Debug)]
+pub enum Method {
+    LoadCommand,
+    /// Unbatched writes at this offered rate per second.
+    SustainedOpen(f64),
+    SustainedBatches(IdKind),
+    Compare(Comparison),
+    Overload(Format),
+    Memory,
+    Storage(Storage),
+    Strict(Strict),
+    Steady(Steady),
+    Clients(ClientLoad, Baseline),
+    /// On so many nodes.
+    Scale(usize, Scale),
+    Course(Course),
+}
+
+/// A closed loop on the course's network.
+#[derive(Clone, Copy, Debug)]
+pub struct Course {
+    pub clients: usize,
+    pub loss: Loss,
+}
+
+impl Course {
+    /// The heading of its samples' `quantity`, if they have one. Retries are the nodes' fault only if the clients lose nothing.
+    pub fn quantity(self) -> Option<&'static str> {
+        (self.loss == Loss::BetweenMembers).then_some("retries per 100 PUTs")
+    }
+}
+
+/// The links that have the course's loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Nowhere,
+    BetweenMembers,
+    Everywhere,
+}
+
+/// What is measured with course clients on a large cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scale {
+    Overload,
+    Goodput,
+    /// Of so many nodes.
+    Crash(usize),
+    Pause,
+    Start,
+    Rate,
+    Redis,
+    Datagrams,
+    IdleCpu,
+    IdleBytes,
+    Steadiness,
+}
+
+impl Scale {
+    /// The heading of its samples' `quantity`, if they have one.
+    pub fn quantity(self) -> Option<&'static str> {
+        match self {
+            Self::Overload | Self::Goodput | Self::Rate | Self::Redis | Self::Steadiness => None,
+            Self::Crash(_) | Self::Pause | Self::Start => Some("seconds"),
+            Self::Datagrams => Some("packets per request"),
+            Self::IdleCpu => Some("CPU µs per node and second"),
+            Self::IdleBytes => Some("bytes per node and second"),
+        }
+    }
+}
+
+/// What a [`ClientLoad`] is compared with.
+#[derive(Clone, Copy, Debug)]
+pub enum Baseline {
+    /// The faster of Redis and Valkey, with routed clients.
+    Redis,
+    Memcached,
+    /// Another cluster under this load.
+    Violet(&'static ClientLoad),
+}
+
+/// A sustained load that must be served in every second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Steady {
+    Increments,
+    Expiring,
+    StrictFull,
+}
+
+/// What `consistency=strict` is compared with.
+#[derive(Clone, Copy, Debug)]
+pub enum Strict {
+    /// The default mode. Requests at depth 1 go to random nodes, and batches to their coordinators.
+    Default { nodes: usize, clients: usize, depth: usize },
+    /// Three etcd members, against three nodes with `durability=sync`.
+    Etcd,
+}
+
+/// How a row that depends on the disk is measured.
+#[derive(Clone, Copy, Debug)]
+pub enum Storage {
+    GetRate,
+    ColdLatency,
+    SyncLatency,
+    Amplification(KeyOrder),
+    /// Of a node with this setting.
+    PeakRss(&'static str),
+}
+
+impl Storage {
+    /// The heading of its samples' `quantity`, if they have one.
+    pub fn quantity(self) -> Option<&'static str> {
+        match self {
+            Self::GetRate => None,
+            Self::ColdLatency | Self::SyncLatency => Some("p50, µs"),
+            Self::Amplification(_) => Some("bytes written per byte PUT"),
+            Self::PeakRss(_) => Some("peak RSS - memory-mib, MiB"),
+        }
+    }
+}
+
+/// One figure of the report.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Row {
+    pub name: &'static str,
+    pub what: &'static str,
+    #[serde(skip)]
+    pub method: Method,
+    pub goal: Option<Goal>,
+}
+
+impl Row {
+    fn group(&self) -> Option<&'static str> {
+        match self.method {
+            Method::Storage(_) => Some(STORAGE),
+            Method::Steady(_) => Some(STEADY),
+            Method::Scale(..) => Some(SCALE),
+            Method::Course(_) => Some(COURSE),
+            Method::Clients(..) => Some(CLIENT_ROWS),
+            _ => OTHER_CLIENT_ROWS.contains(&self.name).then_some(CLIENT_ROWS),
+        }
+    }
+}
+
+const ONE_NODE_GETS: ClientLoad =
+    ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
+const UNENCRYPTED: ClientLoad = ClientLoad { encrypted: Encrypted::Nothing, ..ClientLoad::PLAIN };
+const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
+    encrypted: Encrypted::Nothing,
+    keys: 400,
+    value_bytes: 100_000,
+    depth: 1,
+    ..ClientLoad::MEMCACHED_SETS
+};
+const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false };
+const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
+const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
+
+/// All rows, in the order in which they run.
+pub const ROWS: &[Row] = &[
+    Row {
+        name: "load",
+        what: "`load` with 64 writing clients: share refused or lost",
+        method: Method::LoadCommand,
+        goal: Some(Goal::AtMost(0.0)),
+    },
+    Row {
+        name: "sustained-course",
+        what: "course IDs, 500,000 unbatched writes/s offered: worst second / mean",
+        method: Method::SustainedOpen(500_000.0),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "sustained-course-batched",
+        what: "course IDs, writes at depth 64: worst second / mean",
+        method: Method::SustainedBatches(IdKind::Course),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "sustained-session",
+        what: "session IDs, writes at depth 64: mean / best second",
+        method: Method::SustainedBatches(IdKind::Session),
+        goal: Some(Goal::LosslessAtLeast(0.9)),
+    },
+    Row {
+        name: "n1-d16",
+        what: "one node, depth 16",
+        method: Method::Compare(Comparison { depth: 16, ..BATCHED }),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "n1-d64",
+        what: "one node, depth 64",
+        method: Method::Compare(BATCHED),
+        goal: Some(Goal::AtLeast(2.5)),
+    },
+    Row {
+        name: "n3-d64",
+        what: "3 nodes, depth 64, WAIT 2",
+        method: Method::Compare(Comparison { nodes: 3, ..BATCHED }),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "n15-d64",
+        what: "15 nodes, depth 64, WAIT 2",
+        method: Method::Compare(Comparison { nodes: 15, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "n15-d1",
+        what: "15 nodes, unbatched, 16 routed clients, WAIT 2",
+        method: Method::Compare(UNBATCHED),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "n15-d1-c64",
+        what: "15 nodes, unbatched, 64 routed clients, WAIT 2",
+        method: Method::Compare(Comparison { clients: 64, ..UNBATCHED }),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "sync-d16",
+        what: "one node, durability=sync, 16 clients at depth 16",
+        method: Method::Compare(Comparison { depth: 16, is_sync: true, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "sync-d1",
+        what: "one node, durability=sync, 256 unbatched clients",
+        method: Method::Compare(Comparison { clients: 256, depth: 1, is_sync: true, ..BATCHED }),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "overload-raw",
+        what: "goodput at 4 x saturation / peak, raw",
+        method: Method::Overload(Format::Raw),
+        goal: Some(Goal::AtLeast(0.95)),
+    },
+    Row {
+        name: "overload-protobuf",
+        what: "goodput at 4 x saturation / peak, protobuf",
+        method: Method::Overload(Format::Protobuf),
+        goal: Some(Goal::AtLeast(0.95)),
+    },
+    Row {
+        name: "memory",
+        what: "RSS growth per key, 500,000 keys",
+        method: Method::Memory,
+        goal: Some(Goal::AtMost(1.1)),
+    },
+    Row {
+        name: "n1-d64-mtu",
+        what: "one node, depth 64, MTU 1500",
+        method: Method::Compare(ETHERNET),
+        goal: None,
+    },
+    Row {
+        name: "n3-d64-mtu",
+        what: "3 nodes, depth 64, WAIT 2, MTU 1500",
+        method: Method::Compare(Comparison { nodes: 3, ..ETHERNET }),
+        goal: None,
+    },
+    Row {
+        name: "n15-d64-mtu",
+        what: "15 nodes, depth 64, WAIT 2, MTU 1500",
+        method: Method::Compare(Comparison { nodes: 15, ..ETHERNET }),
+        goal: Some(Goal::AtLeast(0.7)),
+    },
+    Row {
+        name: "application",
+        what: "3 nodes, MTU 1500, items of 100 B to 4 KB, zipf 0.99, 90% reads, 10% misses, depth 16",
+        method: Method::Clients(ClientLoad::APPLICATION, Baseline::Redis),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "application-c64",
+        what: "the application load with 64 clients",
+        method: Method::Clients(ClientLoad { clients: 64, ..ClientLoad::APPLICATION }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(1.15)),
+    },
+    Row {
+        name: "application-library",
+        what: "the application load through the Rust client library",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Library, ..ClientLoad::APPLICATION },
+            Baseline::Redis,
+        ),
+        goal: None,
+    },
+    Row {
+        name: "application-memcached",
+        what: "the application load on the memcached port",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Memcached, ..ClientLoad::APPLICATION },
+            Baseline::Redis,
+        ),
+        goal: Some(Goal::AtLeast(0.7)),
+    },
+    Row {
+        name: "memcached-sets-n3",
+        what: "3 nodes, memcached sets at depth 64",
+        method: Method::Clients(ClientLoad::MEMCACHED_SETS, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "memcached-sets-n6",
+        what: "6 nodes, memcached sets at depth 64",
+        method: Method::Clients(ClientLoad { nodes: 6, ..ClientLoad::MEMCACHED_SETS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "multi-get-n6",
+        what: "6 nodes, memcached gets of 100 keys",
+        method: Method::Clients(
+            ClientLoad { nodes: 6, interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS },
+            Baseline::Redis,
+        ),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "items",
+        what: "3 nodes, depth 64: items with long names and TTLs / plain keys",
+        method: Method::Clients(ClientLoad::ITEMS, Baseline::Violet(&ClientLoad::PLAIN)),
+        goal: Some(Goal::AtLeast(0.7)),
+    },
+    Row {
+        name: "unrouted",
+        what: "3 nodes, depth 64: batches to random nodes / to their coordinators",
+        method: Method::Clients(
+            ClientLoad { interface: Interface::Unrouted, ..ClientLoad::PLAIN },
+            Baseline::Violet(&ClientLoad::PLAIN),
+        ),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "misses",
+        what: "3 nodes, depth 64: GETs with 10% misses / all hits",
+        method: Method::Clients(
+            ClientLoad { miss_percent: 10, ..ClientLoad::GETS },
+            Baseline::Violet(&ClientLoad::GETS),
+        ),
+        goal: Some(Goal::AtLeast(0.95)),
+    },
+    Row {
+        name: "encrypted-members",
+        what: "3 nodes, depth 64: encryption between members / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED },
+            Baseline::Violet(&UNENCRYPTED),
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "encrypted-clients",
+        what: "3 nodes, depth 64: encryption of members and clients / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::MembersAndClients, ..UNENCRYPTED },
+            Baseline::Violet(&UNENCRYPTED),
+        ),
+        goal: Some(Goal::AtLeast(0.75)),
+    },
+    Row {
+        name: "encrypted-100k",
+        what: "3 nodes, memcached sets of 100 KB: encryption between members / none",
+        method: Method::Clients(
+            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED_LARGE_SETS },
+            Baseline::Violet(&UNENCRYPTED_LARGE_SETS),
+        ),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "full-cache",
+        what: "one node, memcached sets into a full cache at depth 64",
+        method: Method::Clients(ClientLoad::FULL_CACHE, Baseline::Memcached),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "get-4k",
+        what: "one node, memcached gets of 4 KB at depth 16",
+        method: Method::Clients(
+            ClientLoad { keys: 10_000, value_bytes: 4_096, depth: 16, ..ONE_NODE_GETS },
+            Baseline::Memcached,
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "get-100k",
+        what: "one node, memcached gets of 100 KB at depth 1",
+        method: Method::Clients(
+            ClientLoad { keys: 400, value_bytes: 100_000, depth: 1, ..ONE_NODE_GETS },
+            Baseline::Memcached,
+        ),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "sync-p50",
+        what: "durability=sync, one PUT in flight: (p50 - buffered p50) / bare write and fdatasync",
+        method: Method::Storage(Storage::SyncLatency),
+        goal: Some(Goal::AtMost(1.3)),
+    },
+    Row {
+        name: "disk-get",
+        what: "values=disk, data 5 times RAM, zipf 0.99: GET/s / memcached with extstore",
+        method: Method::Storage(Storage::GetRate),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "disk-cold-p50",
+        what: "values=disk, one GET in flight: (cold p50 - RAM p50) / bare read",
+        method: Method::Storage(Storage::ColdLatency),
+        goal: Some(Goal::AtMost(1.5)),
+    },
+    Row {
+        name: "disk-writes-uniform",
+        what: "values=disk, uniform overwrites: write amplification",
+        method: Method::Storage(Storage::Amplification(KeyOrder::Uniform)),
+        goal: Some(Goal::AtMost(1.5)),
+    },
+    Row {
+        name: "disk-writes-zipf",
+        what: "values=disk, zipf 0.99 overwrites: write amplification",
+        method: Method::Storage(Storage::Amplification(ZIPF)),
+        goal: Some(Goal::AtMost(2.1)),
+    },
+    Row {
+        name: "rss-buffered",
+        what: "durability=buffered, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("durability=buffered")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "rss-sync",
+        what: "durability=sync, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("durability=sync")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "rss-disk",
+        what: "values=disk, full and restarted: peak RSS - memory-mib, in MiB",
+        method: Method::Storage(Storage::PeakRss("values=disk")),
+        goal: Some(Goal::AtMost(8.0)),
+    },
+    Row {
+        name: "strict",
+        what: "consistency=strict / default mode: 15 nodes, 64 unbatched clients of random nodes",
+        method: Method::Strict(Strict::Default { nodes: 15, clients: 64, depth: 1 }),
+        goal: Some(Goal::AtLeast(0.65)),
+    },
+    Row {
+        name: "strict-n3",
+        what: "consistency=strict / default mode: 3 nodes, 64 unbatched clients of random nodes",
+        method: Method::Strict(Strict::Default { nodes: 3, clients: 64, depth: 1 }),
+        goal: None,
+    },
+    Row {
+        name: "strict-batched",
+        what: "consistency=strict / default mode: 3 nodes, depth 64",
+        method: Method::Strict(Strict::Default { nodes: 3, clients: CLIENTS, depth: 64 }),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "strict-etcd",
+        what: "3 nodes, consistency=strict, durability=sync, unbatched / 3 etcd members over gRPC",
+        method: Method::Strict(Strict::Etcd),
+        goal: Some(Goal::AtLeast(4.0)),
+    },
+    Row {
+        name: "steady-incr",
+        what: "3 nodes, memcached increments: worst second / mean",
+        method: Method::Steady(Steady::Increments),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "steady-ttl",
+        what: "one node, memcached sets with a 1 s TTL: worst second / mean",
+        method: Method::Steady(Steady::Expiring),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "steady-strict-full",
+        what: "3 strict nodes at 90% memory, memcached overwrites: worst second / mean",
+        method: Method::Steady(Steady::StrictFull),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "overload-n15",
+        what: "15 nodes: replies within 600 ms at 4 x the peak load / peak",
+        method: Method::Scale(15, Scale::Overload),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "goodput-n15",
+        what: "15 nodes: replies within 600 ms at 4 x the peak load / the highest goodput at any load",
+        method: Method::Scale(15, Scale::Goodput),
+        goal: None,
+    },
+    Row {
+        name: "crash-n80",
+        what: "5 of 80 nodes crash: seconds in which over 20% of the writes fail",
+        method: Method::Scale(80, Scale::Crash(5)),
+        goal: Some(Goal::AtMost(2.0)),
+    },
+    Row {
+        name: "pause-n100",
+        what: "100 nodes pause for 1 s: seconds in which over 20% of the writes fail",
+        method: Method::Scale(100, Scale::Pause),
+        goal: Some(Goal::AtMost(5.0)),
+    },
+    Row {
+        name: "start-n150",
+        what: "seconds until 150 nodes have started and stored 10,000 keys",
+        method: Method::Scale(150, Scale::Start),
+        goal: Some(Goal::AtMost(150.0)),
+    },
+    Row {
+        name: "r64-n15",
+        what: "15 nodes, 64 clients of random nodes / Redis Cluster with WAIT 2",
+        method: Method::Scale(15, Scale::Redis),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "r64-n40",
+        what: "40 nodes, 64 clients of random nodes / 0.2.0",
+        method: Method::Scale(40, Scale::Rate),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "r64-n99",
+        what: "99 nodes, 64 clients of random nodes / Redis Cluster of 33 masters with WAIT 2",
+        method: Method::Scale(99, Scale::Redis),
+        goal: None,
+    },
+    Row {
+        name: "r64-n100",
+        what: "100 nodes, 64 clients of random nodes / 0.2.0",
+        method: Method::Scale(100, Scale::Rate),
+        goal: Some(Goal::AtLeast(2.2)),
+    },
+    Row {
+        name: "datagrams-n100",
+        what: "100 nodes, 64 clients of random nodes: packets per request",
+        method: Method::Scale(100, Scale::Datagrams),
+        goal: Some(Goal::AtMost(5.5)),
+    },
+    Row {
+        name: "idle-cpu-n60",
+        what: "60 idle nodes: CPU time / 0.2.0",
+        method: Method::Scale(60, Scale::IdleCpu),
+        goal: Some(Goal::AtMost(0.5)),
+    },
+    Row {
+        name: "idle-bytes-n60",
+        what: "60 idle nodes: bytes sent / 0.2.0",
+        method: Method::Scale(60, Scale::IdleBytes),
+        goal: Some(Goal::AtMost(0.25)),
+    },
+    Row {
+        name: "steady-n40",
+        what: "40 nodes, 1,024 clients of random nodes: worst second / mean",
+        method: Method::Scale(40, Scale::Steadiness),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "course-busy",
+        what: "20 nodes, 5 ms delay, 512 clients of random nodes / 0.3.0",
+        method: Method::Course(Course { clients: 512, loss: Loss::Nowhere }),
+        goal: Some(Goal::AtLeast(1.4)),
+    },
+    Row {
+        name: "course-idle",
+        what: "20 nodes, 5 ms delay, 16 clients of random nodes / 0.3.0",
+        method: Method::Course(Course { clients: 16, loss: Loss::Nowhere }),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "course-loss",
+        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes / 0.3.0",
+        method: Method::Course(Course { clients: 512, loss: Loss::Everywhere }),
+        goal: None,
+    },
+    Row {
+        name: "course-retries",
+        what: "20 nodes, 5 ms delay, 2.5% loss between members, 32 clients: retries per 100 PUTs",
+        method: Method::Course(Course { clients: 32, loss: Loss::BetweenMembers }),
+        goal: Some(Goal::AtMost(0.2)),
+    },
+];
+
+/// The named rows, or all of them.
+pub fn select(names: &[String]) -> Result<Vec<Row>> {
+    let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
+    for name in names {
+        let is_named = |row: &&Row| row.name == name || row.group() == Some(name);
+        if !ROWS.iter().any(|row| is_named(&row)) {
+            let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
+            bail!(
+                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {COURSE}, {SCALE}, {STEADY}, or {STORAGE}",
+                known.join(", ")
+            );
+        }
+        rows.extend(ROWS.iter().filter(is_named));
+    }
+    Ok(rows)
+}

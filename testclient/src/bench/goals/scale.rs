@@ -1,0 +1,238 @@
+//! The rows of course clients on large clusters. See "Large clusters" in `docs/benchmarks.md`.
+//!
+//! Even an idle cluster of this size disturbs another one, so two releases take turns by starting anew.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use violet_client::Format;
+use violet_measure::bench::Pinning;
+use violet_measure::bench::pipelined::{self, Pipelined, Protocol};
+
+use super::outcome::{Measured, Summary, skip};
+use super::rows::Scale;
+use super::runner::{LONG_ROUNDS_MAX, Runner};
+use super::sample::{self, PEAK, RELEASE, Sample, VIOLET};
+use crate::bench::counters::Counters;
+use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
+use crate::bench::subjects::{self, PORTS};
+use crate::flame::take::store_keys;
+use crate::interrupt::Stop;
+use crate::servers::own::OwnCluster;
+use violet_measure::load::steady::{Entry, Steady};
+use violet_measure::load::{IdKind, Signals};
+
+const COURSE: Protocol = Protocol::Violet(Format::Raw, IdKind::Course);
+const SECOND: Duration = Duration::from_secs(1);
+/// The first timeout of the 2016 graders.
+const TIMELY: Duration = Duration::from_millis(600);
+/// One period of the members' comparisons.
+const PERIOD: Duration = Duration::from_secs(10);
+/// The writes per second during a fault, and those of them that succeed in a second that is not degraded.
+const WRITE_RATE: u32 = 200;
+const SERVED_MIN: u64 = 160;
+const FAULT_SECONDS: u32 = 30;
+/// Offered loads as multiples of the closed-loop peak: the overload, and the steps of the search for the highest goodput.
+const OVERLOAD: f64 = 4.0;
+const LOAD_STEPS: [f64; 5] = [1.25, 1.5, 2.0, 2.5, 3.0];
+
+pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
+    let own = |work: &dyn Fn(&mut OwnCluster) -> Result<Vec<Sample>>| {
+        // The generator of an overload needs a core of its own.
+        let pinning =
+            if matches!(method, Scale::Overload | Scale::Goodput) { Pinning::Apart } else { Pinning::Free };
+        with_cluster(runner, &runner.violet, (nodes, pinning), work)
+    };
+    let (started, one) = (Instant::now(), |quantity| vec![Sample::of_quantity(VIOLET, quantity)]);
+    let samples = match method {
+        Scale::Overload => own(&|cluster| overload(runner, cluster, &[])),
+        Scale::Goodput => own(&|cluster| overload(runner, cluster, &LOAD_STEPS)),
+        Scale::Crash(victims) => own(&|cluster| {
+            cluster.nodes.kill(&Vec::from_iter(0..victims));
+            degraded_seconds(&cluster.servers[victims..]).map(one)
+        }),
+        Scale::Pause => own(&|cluster| {
+            let all = cluster.nodes.running();
+            cluster.nodes.stop(&all)?;
+            sleep(SECOND);
+            cluster.nodes.resume(&all)?;
+            degraded_seconds(&cluster.servers).map(one)
+        }),
+        Scale::Start => own(&|_| Ok(one(started.elapsed().as_secs_f64()))),
+        Scale::Datagrams => own(&|cluster| {
+            let samples = closed_loop(runner, VIOLET, cluster, 64, PERIOD)?;
+            Ok(samples.into_iter().map(|it| Sample { quantity: it.packets_per_request, ..it }).collect())
+        }),
+        Scale::Steadiness => own(&|cluster| {
+            runner.take_seconds(&mut course_load(runner, &cluster.servers, 1_024)?, &cluster.pids())
+        }),
+        Scale::Redis => against_redis(runner, nodes),
+        Scale::Rate => against_release(runner, nodes, &|series, cluster| {
+            closed_loop(runner, series, cluster, 64, PERIOD)
+        }),
+        Scale::IdleCpu | Scale::IdleBytes => against_release(runner, nodes, &|series, cluster| {
+            let read = || match method {
+                Scale::IdleCpu => Ok(Counters::look(&cluster.pids()).processor_nanos / 1_000),
+                _ => loopback_bytes(),
+            };
+            sleep(PERIOD);
+            let before = read()?;
+            sleep(PERIOD);
+            Ok(vec![Sample::of_quantity(
+                series,
+                (read()? - before) as f64 / PERIOD.as_secs_f64() / nodes as f64,
+            )])
+        }),
+    };
+    Ok((samples?, String::new()))
+}
+
+/// Runs `work` on a settled cluster that has all keys.
+fn with_cluster(
+    runner: &Runner<'_>,
+    violet: &Path,
+    (nodes, pinning): (usize, Pinning),
+    work: &dyn Fn(&mut OwnCluster) -> Result<Vec<Sample>>,
+) -> Result<Vec<Sample>> {
+    let home = runner.home(violet, "violet-scale")?;
+    let mut cluster = runner.pinned(pinning, || OwnCluster::start(&home, nodes, &Stop::default()))?;
+    cluster.await_settled()?;
+    Pipelined::new(COURSE, &cluster.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?;
+    let samples = work(&mut cluster);
+    cluster.nodes.dead_by_themselves().pop().map_or(samples, |exit| Err(anyhow!(exit)))
+}
+
+type Sampler<'a> = &'a dyn Fn(&'static str, &OwnCluster) -> Result<Vec<Sample>>;
+
+fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Result<Vec<Sample>> {
+    if runner.arguments.other.is_none() {
+        return Err(skip("it needs the binary of release 0.2.0 as --other (OTHER)"));
+    }
+    runner.alternate_builds(RELEASE, |series, violet| {
+        with_cluster(runner, violet, (nodes, Pinning::Free), &|it| take(series, it))
+    })
+}
+
+fn against_redis(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
+    let peer = *runner.peers.first().ok_or_else(|| skip("Redis is not installed"))?;
+    let (directory, port) = (&runner.directory, runner.arguments.port);
+    let mut violet = runner.pinned(Pinning::Free, || {
+        subjects::violet(&runner.violet, &runner.arguments.settings, directory, port, nodes)
+    })?;
+    violet.take_turn(|| {
+        Ok(Pipelined::new(COURSE, &violet.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?)
+    })?;
+    let redis = subjects::peer(peer, directory, port + PORTS.max(nodes as u16), nodes, &[])?;
+    let open = |round| {
+        Pipelined::new(Protocol::Resp(subjects::REPLICAS), &redis.servers, workload(runner.seed, 64), round)
+    };
+    open(0)?.preload()?;
+    let samples = runner.interleave(&mut [VIOLET, peer.name()], |series, round| match *series {
+        VIOLET => violet
+            .take_turn(|| runner.take_round(series, &mut course_load(runner, &violet.servers, 64)?, &violet)),
+        _ => redis.take_turn(|| runner.take_round(series, &mut open(round)?, &redis)),
+    });
+    violet.check().and(samples)
+}
+
+fn course_load(runner: &Runner<'_>, servers: &[SocketAddr], clients: usize) -> Result<Pipelined> {
+    let load = Pipelined::new(COURSE, servers, workload(runner.seed, clients), 0);
+    Ok(load
+        .with_context(|| format!("{clients} clients, which need a socket each (ulimit -n)"))?
+        .with_entry(pipelined::Entry::Random))
+}
+
+fn closed_loop(
+    runner: &Runner<'_>,
+    series: &'static str,
+    cluster: &OwnCluster,
+    clients: usize,
+    time: Duration,
+) -> Result<Vec<Sample>> {
+    sample::take(
+        series,
+        &mut course_load(runner, &cluster.servers, clients)?,
+        &cluster.pids(),
+        time / 5,
+        time,
+        1,
+    )
+}
+
+fn open_loop(servers: &[SocketAddr], rate: u32, window: Duration) -> Steady {
+    Steady {
+        servers: servers.to_vec(),
+        entry: Entry::Random,
+        rate,
+        batch: 1,
+        format: Format::Raw,
+        ids: IdKind::Course,
+        sockets: 16,
+        keys: KEYS as usize,
+        value_bytes: VALUE_BYTES,
+        gets_percent: GET_PERCENT as usize,
+        timeout: TIMELY,
+        warm_up: Duration::ZERO,
+        window,
+    }
+}
+
+/// The baseline of a round is its closed-loop peak or, with `steps`, its highest goodput at any load.
+fn overload(runner: &Runner<'_>, cluster: &OwnCluster, steps: &[f64]) -> Result<Vec<Sample>> {
+    store_keys(&cluster.servers, KEYS as usize, Format::Raw)?;
+    let (mut samples, mut peaks, window) = (Vec::new(), Vec::new(), 3 * SECOND);
+    let offer = |rate: f64| -> Result<Sample> {
+        let load = Steady { warm_up: window, ..open_loop(&cluster.servers, rate as u32, window) };
+        let tally = load.run(&Signals::default(), &AtomicU64::new(0))?;
+        cluster.await_settled()?;
+        let sent_per_second = tally.counts().sent as f64 / window.as_secs_f64();
+        Ok(Sample {
+            series: VIOLET,
+            sent_per_second,
+            answered_per_second: tally.goodput(),
+            ..Sample::default()
+        })
+    };
+    for _ in 0..runner.rounds.min(LONG_ROUNDS_MAX) {
+        let mut baselines = closed_loop(runner, PEAK, cluster, 256, window)?;
+        peaks.extend(baselines.iter().map(|it| it.answered_per_second));
+        let peak = Summary::of(peaks.iter().copied()).map_or(1.0, |peak| peak.median.max(1.0));
+        for step in steps {
+            baselines.push(offer(step * peak)?);
+        }
+        let overloaded = offer(OVERLOAD * peak)?;
+        baselines.extend((!steps.is_empty()).then(|| overloaded.clone()));
+        let best =
+            baselines.into_iter().max_by(|a, b| a.answered_per_second.total_cmp(&b.answered_per_second));
+        samples.extend(best.map(|best| Sample { series: PEAK, ..best }));
+        samples.push(overloaded);
+    }
+    Ok(samples)
+}
+
+fn degraded_seconds(servers: &[SocketAddr]) -> Result<f64> {
+    let load = Steady { gets_percent: 0, ..open_loop(servers, WRITE_RATE, FAULT_SECONDS * SECOND) };
+    let (signals, answers, started) = (Signals::default(), AtomicU64::new(0), Instant::now());
+    scope(|scope| {
+        let loading = scope.spawn(|| load.run(&signals, &answers));
+        let is_degraded = |second: &u32| {
+            sleep((*second * SECOND).saturating_sub(started.elapsed()));
+            answers.swap(0, Ordering::Relaxed) < SERVED_MIN
+        };
+        let degraded = (1..=FAULT_SECONDS).filter(is_degraded).count();
+        let refused = loading.join().map_err(|_| anyhow!("the load panicked"))??.counts().refused;
+        ensure!(refused == 0, "{refused} writes were refused");
+        Ok(degraded as f64)
+    })
+}
+
+fn loopback_bytes() -> Result<u64> {
+    let table = std::fs::read_to_string("/proc/thread-self/net/dev")?;
+    let received =
+        table.lines().find_map(|line| line.trim_start().strip_prefix("lo:")?.split_whitespace().next());
+    Ok(received.context("there is no loopback interface")?.parse()?)
+}

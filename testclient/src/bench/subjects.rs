@@ -1,0 +1,321 @@
+//! The clusters that are measured: how each is started, and that none outlives this program.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use violet_cli_support::child;
+use violet_measure::bench::slots_of;
+use violet_measure::bench::{Children, Peer, is_installed};
+
+use super::turns;
+use crate::interrupt::Stop;
+use crate::servers::own::{Home, OwnCluster};
+
+/// Nodes of Violet, of the relay and of Redis.
+pub const NODES: usize = 15;
+/// Copies of a key that the master does not have itself.
+pub const REPLICAS: usize = 2;
+/// From one cluster's first port to the next one's.
+pub const PORTS: u16 = 40;
+/// Members of etcd.
+const MEMBERS: usize = 3;
+/// How long a cluster may take to be ready.
+const START_MAX: Duration = Duration::from_secs(60);
+const START_LOOK: Duration = Duration::from_millis(100);
+/// Where a disk costs nothing: etcd syncs each write, which the others do not promise.
+const MEMORY: &str = "/dev/shm";
+
+/// A cluster that runs.
+pub struct Running {
+    /// Where its clients ask.
+    pub servers: Vec<SocketAddr>,
+    /// Its processes.
+    pub pids: Vec<u32>,
+    processes: Processes,
+}
+
+impl Running {
+    /// Runs `work` on the resumed cluster, which stays [suspended](turns) afterwards.
+    pub fn take_turn<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let await_ready = || match &self.processes {
+            Processes::Own(cluster) => cluster.await_whole(),
+            Processes::Others(_, is_ready) => {
+                let since = Instant::now();
+                while !self.servers.iter().all(is_ready) {
+                    ensure!(since.elapsed() <= START_MAX, "it has taken over {} s", START_MAX.as_secs());
+                    std::thread::sleep(START_LOOK);
+                }
+                Ok(())
+            }
+        };
+        turns::take(&self.pids, await_ready, work)
+    }
+
+    /// Fails if one of its processes has exited.
+    pub fn check(&mut self) -> Result<()> {
+        let loss = match &mut self.processes {
+            Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
+            Processes::Others(children, _) => loss(children),
+        };
+        loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
+    }
+}
+
+impl From<OwnCluster> for Running {
+    fn from(cluster: OwnCluster) -> Self {
+        Self { servers: cluster.servers.clone(), pids: cluster.pids(), processes: Processes::Own(cluster) }
+    }
+}
+
+/// What keeps it running.
+enum Processes {
+    Own(OwnCluster),
+    /// With the test whether a server is ready after a suspension.
+    Others(Children, fn(&SocketAddr) -> bool),
+}
+
+fn start(commands: Vec<Command>, directory: &Path, name: &str) -> Result<Children> {
+    let mut children = Children::default();
+    for (index, mut command) in commands.into_iter().enumerate() {
+        children.spawn(name, &mut command, directory.join(format!("{name}-{index}.log")))?;
+    }
+    children.start_watchdog()?;
+    Ok(children)
+}
+
+fn loss(children: &mut Children) -> Option<String> {
+    children.exited().map(|(_, log)| format!("a server exited; see {}", log.display()))
+}
+
+/// Polls `is_ready` until it holds, a process exits or the timeout expires.
+fn await_ready(children: &mut Children, name: &str, mut is_ready: impl FnMut() -> bool) -> Result<()> {
+    let since = Instant::now();
+    while !is_ready() {
+        if let Some(why) = loss(children) {
+            bail!("{name} did not start: {why}");
+        }
+        ensure!(since.elapsed() <= START_MAX, "{name} is not ready after {} s", START_MAX.as_secs());
+        std::thread::sleep(START_LOOK);
+    }
+    Ok(())
+}
+
+fn running(servers: Vec<SocketAddr>, children: Children, is_ready: fn(&SocketAddr) -> bool) -> Running {
+    Running { servers, pids: children.pids(), processes: Processes::Others(children, is_ready) }
+}
+
+fn ports(first: u16, count: usize) -> Vec<SocketAddr> {
+    (first..).take(count).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect()
+}
+
+/// Violet on its defaults, except that a cluster gets the timeouts for taking turns.
+///
+/// # Errors
+/// One sentence.
+pub fn violet(
+    violet: &Path,
+    settings: &[String],
+    directory: &Path,
+    port: u16,
+    nodes: usize,
+) -> Result<Running> {
+    let home = Home {
+        violet: violet.to_owned(),
+        directory: directory.join("violet"),
+        port,
+        admin_port: None,
+        settings: turns::with_long_timeouts(settings, nodes),
+        has_data: false,
+    };
+    violet_at(&home, nodes)
+}
+
+/// Violet nodes as `home` describes them.
+///
+/// # Errors
+/// If the nodes do not start.
+pub fn violet_at(home: &Home, nodes: usize) -> Result<Running> {
+    OwnCluster::start(home, nodes, &Stop::default()).map(Running::from)
+}
+
+/// Runs `command` and waits until it accepts TCP connections on `port`.
+///
+/// # Errors
+/// If the port is taken or the server does not start.
+pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> Result<Running> {
+    let servers = ports(port, 1);
+    TcpListener::bind(servers[0]).map_err(|error| anyhow!("port {port} for {name}: {error}; see --port"))?;
+    let mut children = start(vec![command], directory, name)?;
+    await_ready(&mut children, name, || TcpStream::connect(servers[0]).is_ok())?;
+    Ok(running(servers, children, |_| true))
+}
+
+/// The bare relay.
+///
+/// # Errors
+/// One sentence.
+pub fn relay(directory: &Path, port: u16) -> Result<Running> {
+    let own = std::env::current_exe().context("cannot locate this executable")?;
+    let command = |node: usize| {
+        let mut command = child::command(&own);
+        command.arg("bench-relay").args([port.to_string(), NODES.to_string(), node.to_string()]);
+        command
+    };
+    let servers = ports(port, NODES);
+    let mut children = start((0..NODES).map(command).collect(), directory, "relay")?;
+    // A port that is taken has its node.
+    await_ready(&mut children, "relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
+    Ok(running(servers, children, |_| true))
+}
+
+/// Starts Redis or Valkey: one node, or masters with [`REPLICAS`] replicas each. Only several masters need cluster mode,
+/// whose bus uses the next `count` ports. The servers of the result are the masters.
+///
+/// # Errors
+/// If a port is taken or the nodes do not become ready.
+pub fn peer(peer: Peer, directory: &Path, port: u16, count: usize, options: &[&str]) -> Result<Running> {
+    let (name, addresses) = (peer.name(), ports(port, 2 * count));
+    for address in &addresses {
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for {name}: {error}; see --port"))?;
+    }
+    let (nodes, buses) = addresses.split_at(count);
+    let masters = &nodes[..count.div_ceil(1 + REPLICAS)];
+    let mut commands = Vec::new();
+    for (node, bus) in nodes.iter().zip(buses) {
+        let home = directory.join(format!("{name}-{}", node.port()));
+        // An earlier run may have left one.
+        let _ = fs::remove_dir_all(&home);
+        fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
+        let mut command = peer.command(node.port(), &home)?;
+        command.args(["--repl-diskless-sync-delay", "0"]).args(options);
+        if 1 < masters.len() {
+            command.args(["--cluster-enabled", "yes", "--cluster-port", &bus.port().to_string()]);
+        } else if *node != masters[0] {
+            command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
+        }
+        commands.push(command);
+    }
+    let mut children = start(commands, directory, name)?;
+    await_ready(&mut children, name, || nodes.iter().all(|&node| tell(node, "PING").is_ok()))?;
+    if 1 < masters.len() {
+        form_cluster(&mut children, name, nodes, masters.len())?;
+    }
+    let has_replicas = |&node: &SocketAddr| online_replicas(node) == REPLICAS.min(count - 1);
+    await_ready(&mut children, name, || masters.iter().all(has_replicas))?;
+    // A suspension must not look like a failure. Set earlier, these timeouts would slow the cluster's formation.
+    for (&node, timeout) in
+        nodes.iter().flat_map(|it| [(it, "cluster-node-timeout 600000"), (it, "repl-timeout 600")])
+    {
+        tell(node, &format!("CONFIG SET {timeout}"))?;
+    }
+    Ok(running(masters.to_vec(), children, |master| online_replicas(*master) == REPLICAS))
+}
+
+fn online_replicas(master: SocketAddr) -> usize {
+    tell(master, "INFO replication").unwrap_or_default().matches("state=online").count()
+}
+
+fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], masters: usize) -> Result<()> {
+    for (master, &node) in nodes[..masters].iter().enumerate() {
+        let (from, to) = slots_of(master, masters);
+        tell(node, &format!("CLUSTER ADDSLOTSRANGE {from} {}", to - 1))?;
+    }
+    // Gossip alone takes over ten seconds to introduce all pairs.
+    for (index, &node) in nodes.iter().enumerate() {
+        for port in nodes[index + 1..].iter().map(SocketAddr::port) {
+            tell(node, &format!("CLUSTER MEET 127.0.0.1 {port} {}", port + nodes.len() as u16))?;
+        }
+    }
+    for (replica, &node) in nodes[masters..].iter().enumerate() {
+        let master = tell(nodes[replica % masters], "CLUSTER MYID")?;
+        // This fails until the handshake with the master completes.
+        await_ready(children, name, || tell(node, &format!("CLUSTER REPLICATE {}", master.trim())).is_ok())?;
+    }
+    let all_known = format!("cluster_known_nodes:{}\r", nodes.len());
+    let is_ready = |info: String| info.contains("cluster_state:ok") && info.contains(&all_known);
+    await_ready(children, name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
+}
+
+/// Gives Redis a command on a line; its answer without the length.
+fn tell(node: SocketAddr, command: &str) -> Result<String> {
+    let exchange = || -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(node)?;
+        stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes())?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer)
+    };
+    let answer = exchange().with_context(|| format!("redis, {command}"))?;
+    let answer = answer.strip_suffix("+OK\r\n").unwrap_or(&answer);
+    match answer.as_bytes().first() {
+        Some(b'-') => Err(anyhow!("redis, {command}: {}", answer.trim())),
+        Some(b'$') => Ok(answer.split_once('\n').map_or("", |(_, rest)| rest).to_owned()),
+        _ => Ok(answer.to_owned()),
+    }
+}
+
+/// etcd with its data in memory; `None` if it is not installed.
+///
+/// # Errors
+/// One sentence.
+pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>> {
+    let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
+    is_installed("etcd").then(|| etcd_at(parent, directory, port)).transpose()
+}
+
+/// etcd with its data below `parent` and its logs in `directory`.
+///
+/// # Errors
+/// If a port is taken or the members do not start.
+pub fn etcd_at(parent: &Path, directory: &Path, port: u16) -> Result<Running> {
+    for address in ports(port, 2 * MEMBERS) {
+        TcpListener::bind(address).map_err(|error| anyhow!("{address} for etcd: {error}; see --port"))?;
+    }
+    let clients = ports(port, MEMBERS);
+    let peers = ports(port + MEMBERS as u16, MEMBERS);
+    let all: Vec<String> =
+        peers.iter().enumerate().map(|(member, peer)| format!("m{member}=http://{peer}")).collect();
+    let home = parent.join(format!("violet-bench-etcd-{}", std::process::id()));
+    let command = |member: usize| {
+        let (client, peer) = (format!("http://{}", clients[member]), format!("http://{}", peers[member]));
+        let mut command = child::command("etcd");
+        command.arg("--data-dir").arg(home.join(member.to_string()));
+        command.args([
+            "--name",
+            &format!("m{member}"),
+            "--initial-cluster",
+            &all.join(","),
+            "--log-level",
+            "error",
+        ]);
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        command
+    };
+    let mut children = start((0..MEMBERS).map(command).collect(), directory, "etcd")?;
+    children.directories.push(home.clone());
+    let is_healthy = |&member: &SocketAddr| {
+        http_get(member, "/health").is_ok_and(|page| page.contains("\"health\":\"true\""))
+    };
+    await_ready(&mut children, "etcd", || clients.iter().all(is_healthy))?;
+    Ok(running(clients, children, is_healthy))
+}
+
+/// The response of an etcd member, headers included.
+///
+/// # Errors
+/// If the member does not answer.
+pub fn http_get(member: SocketAddr, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(member)?;
+    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}

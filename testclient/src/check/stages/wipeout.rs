@@ -1,0 +1,79 @@
+//! WIPEOUT: what a server holds is gone, and it stays gone.
+
+use std::time::{Duration, Instant};
+
+use violet_client::{Operation, Status};
+
+use super::{keys, storage};
+use crate::batch;
+use crate::session::cluster::{Cluster, Finding, StageResult, fail, precondition};
+use crate::session::watch;
+use crate::values::Sizes;
+use violet_measure::load::{Ask, Call};
+
+const KEYS: u64 = 300;
+/// When to look again for keys that some repair brought back.
+const LOOKS_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
+
+/// Wipes all live servers in parallel; each must answer "success".
+pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
+    let (live, format) = (cluster.live(), cluster.format);
+    let (mut queue, mut failed) = (live.iter(), Vec::new());
+    watch::run_batch(
+        Some(&cluster.watch),
+        &cluster.servers,
+        format,
+        &batch::wipe_waits(format),
+        live.len().max(1),
+        |_| queue.next().map(|&server| (Call { server, ask: Ask::Wipeout }, server)),
+        |server, end| failed.extend((end.status() != Some(Status::Success)).then(|| (server, end.status()))),
+    )?;
+    if cluster.watch.has_deaths() {
+        return fail("a server is dead");
+    }
+    let Some(&(server, status)) = failed.first() else { return Ok(()) };
+    let text = format!("WIPEOUT: {} {}", cluster.servers[server], batch::failure_text(status));
+    let Some(status) = status else { return Err(Finding::Undecided(text)) };
+    cluster.admitted("WIPEOUT", server, status)?;
+    fail(text)
+}
+
+/// Keys, a wipe-out of all servers in parallel, and no key at once, a second and three seconds later.
+/// Then the same keys are written again, as the graders do.
+pub fn wipeout(cluster: &mut Cluster) -> StageResult {
+    let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
+    let live = cluster.live();
+    storage::prepare(cluster, &judge, &live)?;
+    wipe_all(cluster)?;
+    judge.forget_all();
+    let wiped = Instant::now();
+    keys::read_all(cluster, &judge, &live)?.insist("just after WIPEOUT")?;
+    for after in LOOKS_AGAIN {
+        std::thread::sleep(after.saturating_sub(wiped.elapsed()));
+        let when = format!("{} s after WIPEOUT", after.as_secs());
+        keys::read_all(cluster, &judge, &live)?.insist(&when)?;
+    }
+    keys::put_all(cluster, &judge, &live).map_err(|finding| finding.during("after WIPEOUT"))?;
+    keys::read_all(cluster, &judge, &live)?.insist("keys rewritten after WIPEOUT")
+}
+
+/// A wipe-out, fresh data, and the same wipe-out again, as a late retry would bring it.
+pub fn retry(cluster: &mut Cluster) -> StageResult {
+    let mut sent = Vec::new();
+    for server in cluster.live() {
+        let packet = cluster.packet(Operation::Wipeout);
+        let socket = cluster.socket()?;
+        let reply = cluster.deliver(&socket, server, &packet)?;
+        precondition("wipeout", cluster.insist("WIPEOUT", server, &reply, Status::Success))?;
+        sent.push((server, packet));
+    }
+    let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
+    let live = cluster.live();
+    storage::prepare(cluster, &judge, &live)?;
+    for (server, packet) in sent {
+        let socket = cluster.socket()?;
+        let reply = cluster.deliver(&socket, server, &packet)?;
+        cluster.insist("retried WIPEOUT", server, &reply, Status::Success)?;
+    }
+    keys::read_all(cluster, &judge, &live)?.insist("a retried WIPEOUT (same id) deleted fresh data")
+}

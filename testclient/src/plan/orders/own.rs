@@ -1,0 +1,194 @@
+//! Loads of this process: an order becomes a plan of the load engine, and the keys that it is about are kept from one
+//! phase to the next with what is known of each.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use violet_client::Format;
+
+use super::{CheckOrder, Checked, Loader, Order, Work, stages};
+use crate::batch;
+use crate::grid::{self, GridPlan};
+use crate::interrupt::Stop;
+use crate::names::KeyNames;
+use crate::values::{Contents, Random};
+use crate::workload::{KeyOrder, Keys, Route, Target};
+use violet_measure::load::{self, Glimpse, Observer, PhasePlan};
+use violet_results::cell::{Asked, Cell};
+use violet_results::result::{Loop, Phase};
+
+/// How often a bulk load or a scan asks again after "overloaded".
+const OVERLOAD_RESTARTS: u32 = 1_000;
+
+/// Makes loads here.
+#[derive(Default)]
+pub struct OwnLoader {
+    /// By what tells them from one another; the keys of two sets are different keys.
+    sets: BTreeMap<String, Keys>,
+    /// How often everything was forgotten. Keys are named anew each time: what is still there of the old ones, or lost,
+    /// says nothing about the new ones.
+    generation: u32,
+    faults: Vec<String>,
+    /// Numbered keys, from 0 on, that are to be removed in the end, and the servers that have them.
+    written: Vec<(Format, KeyNames, u64)>,
+    servers: Vec<SocketAddr>,
+}
+
+impl OwnLoader {
+    /// The keys that an order is about.
+    fn keys(&mut self, order: &Order) -> Result<&mut Keys> {
+        let settings = &order.settings;
+        let count =
+            usize::try_from(settings.keys).map_err(|_| anyhow!("keys {}: too many", settings.keys))?;
+        let threads = settings.threads.min(count);
+        let name = format!(
+            "{} {} {count} {} {} {} {threads}",
+            order.keys_seed,
+            self.generation,
+            settings.key_bytes,
+            settings.value_bytes,
+            settings.format.word()
+        );
+        let target = Target {
+            servers: order.servers.clone(),
+            others: order.others.clone(),
+            format: settings.format.format(),
+        };
+        if !self.sets.contains_key(&name) {
+            let own_seed =
+                name.bytes().fold(order.keys_seed, |seed, byte| Random::new(seed ^ u64::from(byte)).next());
+            let contents = Contents::new(own_seed, settings.value_bytes.load()?);
+            let names = KeyNames::new(order.mark, own_seed, settings.key_bytes);
+            let keys = Keys::new(target.clone(), count, contents, names, own_seed, threads)?;
+            self.sets.insert(name.clone(), keys);
+            if order.removes_keys {
+                self.written.push((target.format, names, settings.keys));
+            }
+        }
+        if order.removes_keys {
+            self.servers.clone_from(&order.servers);
+        }
+        let keys = self.sets.get_mut(&name).expect("it was put in above if it was not there");
+        // Servers come and go while a plan runs.
+        keys.target = target;
+        Ok(keys)
+    }
+
+    /// The graders' loop, or this process's share of it.
+    fn put_get(&mut self, order: &Order, same_key: bool, observer: Observer<'_>) -> Result<Phase> {
+        let Loop::Closed { clients } = order.timing else {
+            bail!("{}: the graders' workload requires a closed loop", order.name);
+        };
+        let settings = &order.settings;
+        let plan = GridPlan {
+            servers: order.servers.clone(),
+            format: settings.format.format(),
+            waits: settings.waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect(),
+            window: Duration::from_secs_f64(settings.seconds),
+            sizes: settings.value_bytes.load()?,
+            threads: settings.threads,
+            // Each cell has keys of its own, should the servers not have been emptied before it.
+            names: KeyNames::new(order.mark, order.keys_seed ^ order.seed, settings.key_bytes),
+            same_key,
+            removes_keys: order.removes_keys,
+            seed: order.seed,
+        };
+        let asked = match settings.route {
+            Route::First => Asked::First,
+            Route::Random => Asked::Random,
+            Route::ZeroHop => Asked::Holder,
+        };
+        let result = grid::run_cell(&plan, Cell { asked, clients }, observer)?;
+        self.faults = result.faults();
+        Ok(result.phase(&order.name, &order.group, &plan.servers))
+    }
+}
+
+impl Loader for OwnLoader {
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase> {
+        let mut observer = |glimpse: &Glimpse| {
+            watch(glimpse);
+            if stop.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if let Work::PutGet { same_key } = order.work {
+            return self.put_get(order, same_key, &mut observer);
+        }
+        let keys = self.keys(order)?;
+        let phase = load::run_phase(&phase_plan(order), keys, &mut observer)?;
+        let faults = keys.take_faults();
+        self.faults = faults.first.into_values().collect();
+        Ok(phase)
+    }
+
+    fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
+        stages::carry_out(order, stop, tell)
+    }
+
+    fn forget(&mut self) {
+        self.sets.clear();
+        self.generation += 1;
+    }
+
+    fn remove_written(&mut self) -> Result<usize> {
+        let written = std::mem::take(&mut self.written);
+        let keys_of = |&(format, names, count): &(Format, KeyNames, u64)| {
+            (0..count).map(move |number| (format, names.key(number)))
+        };
+        batch::remove_written(&self.servers, written.iter().flat_map(keys_of))
+    }
+
+    fn faults(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.faults)
+    }
+}
+
+fn phase_plan(order: &Order) -> PhasePlan {
+    let settings = &order.settings;
+    let (rate, clients) = match order.timing {
+        Loop::Open { rate, .. } => (Some(rate), None),
+        Loop::Closed { clients } => (None, Some(clients)),
+    };
+    let mixed = PhasePlan {
+        name: order.name.clone(),
+        group: order.group.clone(),
+        rate,
+        arrivals: settings.arrivals,
+        clients,
+        seconds: settings.seconds,
+        warm_up: settings.warm_up,
+        work: load::Work::Mix,
+        mix: settings.mix,
+        key_order: settings.key_order,
+        route: settings.route,
+        waits_ms: settings.waits_ms.clone(),
+        in_flight_max: settings.in_flight_max,
+        overload_restarts: 0,
+        batch: settings.batch,
+        ids: load::IdKind::Course,
+    };
+    match order.work {
+        // The graders' loop makes plans of its own.
+        Work::Mixed | Work::PutGet { .. } => mixed,
+        // Every key once, and every one counts; the phase ends when all are stored.
+        Work::Fill => PhasePlan {
+            seconds: 0.0,
+            warm_up: 0.0,
+            work: load::Work::Fill,
+            key_order: KeyOrder::Sequential,
+            overload_restarts: OVERLOAD_RESTARTS,
+            // As the load command stores them.
+            batch: 1,
+            ..mixed
+        },
+        Work::Scan => PhasePlan {
+            seconds: 0.0,
+            work: load::Work::ReadAll,
+            key_order: KeyOrder::Sequential,
+            overload_restarts: OVERLOAD_RESTARTS,
+            ..mixed
+        },
+    }
+}

@@ -1,0 +1,73 @@
+//! Stages of `check` that are run from here.
+
+use super::{CheckOrder, Checked};
+use crate::check::stages::{Runner, STAGES};
+use crate::check::{self, Sign, StageRecord, Verdict};
+use crate::interrupt::Stop;
+use crate::session::cluster::Cluster;
+use crate::settings::{CheckArguments, CommonArguments, FormatChoice, KillMode, RunArguments};
+use anyhow::{Result, anyhow};
+use violet_measure::wiping::{WipeArguments, Wiping};
+use violet_results::result::Check;
+
+/// Runs stages from here.
+///
+/// # Errors
+/// One sentence, when they were not run to the end.
+pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
+    let format = order.format.format();
+    let options = CheckArguments {
+        common: CommonArguments {
+            servers: None,
+            run: RunArguments { format: None::<FormatChoice>, seed: None, json: None },
+        },
+        stages: Vec::new(),
+        list: false,
+        fail_fast: false,
+        wiping: WipeArguments { wipe: true },
+        destructive: true,
+        suspend: true,
+        kill_mode: KillMode::Shutdown,
+        fault_nodes: None,
+        suspend_seconds: 10,
+        capacity_mib: order.capacity_mib,
+    };
+    let mut cluster = Cluster::new(order.servers.clone(), format, order.seed, options);
+    let chosen = STAGES.iter().filter(|stage| order.stages.iter().any(|name| name == stage.name));
+    if order.removes_keys {
+        cluster.wiping = Wiping::Forbidden { keys: None };
+    }
+    let mut runner = Runner::default();
+    let mut outcome = Ok(());
+    // One after the other, so that a run can be interrupted between two.
+    for stage in chosen {
+        if stop.is_set() {
+            outcome = Err(anyhow!("before stage {}", stage.name));
+            break;
+        }
+        check::run_all(&mut runner, &mut cluster, &[stage], &[format], None, &mut |sign| match sign {
+            Sign::Begun(stage) => tell(Checked::Begun { stage }),
+            // A stage that does not apply here is told, but it is nothing that was checked.
+            Sign::Ended(record) => tell(Checked::Ended {
+                check: (record.verdict != Verdict::Skipped).then(|| check(record)),
+                lines: check::lines(record),
+            }),
+        });
+    }
+    if order.removes_keys {
+        cluster.remove_written()?;
+    }
+    outcome
+}
+
+fn check(record: &StageRecord) -> Check {
+    let passed = match record.verdict {
+        Verdict::Pass => Some(true),
+        Verdict::Fail => Some(false),
+        Verdict::Undecided | Verdict::Skipped => None,
+    };
+    let parts: Vec<&str> =
+        record.reason.as_deref().into_iter().chain(record.notes.iter().map(String::as_str)).collect();
+    let seen = if parts.is_empty() { "as expected".to_owned() } else { parts.join("; ") };
+    Check { name: format!("{} ({})", record.stage, record.format), passed, seen }
+}

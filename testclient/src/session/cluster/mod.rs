@@ -1,0 +1,299 @@
+//! The servers under test as a stage sees them: one request at a time, and expectations about it.
+//!
+//! A request goes out from a fresh socket, as the graders send it, and is retried with the same bytes
+//! on the course's ladder. Replies are matched by id alone, wherever they come from. What is not as
+//! expected becomes a [`Finding`], which ends the stage by `?`.
+
+mod exchange;
+mod finding;
+mod value_text;
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use violet_client::wire::encode_request;
+use violet_client::{Format, Key, MessageId, Operation, Refusal, Reply, Request, Status, Value};
+
+use crate::batch;
+use crate::names::Mark;
+use crate::raw_datagram;
+use crate::session::watch::{self, Awaited, Watch, describe};
+use crate::settings::CheckArguments;
+use crate::values::Random;
+pub use finding::{Finding, StageResult, fail, precondition};
+pub use value_text::show;
+use violet_measure::access;
+use violet_measure::wiping::Wiping;
+
+/// How often a request is made anew because the server says that it is overloaded.
+const OVERLOAD_ROUNDS_MAX: u32 = 5;
+/// Longest pause that an overloaded server can impose.
+const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// One request as bytes, so that it can be sent again, damaged, or through another server.
+#[derive(Clone, Debug)]
+pub struct Packet {
+    /// The id that a reply must carry.
+    pub id: MessageId,
+    /// The command, which says how to read a raw reply.
+    pub command: u32,
+    /// The datagram.
+    pub bytes: Vec<u8>,
+    /// For messages, such as "PUT of 8 bytes".
+    pub what: String,
+}
+
+/// The servers and the state of a check.
+#[derive(Debug)]
+pub struct Cluster {
+    /// All servers of the list.
+    pub servers: Vec<SocketAddr>,
+    /// The protocol generation of the running stage.
+    pub format: Format,
+    /// Draws for the running stage.
+    pub random: Random,
+    /// Draws of keys, which no other run makes, whatever its seed.
+    names: Random,
+    /// How the check was asked for.
+    pub options: CheckArguments,
+    /// Remarks of the running stage that do not decide it.
+    pub notes: Vec<String>,
+    /// Servers that this program has killed or paused, or found dead.
+    pub killed: Vec<usize>,
+    /// Whether stages may make servers forget everything.
+    pub wiping: Wiping,
+    /// Whether a server has refused WIPEOUT, so that keys must be removed one by one.
+    pub is_admin_refused: Cell<bool>,
+    /// Records requests and detects dead servers.
+    pub watch: Arc<Watch>,
+    /// The keys that stages have drawn, and the generation in which they were written.
+    written: Vec<(Format, Key)>,
+}
+
+impl Cluster {
+    /// All servers, none of them killed.
+    pub fn new(servers: Vec<SocketAddr>, format: Format, seed: u64, options: CheckArguments) -> Self {
+        Self {
+            watch: Arc::new(Watch::new(&servers)),
+            servers,
+            format,
+            random: Random::new(seed),
+            names: Mark::fresh().random(seed),
+            options,
+            notes: Vec::new(),
+            killed: Vec::new(),
+            wiping: Wiping::Allowed,
+            is_admin_refused: Cell::new(false),
+            written: Vec::new(),
+        }
+    }
+
+    /// Remembers a remark that does not decide the stage.
+    pub fn note(&mut self, text: impl Into<String>) {
+        self.notes.push(text.into());
+    }
+
+    /// The servers that this program has not killed.
+    pub fn live(&self) -> Vec<usize> {
+        (0..self.servers.len()).filter(|server| !self.killed.contains(server)).collect()
+    }
+
+    /// A random server among them.
+    pub fn any(&mut self) -> usize {
+        let live = self.live();
+        live[self.random.below(live.len())]
+    }
+
+    /// A random live server other than this one; `None` if it is alone.
+    pub fn any_but(&mut self, server: usize) -> Option<usize> {
+        let others: Vec<usize> = self.live().into_iter().filter(|&other| other != server).collect();
+        (!others.is_empty()).then(|| others[self.random.below(others.len())])
+    }
+
+    /// Whether every server is on this machine's loopback.
+    pub fn is_on_loopback(&self) -> bool {
+        self.servers.iter().all(|server| server.ip().is_loopback())
+    }
+
+    /// A key that no other stage uses, and no other run. It is printable, so that a server that treats keys as text fails
+    /// the stage about keys, and not another one by chance.
+    pub fn fresh_key(&mut self) -> Key {
+        let bytes = self.names.next().to_le_bytes().map(|byte| b'!' + byte % (b'~' - b' '));
+        let key = Key::parse(&bytes).expect("a key of eight bytes is legal");
+        self.will_write([key]);
+        key
+    }
+
+    /// Notes keys of a stage, which are removed in the end where the servers are not wiped.
+    pub fn will_write(&mut self, keys: impl IntoIterator<Item = Key>) {
+        let format = self.format;
+        self.written.extend(keys.into_iter().map(|key| (format, key)));
+    }
+
+    /// Removes all keys of the stages so far, and returns how many may still be there.
+    ///
+    /// # Errors
+    /// A sentence, when no socket can be opened.
+    pub fn remove_written(&mut self) -> Result<usize> {
+        let servers: Vec<SocketAddr> = self.live().into_iter().map(|server| self.servers[server]).collect();
+        batch::remove_written(&servers, std::mem::take(&mut self.written).into_iter())
+    }
+
+    /// What tells the keys of a set from all others, of this run and of others.
+    pub fn fresh_tag(&mut self) -> u32 {
+        self.names.next() as u32
+    }
+
+    /// An id that no other request uses, whatever the seed: servers remember ids from the last run.
+    pub fn fresh_id(&mut self) -> MessageId {
+        let mut id = [0; 16];
+        let entropy = Random::fresh_seed() << 32 ^ Random::fresh_seed();
+        id[..8].copy_from_slice(&entropy.to_le_bytes());
+        id[8..].copy_from_slice(&self.random.next().to_le_bytes());
+        // These bytes keep IDs apart even in a reply cache that decodes them as text.
+        id[1..8].iter_mut().for_each(|byte| *byte &= 0x7f);
+        // A raw datagram must not begin like a protobuf envelope. And if a server reads a damaged
+        // envelope as raw, the byte at the place of the command must be a harmless one.
+        id[0] |= 0x80;
+        id[14] = 0x63;
+        MessageId(id)
+    }
+
+    /// The operation that asks for a sign of life.
+    pub fn alive_operation(&self) -> Operation<'static> {
+        watch::health_check(self.format)
+    }
+
+    /// The status that answers it: the raw graders count "unknown command" as life.
+    pub fn alive_status(&self) -> Status {
+        match self.format {
+            Format::Raw => Status::UnknownCommand,
+            Format::Protobuf => Status::Success,
+        }
+    }
+
+    /// Encodes an operation under a fresh id.
+    pub fn packet(&mut self, operation: Operation<'_>) -> Packet {
+        let id = self.fresh_id();
+        let mut bytes = Vec::new();
+        encode_request(&Request { format: self.format, id, operation }, &mut bytes);
+        Packet { id, command: operation.command(), bytes, what: describe(&operation) }
+    }
+
+    /// Wraps a hand-made protobuf payload.
+    pub fn crafted(&mut self, command: u32, fields: &[raw_datagram::Field<'_>], what: &str) -> Packet {
+        let id = self.fresh_id();
+        let bytes = raw_datagram::envelope(id, &raw_datagram::message(fields));
+        Packet { id, command, bytes, what: what.to_owned() }
+    }
+
+    /// Ends the stage if a status is a refusal by access control, which says nothing about conformance.
+    pub fn admitted(&self, what: &str, server: usize, status: Status) -> StageResult {
+        let Some(refusal) = Refusal::of(status) else { return Ok(()) };
+        let text = format!("{} refuses {what}: {}", self.servers[server], access::advice(refusal));
+        if !access::is_admin_only(refusal) {
+            return Err(Finding::Undecided(text));
+        }
+        self.is_admin_refused.set(true);
+        Err(Finding::Skip(text))
+    }
+
+    /// Asks from a fresh socket; comes back later while the server says that it is overloaded.
+    pub fn ask(&mut self, server: usize, operation: Operation<'_>) -> Result<Reply, Finding> {
+        let packet = self.packet(operation);
+        self.ask_packet(server, packet)
+    }
+
+    /// As [`Self::ask`], for a packet.
+    pub fn ask_packet(&mut self, server: usize, mut packet: Packet) -> Result<Reply, Finding> {
+        let socket = self.socket()?;
+        for _ in 0..OVERLOAD_ROUNDS_MAX {
+            let reply = self.deliver(&socket, server, &packet)?;
+            let Some(wait_ms) = reply.overload_wait_ms.filter(|_| reply.status == Status::Overload) else {
+                return Ok(reply);
+            };
+            let wait = u64::try_from(wait_ms).unwrap_or_default();
+            std::thread::sleep(Duration::from_millis(wait).min(OVERLOAD_WAIT_MAX));
+            packet.id = self.fresh_id();
+            raw_datagram::replace_id(self.format, packet.id, &mut packet.bytes);
+        }
+        fail(format!(
+            "{} via {}: answered \"overloaded\" (code 3) {OVERLOAD_ROUNDS_MAX} times in a row",
+            packet.what, self.servers[server]
+        ))
+    }
+
+    /// Asks and insists on a status.
+    pub fn expect(
+        &mut self,
+        server: usize,
+        operation: Operation<'_>,
+        status: Status,
+    ) -> Result<Reply, Finding> {
+        let packet = self.packet(operation);
+        self.expect_packet(server, packet, status)
+    }
+
+    /// As [`Self::expect`], for a packet.
+    pub fn expect_packet(&mut self, server: usize, packet: Packet, status: Status) -> Result<Reply, Finding> {
+        let what = packet.what.clone();
+        let reply = self.ask_packet(server, packet)?;
+        self.insist(&what, server, &reply, status)?;
+        Ok(reply)
+    }
+
+    /// Fails unless a reply has this status.
+    pub fn insist(&self, what: &str, server: usize, reply: &Reply, status: Status) -> StageResult {
+        if reply.status == status {
+            return Ok(());
+        }
+        let code = |status: Status| format!("{} ({status})", status.code(self.format));
+        fail(format!(
+            "{what} via {}: expected code {}, got {}",
+            self.servers[server],
+            code(status),
+            code(reply.status)
+        ))
+    }
+
+    /// PUT that must succeed.
+    pub fn put(&mut self, server: usize, key: Key, bytes: &[u8], version: i32) -> StageResult {
+        self.expect(server, Operation::Put { key, value: Value { bytes, version } }, Status::Success)?;
+        Ok(())
+    }
+
+    /// GET that must return exactly this.
+    pub fn get(&mut self, server: usize, key: Key, bytes: &[u8], version: i32) -> StageResult {
+        let reply = self.expect(server, Operation::Get { key }, Status::Success)?;
+        let place = self.servers[server];
+        // A reply that leaves an empty value out says the same as one that writes it.
+        let got = reply.value.as_deref().unwrap_or_default();
+        if got != bytes {
+            return fail(format!("GET via {place}: {}", value_text::mismatch(bytes, got)));
+        }
+        if self.format == Format::Protobuf && reply.version != version {
+            return fail(format!("GET via {place}: expected version {version}, got {}", reply.version));
+        }
+        Ok(())
+    }
+
+    /// GET that must find nothing.
+    pub fn get_nothing(&mut self, server: usize, key: Key) -> StageResult {
+        self.expect(server, Operation::Get { key }, Status::NoSuchKey)?;
+        Ok(())
+    }
+
+    /// REMOVE that must succeed.
+    pub fn remove(&mut self, server: usize, key: Key) -> StageResult {
+        self.expect(server, Operation::Remove { key }, Status::Success)?;
+        Ok(())
+    }
+
+    /// How to read the replies to a packet.
+    pub fn awaited<'a>(&self, packet: &'a Packet) -> Awaited<'a> {
+        Awaited { format: self.format, command: packet.command, id: Some(packet.id), request: &packet.bytes }
+    }
+}

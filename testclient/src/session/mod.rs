@@ -1,0 +1,6 @@
+//! Talks to the servers under test, and judges their replies and their liveness. The commands share it.
+
+pub mod alive;
+pub mod cluster;
+pub mod judge;
+pub mod watch;
