@@ -11,7 +11,7 @@ use violet_results::words;
 
 use super::record::{Meta, STACKS_FILE};
 use super::stacks::{BYTES_MAX, Stacks};
-use super::{built_in, graph_names, svg};
+use super::{built_in, graph_names, moves, svg};
 
 /// A profile.
 pub struct Input {
@@ -55,6 +55,7 @@ pub fn read_pair(before: &Path, after: &Path, binaries: &[PathBuf]) -> Result<[I
             input.stacks = built_in::shortened(&input.stacks.text())?;
         }
     }
+    pair[0].stacks = moves::with_names_of(&pair[0].stacks, &pair[1].stacks);
     Ok(pair)
 }
 

@@ -15,6 +15,7 @@ mod graph_names;
 mod groups;
 mod index;
 mod input;
+mod moves;
 mod names;
 mod noise;
 mod picture;

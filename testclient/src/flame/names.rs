@@ -95,6 +95,7 @@ pub fn shorten(name: &str) -> Option<String> {
         // The server's frames are named by module, whichever crate that is in, so that profiles of all releases compare.
         Some((&("violet" | "violet_base" | "violet_store" | "violet_core"), inner))
         | Some((&"violet_server", inner @ ["admin" | "descriptors", ..])) => own(inner),
+        Some((&"violet_server", inner @ ["system", "descriptors", ..])) => own(&inner[1..]),
         Some((&"violet_server", inner)) => own(&[&["server"], inner].concat()),
         Some((first, rest)) if first.starts_with("violet_") => {
             [&[first.trim_start_matches("violet_")], rest].concat().join("::")
@@ -246,6 +247,22 @@ mod tests {
         check("x::<impl Wrapped<[T; 3]>>::fill", "Wrapped::fill");
         check("<fn(A) -> B as x::Y<Z>>::f", "fn(A)_->_B::f");
         check("", "[unknown]");
+    }
+
+    #[test]
+    fn the_folders_of_the_server_change_no_name() {
+        for (folder, path, expected) in [
+            ("data_plane", "job::Runner::run_batch", "server::Runner::run_batch"),
+            ("data_plane", "listener::Listener<P>::sleep", "server::Listener::sleep"),
+            ("net", "sockets::bind", "server::sockets::bind"),
+            ("net", "portable::send", "server::portable::send"),
+            ("net", "udp::sending::BatchSender::send", "server::BatchSender::send"),
+            ("system", "descriptors::raise_limit", "descriptors::raise_limit"),
+        ] {
+            for name in [format!("violet_server::{path}"), format!("violet_server::{folder}::{path}")] {
+                assert_eq!(shorten(&name).as_deref(), Some(expected), "{name}");
+            }
+        }
     }
 
     #[test]
