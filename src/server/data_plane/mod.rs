@@ -1,4 +1,5 @@
-//! Assembles and starts the listener, the job channel and the workers.
+//! Serves requests: the [`listener`] turns datagrams and TCP input into jobs, the [`channel`] queues them, and each
+//! [`worker`] runs them. This file assembles and starts the three.
 
 mod alarm;
 pub(crate) mod channel;

@@ -1,4 +1,6 @@
-//! Fail-fast startup validation: addresses, the seed list and the random seed.
+//! Prepares a node to serve: checks its settings and its host, claims its identity, and loads its data.
+//!
+//! This file is the fail-fast validation of addresses, the seed list and the random seed.
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
