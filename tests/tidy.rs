@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules of each package, from below: each may import those of the lines above it. Those that stand on
 /// one line import each other in a circle. Such a line may be parted, and no module may be added to it.
+/// A nested module belongs to its parent, unless it is listed too.
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "src/base",
@@ -26,6 +27,19 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("src/store", &["log", "backup", "storage", "simulated"]),
     ("src/core", &["outbox", "cluster", "replica", "requests", "node", "control", "memcached"]),
+    (
+        "src/server",
+        &[
+            "system",
+            "net",
+            "logging",
+            "tls",
+            "credentials",
+            "bulk control_plane data_plane persistence startup",
+            "admin",
+            "local_cluster",
+        ],
+    ),
     (
         "client/src",
         &[
@@ -162,22 +176,26 @@ const LAYERS: &[(&str, &[&str])] = &[
         "testclient/src",
         &[
             "settings",
-            "host noise",
-            "alive watch",
-            "live",
-            "cluster",
-            "judge",
+            "load::host bench::noise",
+            "session::alive session::watch",
+            "plan::live",
+            "session::cluster",
+            "session::judge",
+            "session",
             "servers",
-            "stages",
-            "client_loads cluster_bench cores_bench",
+            "check::stages",
+            "servers::client_loads",
+            "bench",
+            "bench::cluster",
+            "bench::cores",
             "flame",
-            "goals_bench",
+            "bench::goals",
             "endure",
-            "check_command",
-            "load_command",
-            "grid_command",
-            "orders",
-            "agents",
+            "check",
+            "load",
+            "load::grid",
+            "plan::orders",
+            "plan::agents",
             "plan",
             "command_line",
         ],
@@ -258,20 +276,54 @@ fn imports(code: &str) -> Vec<String> {
         .collect()
 }
 
+/// The paths in the code of `module`, from the crate's root. Grouped imports are expanded.
+fn paths_in(code: &str, module: &[&str]) -> Vec<String> {
+    let is_separator = |c: char| !c.is_alphanumeric() && !"_:".contains(c);
+    let (mut paths, mut groups) = (Vec::new(), Vec::<&str>::new());
+    for piece in code.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        let path = groups.concat() + word;
+        if piece.ends_with("::{") {
+            groups.push(word);
+        } else if !word.is_empty() && path.contains("::") {
+            let mut absolute = module.to_vec();
+            for segment in path.split("::") {
+                match segment {
+                    "crate" => absolute.clear(),
+                    "super" => _ = absolute.pop(),
+                    "self" => {}
+                    _ => absolute.push(segment),
+                }
+            }
+            paths.push(absolute.join("::"));
+        }
+        if piece.ends_with('}') {
+            groups.pop();
+        }
+    }
+    paths
+}
+
 #[test]
 fn imports_point_downward() {
     let mut wrong = Vec::new();
     for (folder, layers) in LAYERS {
-        let layer_of =
-            |module: &str| layers.iter().position(|layer| layer.split(' ').any(|one| one == module));
-        for (path, module, code) in sources_in(folder) {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+        let layer_of = |path: &str| {
+            std::iter::successors(Some(path), |path| Some(path.rsplit_once("::")?.0))
+                .find_map(|module| layers.iter().position(|layer| layer.split(' ').any(|one| one == module)))
+        };
+        for (path, top, code) in sources_in(folder) {
             let is_test = path.ends_with("tests.rs") || path.parent().is_some_and(|it| it.ends_with("tests"));
-            if ["main", "lib"].contains(&module.as_str()) || is_test {
+            if ["main", "lib"].contains(&top.as_str()) || is_test {
                 continue;
             }
-            let own = layer_of(&module).unwrap_or_else(|| panic!("{folder}: {module} has no layer"));
+            let file = path.strip_prefix(&root).expect("inside").with_extension("");
+            let module: Vec<&str> =
+                file.iter().filter_map(|it| it.to_str()).filter(|it| *it != "mod").collect();
+            let own = layer_of(&module.join("::")).unwrap_or_else(|| panic!("{folder}: {top} has no layer"));
             // What `main` brings in from other packages, and its own types, have none.
-            let upward = imports(&code).into_iter().filter(|import| Some(own) < layer_of(import));
+            let upward = paths_in(&code, &module).into_iter().filter(|import| Some(own) < layer_of(import));
             wrong.extend(upward.map(|import| format!("{} imports {import}", path.display())));
         }
     }
