@@ -9,7 +9,7 @@ use super::claim::ASKS_PER_ROUND_MAX;
 use crate::config::Config;
 use crate::ids::MemberId;
 use crate::node::Boot;
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::greeting::{Accord, Greeting};
 use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};

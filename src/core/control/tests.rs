@@ -7,8 +7,8 @@ use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
 use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
 use crate::metrics::Metrics;
-use crate::node::identity::StoredIdentity;
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::identity::StoredIdentity;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::greeting::{Accord, Greeting, IdReport};
 use std::collections::{BTreeMap, BTreeSet};
 

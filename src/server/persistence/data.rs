@@ -111,7 +111,7 @@ pub fn damaged_files(directory: &Path) -> Result<Files, DataError> {
     Ok(Files { _locks: locks(directory)?, ..Files::list(directory, false, MISSING_MAX)? })
 }
 
-/// Opens a directory read-only for [`PersistedState::peek`](crate::node::persisted_state::PersistedState::peek).
+/// Opens a directory read-only for [`PersistedState::peek`](crate::node::metadata::persisted_state::PersistedState::peek).
 pub(crate) fn files_to_peek(directory: &Path) -> Result<Files, DataError> {
     files(directory).or_else(|_| damaged_files(directory))
 }

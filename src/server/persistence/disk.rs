@@ -32,7 +32,7 @@ use crate::metrics::Sheet;
 use crate::metrics::times::Timer;
 use crate::node::Node;
 use crate::node::disk::{DiskPlane, Restored, Start};
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::spawn;
 use crate::startup::heartbeat::ReportingSlots;
 use crate::system::clock::Clock;

@@ -1,7 +1,7 @@
 //! Tells the node how much space its filesystem has. It has its own thread, because `statvfs` can hang with the disk.
 
 use crate::node::Node;
-use crate::node::room::Filesystem;
+use crate::node::local_capacity::Filesystem;
 use crate::spawn;
 use flume::RecvTimeoutError;
 use std::io;

@@ -6,7 +6,7 @@ use super::heartbeat::{HeartbeatSender, ReportingSlots};
 use crate::config::Config;
 use crate::control::claim::{ASK_EVERY, Claim, Refusal};
 use crate::node::Boot;
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
 use crate::persistence::data;
 use crate::system::clock::Clock;

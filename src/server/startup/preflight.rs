@@ -9,7 +9,7 @@ use crate::config::{Config, Consistency};
 use crate::control::claim::Claim;
 use crate::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
 use crate::node::Boot;
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::persistence::data::{self, DataError};
 use crate::requests::strict::has_backups;
 use crate::{StartError, warn, worker_count};

@@ -5,8 +5,8 @@
 use super::{Host, keeper};
 use crate::log::{Damage, Loaded, Log, RepairPlan, Scrubber, load};
 use crate::node::Boot;
-use crate::node::healing::has_other_copies;
-use crate::node::persisted_state::PersistedState;
+use crate::node::metadata::healing::has_other_copies;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::sim::disk::{Disk, Harm, Spot};
 use crate::time::Instant;
 

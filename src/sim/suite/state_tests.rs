@@ -4,7 +4,7 @@ use crate::Bugs;
 use crate::config::Config;
 use crate::host::Plan;
 use crate::network::quiet;
-use crate::node::state::ReportedState;
+use crate::node::status::ReportedState;
 use crate::time::Duration;
 use crate::world::World;
 use violet_link::Settings;

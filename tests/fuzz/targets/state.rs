@@ -3,7 +3,7 @@
 use super::{VALUE, VERSION, encoded, key, tagged};
 use violet::ids::{Form, MemberId, RequestKey};
 use violet::log::Entry;
-use violet::node::persisted_state::{Extension, PersistedState};
+use violet::node::metadata::persisted_state::{Extension, PersistedState};
 use violet::peer::MemberLists;
 use violet::storage::siblings::{CausalContext, Siblings};
 use violet_client::members::sibling_set::SiblingSet;

@@ -1,4 +1,4 @@
-//! Finds the tombstones that no member needs any more, by two rounds of [delivery statements](super::delivery).
+//! Finds the tombstones that no member needs any more, by two rounds of [delivery statements](crate::node::tombstone_gc::delivery).
 //!
 //! The first round shows that every write before some time has reached its holders. The second begins `stale-after-ms` later, when
 //! the last copies of those writes have arrived or expired, and shows that the same processes have fsynced them.
@@ -6,11 +6,11 @@
 //! Invariant: a tombstone is acknowledged only if no member was absent in either round. An absent member may have any key, because
 //! it may accept writes behind a network partition. The rounds then only raise the watermark of the members that are present.
 
-use super::Node;
-use super::delivery::{FsyncAge, basis_of};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
+use crate::node::Node;
+use crate::node::tombstone_gc::delivery::{FsyncAge, basis_of};
 use crate::peer::HANDOVERS_SINCE;
 use crate::peer::notice::{Delivery, Notice};
 use crate::replica::reconcile::DEPARTURE_MARGIN;
@@ -29,8 +29,8 @@ const NOTICED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The state of the rounds.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledgements {
-    pub(super) fsync_age: FsyncAge,
+pub(in crate::node) struct Acknowledgements {
+    pub(in crate::node) fsync_age: FsyncAge,
     round: Option<Round>,
     ended_at: Instant,
     /// The round that waits for a second one, and when it ended.
@@ -62,7 +62,7 @@ impl Round {
 
 impl Node {
     /// Advances the rounds, and marks what they have acknowledged.
-    pub(super) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
+    pub(in crate::node) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
         let state = &mut *self.acknowledgements.lock();
         state.fsync_age.advance(turn.now, self.replica.log());
         self.replica.acknowledge(&mut state.to_mark.0, state.to_mark.1);
@@ -135,7 +135,7 @@ impl Node {
         state.first = Some((round, now));
     }
 
-    pub(super) fn on_delivery(&self, turn: &Turn<'_>, from: u16, serial: u64, delivery: &Delivery) {
+    pub(in crate::node) fn on_delivery(&self, turn: &Turn<'_>, from: u16, serial: u64, delivery: &Delivery) {
         let (member, state) = (turn.view.member(from), &mut *self.acknowledgements.lock());
         member.peer.reachability.on_reply();
         let Some(round) = state.round.as_mut().filter(|round| round.began.as_nanos() == serial) else {
@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// Tells a member if it may still keep tombstones that are gone here.
-    pub(super) fn report_reclaimed(&self, turn: &mut Turn<'_>, to: u16, tombstones_from: u64) {
+    pub(in crate::node) fn report_reclaimed(&self, turn: &mut Turn<'_>, to: u16, tombstones_from: u64) {
         let time = self.replica.reclaimed_until();
         if tombstones_from < time && self.link.speaks(&turn.view.member(to).peer, HANDOVERS_SINCE) {
             self.send_notice(turn, to, &Notice::Reclaimed(time));

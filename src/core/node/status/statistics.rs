@@ -1,11 +1,11 @@
 //! The STATS report. Invariant: its lists are shortened so that it stays valid JSON within one datagram.
 
-use super::Node;
-use super::health::Redundancy;
 use crate::cluster::link::LinkStatus;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::{Histogram, Timer, command_of};
 use crate::metrics::{Group, Metric, Metrics};
+use crate::node::Node;
+use crate::node::member_reports::Redundancy;
 use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use crate::sorted::CompactSort;

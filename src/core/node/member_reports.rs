@@ -4,7 +4,7 @@
 //! a member's report asks for it, because the member may consider it delivered.
 
 use super::Node;
-use super::sweep::is_back;
+use super::tombstone_gc::is_back;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::peer::notice::{Notice, Report};

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the floor is the due time, so a member that applies it late erases nothing that was written after that time.
 
-use super::{Node, TICK_EVERY};
 use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::Token;
+use crate::node::{Node, TICK_EVERY};
 use crate::peer::notice::{FlushSchedule, Notice};
 use crate::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const REPORTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// What the node's tick remembers.
 #[derive(Debug, Default)]
-pub(super) struct FlushTimer {
+pub(in crate::node) struct FlushTimer {
     logged: FlushSchedule,
     ticked_at: Option<Instant>,
     held_until: Instant,
@@ -22,7 +22,7 @@ pub(super) struct FlushTimer {
 
 impl Node {
     /// Logs the schedule if it has changed, and applies it if it is due. Call it every tick.
-    pub(super) fn review_delayed_flush(&self, turn: &mut Turn<'_>, timer: &mut FlushTimer) {
+    pub(in crate::node) fn review_delayed_flush(&self, turn: &mut Turn<'_>, timer: &mut FlushTimer) {
         let (eviction, schedule) = (&self.replica.eviction, self.replica.eviction.schedule());
         if std::mem::replace(&mut timer.logged, schedule) != schedule {
             self.persist_scope();
@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Handles the round of a front end that has taken the command.
-    pub(super) fn on_flush_schedule(
+    pub(in crate::node) fn on_flush_schedule(
         &self,
         turn: &mut Turn<'_>,
         from: u16,
@@ -58,7 +58,7 @@ impl Node {
         self.send_notice(turn, from, &Notice::Flushed(token, schedule.due_at, 0));
     }
 
-    pub(super) fn adopt_schedule(&self, schedule: FlushSchedule) {
+    pub(in crate::node) fn adopt_schedule(&self, schedule: FlushSchedule) {
         if !inject!(self.replica, flush_schedules_stay_local) {
             self.replica.eviction.merge_schedule(schedule);
         }

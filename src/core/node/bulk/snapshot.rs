@@ -2,8 +2,8 @@
 //!
 //! Nodes decode their own logs, so the client does not depend on the log format.
 
-use super::Node;
 use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot, is_damage};
+use crate::node::Node;
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
 use crate::time::Instant;

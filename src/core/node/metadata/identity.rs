@@ -6,10 +6,10 @@
 //! derives from the receiver's address. Replication frames and transfers use the real ID, so a node on a reused address
 //! never answers for its predecessor.
 
-use super::Node;
 use crate::cluster::MemberState;
 use crate::cluster::membership::Name;
 use crate::ids::MemberId;
+use crate::node::Node;
 use crate::peer::greeting::IdMode;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

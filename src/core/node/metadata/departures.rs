@@ -1,9 +1,9 @@
 //! Tells a new member which members were absent before it started. Gossip names only the live ones, so it would otherwise
 //! collect the tombstones that the other replicas keep for them.
 
-use super::Node;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
+use crate::node::Node;
 use crate::peer::HANDOVERS_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::CompactSort;
@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 32;
 
 impl Node {
     /// Sends them to a member that compares its copies, until it has its place in the layout.
-    pub(super) fn report_departures(&self, turn: &mut Turn<'_>, to: u16) {
+    pub(in crate::node) fn report_departures(&self, turn: &mut Turn<'_>, to: u16) {
         let peer = &turn.view.member(to).peer;
         if (peer.member_status().full && turn.view.is_settled()) || !self.link.speaks(peer, HANDOVERS_SINCE) {
             return;
@@ -41,7 +41,7 @@ impl Node {
     }
 
     /// Handles [`Notice::Absent`]. The next change of the persisted state stores them.
-    pub(super) fn on_departures(&self, turn: &Turn<'_>, absent: &[(u64, u64)]) {
+    pub(in crate::node) fn on_departures(&self, turn: &Turn<'_>, absent: &[(u64, u64)]) {
         let mut persisted = self.persisted.lock();
         for &(id, contact) in absent.iter().take(NAMED_MAX) {
             if turn.view.index_of(MemberId(id)).is_none() {

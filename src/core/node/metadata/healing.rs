@@ -1,9 +1,9 @@
 //! Decides whether a node can [heal](crate::replica::reconcile) a salvaged log from other replicas, and prepares that.
 
-use super::Node;
-use super::persisted_state::PersistedState;
 use crate::cluster::layout::replicas_in;
 use crate::config::Config;
+use crate::node::Node;
+use crate::node::metadata::persisted_state::PersistedState;
 use crate::time::Instant;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -22,7 +22,12 @@ pub fn has_other_copies(config: &Config, seeds: &[SocketAddr], stored: &Persiste
 
 impl Node {
     /// Call it after the replay of a salvaged log, and before the wipeout floor is restored.
-    pub(super) fn begin_healing(&self, period: Range<u64>, wiped_at: u64, persisted: &mut PersistedState) {
+    pub(in crate::node) fn begin_healing(
+        &self,
+        period: Range<u64>,
+        wiped_at: u64,
+        persisted: &mut PersistedState,
+    ) {
         let (count, held) = (self.view().partitions(), self.replica.partitions_held());
         // The entry of a wipeout may be lost, but every later batch has its time.
         held.iter().for_each(|partition| self.replica.forget_until(*partition, wiped_at));

@@ -3,6 +3,9 @@
 //! This node knows the size of its own partitions exactly. Any other partition is assumed to have the average size of
 //! the other partitions of its replicas, from their reports.
 
+pub mod operations;
+pub(super) mod standby;
+
 use super::Node;
 use crate::cluster::ClusterView;
 use crate::cluster::layout::Layout;

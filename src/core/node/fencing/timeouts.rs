@@ -1,7 +1,7 @@
 //! Exchanges `suspect-after-ms` between members, and applies the [safe timeouts](crate::replica::state::timeouts).
 
-use super::Node;
 use crate::cluster::{ClusterView, Member, MemberState, Turn};
+use crate::node::Node;
 use crate::peer::NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::replica::state::timeouts::{self, SUSPECT_AFTER_ASSUMED};
@@ -10,14 +10,14 @@ use std::net::SocketAddr;
 
 /// The two timeouts as configured.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Configured {
-    pub(super) fence_after: Duration,
-    pub(super) suspect_after: Duration,
+pub(in crate::node) struct Configured {
+    pub(in crate::node) fence_after: Duration,
+    pub(in crate::node) suspect_after: Duration,
 }
 
 impl Node {
     /// Accompanies the catch-up handshake, which precedes a node's first write. Reports repeat the value reliably.
-    pub(super) fn announce_timeout(&self, turn: &mut Turn<'_>, to: u16) {
+    pub(in crate::node) fn announce_timeout(&self, turn: &mut Turn<'_>, to: u16) {
         if self.suspect_after != SUSPECT_AFTER_ASSUMED
             && self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE)
         {
@@ -26,7 +26,7 @@ impl Node {
     }
 
     /// Recomputes the fence timeout from the peers' suspicion timeouts.
-    pub(super) fn update_fence_timeout(&self, view: &ClusterView) {
+    pub(in crate::node) fn update_fence_timeout(&self, view: &ClusterView) {
         let strictest =
             self.strictest_peer(view).filter(|_| !inject!(self.replica, fence_timeout_is_not_lowered));
         let setting = self.configured.fence_after;

@@ -3,8 +3,10 @@
 //! Invariant: readiness derives from the [state machine](crate::replica::state); only a detached log and an
 //! older cluster override it.
 
+pub(super) mod statistics;
+
 use super::Node;
-use super::health::Redundancy;
+use super::member_reports::Redundancy;
 use crate::clock::ClockHealth;
 use crate::cluster::MemberState;
 use crate::config::{Config, Consistency, Durability, Values, WhenFull};

@@ -10,8 +10,10 @@
 //! otherwise take all older keys of that cluster. Release `111c48e` takes the highest floor in a log, so a node whose
 //! floor falls compacts its whole log to allow a rollback.
 
+pub(super) mod delayed_flush;
+
 use super::Node;
-use super::persisted_state::PersistedState;
+use super::metadata::persisted_state::PersistedState;
 use crate::cluster::{Member, Turn};
 use crate::events::Level;
 use crate::ids::{Generation, MemberId};

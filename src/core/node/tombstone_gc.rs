@@ -7,6 +7,9 @@
 //! `stale-after-ms`, after which no frame with an older value can arrive. That relies on receipts, so it does not apply beside an
 //! older release.
 
+pub(super) mod acknowledgements;
+pub(super) mod delivery;
+
 use super::Node;
 use crate::cluster::{Member, MemberState, Turn};
 use crate::ids::MemberId;

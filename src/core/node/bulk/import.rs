@@ -1,8 +1,8 @@
 //! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
 
-use super::Node;
 use crate::ids::Version;
 use crate::log::{Log, ReadSlot};
+use crate::node::Node;
 use crate::peer::transfer::{self, Copied, Kept, TIME};
 use crate::replica::import::apply;
 use crate::time::Instant;
@@ -21,7 +21,12 @@ impl Node {
     }
 
     /// Answers a loader's request. Returns `false` for any other or an invalid request.
-    pub(super) fn answer_import(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
+    pub(in crate::node) fn answer_import(
+        &self,
+        request: &[u8],
+        read: ReadSlot<'_>,
+        response: &mut Vec<u8>,
+    ) -> bool {
         let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
         let clock = &self.requests.shared.clock;
         let time = clock.latest(now).as_nanos().max(clock.last());

@@ -1,8 +1,8 @@
 //! Operator commands that move data: a planned leave and a change of the replica count. Both check capacity first.
 
-use super::Node;
-use super::capacity::Shortfall;
 use crate::cluster::REPLICAS_MAX;
+use crate::node::Node;
+use crate::node::planner::Shortfall;
 use crate::replica::state::Leave;
 use crate::time::Instant;
 use std::fmt;
@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// Checks that the other members can take this node's data.
-    pub(super) fn check_leave(&self) -> Result<(), Refusal> {
+    pub(in crate::node) fn check_leave(&self) -> Result<(), Refusal> {
         let view = self.view.load();
         let stays = |index: u16| {
             index != view.me()

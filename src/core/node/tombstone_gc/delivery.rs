@@ -1,12 +1,12 @@
-//! This node's [`Delivery`] statement, from which members [acknowledge tombstones](super::acknowledgements).
+//! This node's [`Delivery`] statement, from which members [acknowledge tombstones](crate::node::tombstone_gc::acknowledgements).
 //!
 //! Invariant: it covers a partition only if this node's copy has every write, and no write, hint, transfer or leftover here can
 //! bring an older record to a member that is present.
 
-use super::Node;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
 use crate::log::Log;
+use crate::node::Node;
 use crate::peer::PartitionSet;
 use crate::peer::notice::{Delivery, Notice};
 use crate::time::{Duration, Instant};
@@ -19,14 +19,14 @@ const HINTS_LISTED_MAX: usize = 1_024;
 
 /// How far the log's fsyncs are behind.
 #[derive(Debug, Default)]
-pub(super) struct FsyncAge {
+pub(in crate::node) struct FsyncAge {
     /// The end of the log at some time.
     checkpoint: (u64, Instant),
     synced_until: Instant,
 }
 
 impl FsyncAge {
-    pub(super) fn advance(&mut self, now: Instant, log: Option<&Log>) {
+    pub(in crate::node) fn advance(&mut self, now: Instant, log: Option<&Log>) {
         let (end, durable) = log.map_or((0, 0), |log| (log.end(), log.durable_offset()));
         if self.checkpoint.0 <= durable {
             self.synced_until = if end <= durable { now } else { self.checkpoint.1 };
@@ -36,7 +36,7 @@ impl FsyncAge {
 }
 
 /// See [`Delivery::basis`].
-pub(super) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
+pub(in crate::node) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
     let present = (0..).zip(turn.view.members()).filter(|(index, _)| turn.is_available(*index));
     present.fold(turn.view.layout(), |hash, (index, member)| {
         let generation = if index == turn.view.me() { link.generation() } else { member.peer.generation() };
@@ -45,12 +45,12 @@ pub(super) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
 }
 
 impl Node {
-    pub(super) fn on_check_delivery(&self, turn: &mut Turn<'_>, from: u16, serial: u64) {
+    pub(in crate::node) fn on_check_delivery(&self, turn: &mut Turn<'_>, from: u16, serial: u64) {
         let delivery = self.delivery(turn, &self.acknowledgements.lock().fsync_age);
         self.send_notice(turn, from, &Notice::Delivery(serial, delivery));
     }
 
-    pub(super) fn delivery(&self, turn: &Turn<'_>, fsync_age: &FsyncAge) -> Delivery {
+    pub(in crate::node) fn delivery(&self, turn: &Turn<'_>, fsync_age: &FsyncAge) -> Delivery {
         let in_flight = [
             self.requests.protocol.oldest_unconfirmed().map(|(began, _)| began),
             self.anti_entropy.pulling_since(),

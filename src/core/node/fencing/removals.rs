@@ -8,10 +8,10 @@
 //!
 //! Until the notice arrives, or anti-entropy repairs its partitions, such a member can serve overwritten values.
 
-use super::Node;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
+use crate::node::Node;
 use crate::peer::EVICTION_NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::VecMap;
@@ -22,11 +22,11 @@ use std::cmp::Ordering;
 const STATUS_VALID_FOR: Duration = Duration::from_millis(500);
 
 /// The evicted members that have not acknowledged a notice.
-pub(super) type Evictions = VecMap<MemberId, EvictedBy>;
+pub(in crate::node) type Evictions = VecMap<MemberId, EvictedBy>;
 
 /// The side that this node was on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EvictedBy {
+pub(in crate::node) enum EvictedBy {
     /// With this node's catch-up round then.
     Majority(u64),
     Half,
@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// Fences this node, unless it is going to sync all its partitions anyway.
-    pub(super) fn on_evicted(&self, turn: &mut Turn<'_>, from: u16) {
+    pub(in crate::node) fn on_evicted(&self, turn: &mut Turn<'_>, from: u16) {
         let view = turn.view;
         let serves =
             |partition| view.is_replica_of(partition, view.me()) && self.states.is_current(partition);

@@ -6,13 +6,13 @@
 //! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the
 //! unreplicated writes and the gaps.
 
-use super::identity::StoredIdentity;
-use super::sweep::is_back;
-use super::{Node, ReceivedLayouts};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
 use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
+use crate::node::metadata::identity::StoredIdentity;
+use crate::node::tombstone_gc::is_back;
+use crate::node::{Node, ReceivedLayouts};
 use crate::peer::greeting::IdMode;
 use crate::peer::notice::FlushSchedule;
 use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
@@ -49,28 +49,28 @@ pub struct PersistedState {
     /// Tombstones before this time were eligible for GC.
     pub swept: u64,
     /// Partitions that were not in sync.
-    pub(super) incomplete: PartitionSet,
+    pub(in crate::node) incomplete: PartitionSet,
     /// `None` in a log of release `5895255`.
     pub extension: Option<Extension>,
     /// Encoded after the extension; `None` in older logs.
     pub identity: Option<StoredIdentity>,
     /// The floors when the entry was written, encoded after the identity; empty in older logs. Only replay sets them.
-    pub(super) floors: Floors,
+    pub(in crate::node) floors: Floors,
     /// The same for the delayed flush, which follows the floors.
-    pub(super) flush_schedule: FlushSchedule,
+    pub(in crate::node) flush_schedule: FlushSchedule,
     /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
-    pub(super) unreplicated: Option<Unreplicated>,
+    pub(in crate::node) unreplicated: Option<Unreplicated>,
     /// When the first process after [`Self::synced_until`] started.
-    pub(super) resumed_at: u64,
+    pub(in crate::node) resumed_at: u64,
     /// Encoded last. `None` if release `f78e63c` or an earlier one wrote the entry.
-    pub(super) gaps: Option<Gaps>,
+    pub(in crate::node) gaps: Option<Gaps>,
     /// What `departed` had for the members that are back. It is not stored.
-    pub(super) returned: VecMap<MemberId, Instant>,
+    pub(in crate::node) returned: VecMap<MemberId, Instant>,
 }
 
 /// The copies that lack values of other replicas. A restart must not make them look complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Gaps {
+pub(in crate::node) struct Gaps {
     partitions: PartitionSet,
     /// The last wipeout that they account for.
     wiped_at: u64,
@@ -84,17 +84,17 @@ pub struct Extension {
     /// The replica count in the frame key; 0 if unknown.
     pub founding_count: usize,
     /// Set from a restart until the node is in sync again: when it last was.
-    pub(super) synced_until: Option<u64>,
+    pub(in crate::node) synced_until: Option<u64>,
     /// The newest tombstone known to have been collected in the cluster.
-    pub(super) purged_until: u64,
+    pub(in crate::node) purged_until: u64,
     /// The complete copies, grouped by origin.
-    pub(super) complete: Vec<(u64, PartitionSet)>,
+    pub(in crate::node) complete: Vec<(u64, PartitionSet)>,
     /// The number of partitions that `complete` and `orphans` refer to.
     partitions: u16,
     orphans: Orphans,
     /// The cluster's ID before it last merged with another, and when that was.
-    pub(super) former_cluster: u64,
-    pub(super) merged_at: u64,
+    pub(in crate::node) former_cluster: u64,
+    pub(in crate::node) merged_at: u64,
 }
 
 impl PersistedState {
@@ -197,7 +197,7 @@ impl PersistedState {
     }
 
     /// Whether the last process ran a release without receipts. Every process logs the state when it starts.
-    pub(super) fn is_of_older_release(&self) -> bool {
+    pub(in crate::node) fn is_of_older_release(&self) -> bool {
         self.gaps.is_none() && self.me != MemberId::default()
     }
 
@@ -210,7 +210,7 @@ impl PersistedState {
     }
 
     /// When the data was last in sync, if it comes from the log and has not been in sync since.
-    pub(super) fn synced_until(&self) -> Option<Instant> {
+    pub(in crate::node) fn synced_until(&self) -> Option<Instant> {
         self.extension.as_ref()?.synced_until.map(Instant::from_nanos)
     }
 }
@@ -229,7 +229,7 @@ impl Node {
     }
 
     /// Appends the state to the log, if there is one.
-    pub(super) fn persist(&self, persisted: &PersistedState) {
+    pub(in crate::node) fn persist(&self, persisted: &PersistedState) {
         if inject!(self.replica, floors_are_not_logged) {
             return self.persist_with(persisted, &Floors::default());
         }
@@ -356,7 +356,7 @@ impl Node {
     }
 
     /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
-    pub(super) fn last_contact(&self, heard_at: Instant) -> Instant {
+    pub(in crate::node) fn last_contact(&self, heard_at: Instant) -> Instant {
         if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock().time_at(heard_at) }
     }
 

@@ -3,9 +3,9 @@
 //!
 //! To the other members that is a planned leave that does not end. The node joins by itself once its share fits.
 
-use super::Node;
 use crate::cluster::ClusterView;
 use crate::events::Level;
+use crate::node::Node;
 use crate::outbox::Outbox;
 use crate::peer::notice::Report;
 use crate::peer::{NOTICES_SINCE, PartitionSet};
@@ -18,7 +18,7 @@ const ESTIMATE_ERROR_SLOTS: u64 = 2;
 
 /// The progress of the check. Locked before the reports.
 #[derive(Debug, Default)]
-pub(super) enum JoinCheck {
+pub(in crate::node) enum JoinCheck {
     /// The node is copying its first partitions, or awaits the members' reports.
     #[default]
     Copying,
@@ -37,14 +37,14 @@ impl Node {
 
     /// The partitions that lack a copy because this node stands by: all of them, if too few members are placed. The other
     /// members cannot tell a standby from a leave, so only this node counts them.
-    pub(super) fn under_replicated_by_standby(&self, view: &ClusterView) -> usize {
+    pub(in crate::node) fn under_replicated_by_standby(&self, view: &ClusterView) -> usize {
         let replicas = view.changed_replicas().unwrap_or(self.requests.shared.settings.replicas);
         let lacks_copies = self.replica.is_standing_by() && view.replicas_of(0).len() < replicas;
         if lacks_copies { view.partitions().into() } else { 0 }
     }
 
     /// Makes the node keep or leave its place whatever its disk space.
-    pub(super) fn end_join_check(&self) {
+    pub(in crate::node) fn end_join_check(&self) {
         *self.join_check.lock() = JoinCheck::Ended;
         self.replica.note_standby(false);
     }
