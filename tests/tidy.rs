@@ -335,23 +335,73 @@ const REQUEST_LAYERS: [&str; 6] = ["op", "access", "shared", "available strict",
 
 #[test]
 fn imports_in_the_request_path_point_downward() {
-    let layer_of =
-        |module: &str| REQUEST_LAYERS.iter().position(|layer| layer.split(' ').any(|one| one == module));
+    check_core_layers("requests", &REQUEST_LAYERS, &["mod"]);
+}
+
+/// The modules of a node from the bottom up. Those in one layer may not import each other.
+const NODE_LAYERS: [&str; 10] = [
+    "boot current_view memory refusal",
+    "foundation",
+    "backups fencing hints horizon local_capacity unreadable",
+    "metadata",
+    "member_reports floors",
+    "items planner tombstone_gc",
+    "idle_sweeps vouching watchdog",
+    "catch_up repair",
+    "status",
+    "bulk",
+];
+
+/// The modules above the components: the parts of the dispatcher, and the disk plane, which drives a whole node.
+const DISPATCHERS: [&str; 4] = ["frames", "streams", "cold_reads", "disk"];
+
+#[test]
+fn the_components_of_a_node_form_layers() {
+    check_core_layers("node", &NODE_LAYERS, &DISPATCHERS);
+}
+
+/// A method call needs no import, so the layers hold only while no component has a handle to everything.
+#[test]
+fn no_component_reaches_the_whole_node() {
+    let mut wrong = Vec::new();
+    for (path, module, code) in sources_in("src/core/node") {
+        let is_component = !DISPATCHERS.contains(&module.as_str());
+        for line in code.lines() {
+            let names = |name| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
+            let only_builds =
+                module == "foundation" || line.starts_with("use ") || line.contains("base: &Foundation");
+            if (is_component && names("Node")) || (names("Foundation") && !only_builds) {
+                wrong.push(format!("{}: {line}", path.display()));
+            }
+        }
+    }
+    for (path, module, code) in sources_in("src/core") {
+        if module != "node" && code.contains("impl Node ") {
+            wrong.push(format!("{} extends Node", path.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Checks that each module in a folder of the core imports only lower layers. Those on `top` may import any.
+fn check_core_layers(folder: &str, layers: &[&str], top: &[&str]) {
+    let layer_of = |module: &str| layers.iter().position(|layer| layer.split(' ').any(|one| one == module));
     let (mut wrong, mut checked) = (Vec::new(), 0);
-    for (path, module, code) in
-        sources_in("src/core/requests").into_iter().filter(|(_, module, _)| module != "mod")
+    for (path, module, code) in sources_in(&format!("src/core/{folder}"))
+        .into_iter()
+        .filter(|(_, module, _)| !top.contains(&module.as_str()))
     {
         let own = layer_of(&module).unwrap_or_else(|| panic!("{module} has no layer"));
-        let below = path.components().rev().take_while(|part| part.as_os_str() != "requests").count();
+        let below = path.components().rev().take_while(|part| part.as_os_str() != folder).count();
         let to_root = "super::".repeat(below - usize::from(path.ends_with("mod.rs")));
-        // Makes `requests` the root of all paths into it, and hides the others.
+        // Makes the folder the root of all paths into it, and hides the others.
         let code = code
             .replace("crate::", "other::")
-            .replace("other::requests::", "crate::")
+            .replace(&format!("other::{folder}::"), "crate::")
             .replace(&to_root, "crate::");
         for import in imports(&code).into_iter().filter(|import| *import != module) {
             checked += 1;
-            // A re-export of `requests` has no layer, and could hide an upward import.
+            // A re-export has no layer, and could hide an upward import.
             if layer_of(&import).is_none_or(|layer| own <= layer) {
                 wrong.push(format!("{} imports {import}", path.display()));
             }

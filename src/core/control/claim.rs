@@ -15,7 +15,7 @@ use crate::config::{Config, Consistency, GossipPreset};
 use crate::ids::{Generation, MemberId};
 use crate::inject::Bugs;
 use crate::node::Boot;
-use crate::node::metadata::identity::Identity;
+use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::OWN_IDS_SINCE;
 use crate::peer::greeting::{Accord, Greeting, IdMode, IdReport};

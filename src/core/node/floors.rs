@@ -12,19 +12,27 @@
 
 pub(super) mod delayed_flush;
 
-use super::Node;
+use super::foundation::Foundation;
+use super::metadata::Metadata;
 use super::metadata::persisted_state::PersistedState;
+use crate::clock::HybridClock;
+use crate::cluster::link::Link;
 use crate::cluster::{Member, Turn};
 use crate::events::Level;
 use crate::ids::{Generation, MemberId};
 use crate::log::Entry;
 use crate::peer::notice::{FloorReport, Notice};
 use crate::peer::{ITEMS_SINCE, SCOPED_FLOORS_SINCE};
+use crate::replica::Replica;
+use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::floors::Floors;
-use crate::replica::state::SyncReason;
+use crate::replica::state::{ReplicaStates, SyncReason};
+use crate::requests::Shared;
 use crate::sorted::{VecMap, VecSet};
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The first member names the scope of a new cluster. The others wait this long for it before they name their own.
@@ -35,7 +43,7 @@ const ROUTINE_ONE_IN: u64 = 20;
 
 /// What this node knows of the members' scopes.
 #[derive(Debug, Default)]
-pub(super) struct Scope {
+struct Scope {
     /// The processes that have the same scope, and since when that is known.
     agreed: VecMap<MemberId, (Generation, Instant)>,
     /// The members with which this node's data has a common history.
@@ -92,11 +100,40 @@ impl Scope {
     }
 }
 
-impl Node {
+/// Exchanges eviction and flush floors with the members.
+#[derive(Debug)]
+pub(crate) struct FloorExchange {
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    anti_entropy: Arc<AntiEntropy>,
+    shared: Arc<Shared>,
+    metadata: Arc<Metadata>,
+    is_strict: bool,
+    /// Locked before anti-entropy and the metadata.
+    scope: Mutex<Scope>,
+}
+
+impl FloorExchange {
+    pub(super) fn new(base: &Foundation, metadata: &Arc<Metadata>) -> Self {
+        Self {
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            anti_entropy: Arc::clone(&base.anti_entropy),
+            shared: Arc::clone(&base.requests.shared),
+            metadata: Arc::clone(metadata),
+            is_strict: base.strict.is_some(),
+            scope: Mutex::default(),
+        }
+    }
+
     /// Continues from a log. The floor of an older release applies to the cluster that the log names.
     pub(super) fn restore_floors(&self, logged: LoggedFloors, persisted: &PersistedState) {
         let has_evicted = logged.floor < self.replica.eviction.floor();
-        self.requests.shared.raise_floor(logged.floor.max(self.replica.eviction.floor()));
+        self.shared.raise_floor(logged.floor.max(self.replica.eviction.floor()));
         if self.replica.eviction.learn(&logged.floors) == 0
             && logged.floors.is_empty()
             && persisted.cluster != 0
@@ -112,7 +149,7 @@ impl Node {
 
     /// Gives a cluster that starts from copies of another's directories a scope of its own.
     pub(crate) fn split_scope(&self, name: &str) {
-        let cluster = self.persisted.lock().cluster;
+        let cluster = self.metadata.cluster();
         self.replica.eviction.clear_schedule();
         self.replica.eviction.start_scope(xxh3_64_with_seed(name.as_bytes(), cluster));
     }
@@ -140,7 +177,7 @@ impl Node {
         let is_its_turn = !is_routine
             || (scope.unchanged_for / u64::from(count) + u64::from(scope.reminded))
                 .is_multiple_of(ROUTINE_ONE_IN);
-        let needs_reminder = (self.is_activated() && is_its_turn)
+        let needs_reminder = (self.shared.is_activated() && is_its_turn)
             || scope.agreed_at(turn.view.member(scope.reminded)).is_none();
         let due = if scope.announced != floors {
             0..count
@@ -157,8 +194,8 @@ impl Node {
         let (member, eviction, scope) = (turn.view.member(to), &self.replica.eviction, self.scope.lock());
         let floors = eviction.floors();
         let may_be_older = (member.peer.is_guess() || member.peer.heard_at() == Instant::ZERO)
-            && self.refuses_older_clusters();
-        let notice = if !self.has_floors() || may_be_older || inject!(self.replica, syncs_ignore_the_floor) {
+            && self.shared.refuses_older_clusters();
+        let notice = if self.is_strict || may_be_older || inject!(self.replica, syncs_ignore_the_floor) {
             return;
         } else if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) && !floors.is_empty() {
             Notice::Floors(FloorReport {
@@ -168,13 +205,13 @@ impl Node {
                 wants_reply: scope.agreed_at(member).is_none(),
                 schedule: eviction.schedule(),
             })
-        } else if self.link.speaks(&member.peer, ITEMS_SINCE) && self.is_activated() {
+        } else if self.link.speaks(&member.peer, ITEMS_SINCE) && self.shared.is_activated() {
             Notice::Floor(if self.has_same_scope(&scope, member) { eviction.floor() } else { ACTIVATED })
         } else {
             return;
         };
         drop(scope);
-        self.send_notice(turn, to, &notice);
+        self.link.send_notice(turn, to, &notice);
     }
 
     pub(super) fn on_floors(&self, turn: &mut Turn<'_>, from: u16, report: &FloorReport) {
@@ -190,7 +227,7 @@ impl Node {
         };
         self.adopt_floor(turn, from, eviction.learn(&theirs).max(unscoped), report.flushed_at);
         if !had_scope {
-            self.persist_scope();
+            self.metadata.persist_scope();
         }
         let own = eviction.floors();
         // A member that has merged already reports the size of this node's own side.
@@ -228,7 +265,7 @@ impl Node {
     pub(super) fn on_floor(&self, turn: &mut Turn<'_>, from: u16, floor: u64, asked_at: Instant) -> bool {
         let (member, eviction, scope) =
             (turn.view.member(from), &self.replica.eviction, &mut *self.scope.lock());
-        self.requests.shared.raise_floor(floor.min(ACTIVATED));
+        self.shared.raise_floor(floor.min(ACTIVATED));
         let is_ours = if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) {
             scope.agreed_at(member).is_some_and(|at| at <= asked_at)
         } else if let Some(brought) = eviction.with_floors(|floors| floors.of(member.id.0)) {
@@ -270,7 +307,7 @@ impl Node {
     }
 
     /// Whether every live member has reported this node's scope, and with it its flush schedule.
-    pub(super) fn has_heard_all_scopes(&self, turn: &Turn<'_>) -> bool {
+    fn has_heard_all_scopes(&self, turn: &Turn<'_>) -> bool {
         let (scope, view) = (self.scope.lock(), turn.view);
         (0..).zip(view.members()).all(|(index, member)| {
             let is_old =
@@ -292,11 +329,11 @@ impl Node {
     /// Puts a member's floor in force, and logs it if it comes from a flush. Outside a cache, every floor does.
     fn adopt_floor(&self, turn: &mut Turn<'_>, from: u16, floor: u64, flushed_at: u64) {
         let (eviction, before) = (&self.replica.eviction, self.replica.eviction.floor().max(ACTIVATED));
-        self.requests.shared.raise_floor(floor);
+        self.shared.raise_floor(floor);
         let flushed_at = if eviction.is_on() { flushed_at } else { floor };
         if before < flushed_at && flushed_at <= floor {
             eviction.note_flush(flushed_at);
-            let age = self.clock().latest(turn.now).since(Instant::from_nanos(flushed_at)).as_secs();
+            let age = self.clock.latest(turn.now).since(Instant::from_nanos(flushed_at)).as_secs();
             let text = format!(
                 "adopted a flush_all from {}; it erases all keys older than {age} s",
                 turn.view.member(from).address
@@ -307,30 +344,22 @@ impl Node {
 
     /// Returns `false` if the cluster has no ID yet.
     fn found_scope(&self) -> bool {
-        let cluster = self.persisted.lock().cluster;
+        let cluster = self.metadata.cluster();
         if cluster != 0 {
             self.replica.eviction.start_scope(cluster);
-            self.persist_scope();
+            self.metadata.persist_scope();
         }
         cluster != 0
     }
 
-    /// A node that has never joined has no state to add the floors to; its join persists them.
-    pub(super) fn persist_scope(&self) {
-        let persisted = self.persisted.lock();
-        if persisted.cluster != 0 {
-            self.persist(&persisted);
-        }
-    }
-
     fn defer_to_larger_cluster(&self, turn: &mut Turn<'_>) {
-        let time = self.clock().next(turn.now).time;
+        let time = self.clock.next(turn.now).time;
         self.replica.completeness.reset_origins(time);
         // To take its share, this node would evict, and with its own oldest records all older keys of that cluster.
         if self.replica.eviction.is_on()
             && self.replica.capacity_bytes() / 2 < self.replica.usage().live_bytes
         {
-            self.requests.shared.raise_floor(time);
+            self.shared.raise_floor(time);
             turn.outbox.say(
                 Level::Warn,
                 "merge",
@@ -366,7 +395,7 @@ impl Node {
             self.replica.raise_floor(floor);
             self.replica.restore_wiped(wiped_at);
         }
-        self.persist_scope();
+        self.metadata.persist_scope();
         scope.agreed.clear();
         if had_floor {
             self.anti_entropy.start_over();

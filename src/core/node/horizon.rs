@@ -1,7 +1,13 @@
 //! How far tombstone GC has come, here and elsewhere. Horizons and versions are cluster times in nanoseconds.
 
+use super::boot::Boot;
+use super::foundation::Foundation;
+use crate::replica::Replica;
+use crate::replica::state::ReplicaStates;
 use crate::time::{Duration, Instant};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// How long the GC horizon stays where a returning node was told it is: until its comparisons take over.
 const HORIZON_HELD_FOR: Duration = Duration::from_secs(5);
@@ -9,20 +15,35 @@ const HORIZON_HELD_FOR: Duration = Duration::from_secs(5);
 /// How often the GC horizon is computed and hints expire.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default)]
+/// Tracks how far tombstone GC has come.
+#[derive(Debug)]
 pub(super) struct Horizon {
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
     current: AtomicU64,
     highest: AtomicU64,
-    /// The local times of its last computation, and before which it does not advance.
+    /// The local time of its last computation.
     computed_at: AtomicU64,
+    /// The local time before which it does not advance.
     held_until: AtomicU64,
+    /// The newest tombstone that other members or earlier processes have collected.
     purged_elsewhere: AtomicU64,
+    /// `purged_elsewhere` as of this process's join.
     purged_before_join: AtomicU64,
 }
 
 impl Horizon {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { computed_at: now.as_nanos().into(), ..Self::default() }
+    pub(super) fn new(base: &Foundation, boot: &Boot) -> Self {
+        Self {
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            current: AtomicU64::new(0),
+            highest: AtomicU64::new(0),
+            computed_at: boot.now.as_nanos().into(),
+            held_until: AtomicU64::new(0),
+            purged_elsewhere: AtomicU64::new(0),
+            purged_before_join: AtomicU64::new(0),
+        }
     }
 
     /// Tombstones before this are eligible for GC.
@@ -58,20 +79,22 @@ impl Horizon {
         self.held_until.store((now + HORIZON_HELD_FOR).as_nanos(), Relaxed);
     }
 
-    /// The newest tombstone that other members or earlier processes have collected.
-    pub(super) fn purged_elsewhere(&self) -> u64 {
-        self.purged_elsewhere.load(Relaxed)
-    }
-
-    /// The same as of this process's join.
-    pub(super) fn purged_before_join(&self) -> u64 {
-        self.purged_before_join.load(Relaxed)
-    }
-
-    pub(super) fn note_purged_elsewhere(&self, time: u64, has_joined: bool) {
+    /// Records the newest tombstone that another member or an earlier process has collected.
+    pub(super) fn note_purged_elsewhere(&self, time: u64) {
+        let has_joined = self.states.condition().has_joined();
         self.purged_elsewhere.fetch_max(time, Relaxed);
         if !has_joined {
             self.purged_before_join.fetch_max(time, Relaxed);
         }
+    }
+
+    /// The newest tombstone that was collected from this node's copies, or from those that it started with.
+    pub(super) fn purged_here(&self) -> u64 {
+        self.purged_before_join.load(Relaxed).max(self.replica.purged_until())
+    }
+
+    /// The newest tombstone known to have been collected in the cluster.
+    pub(super) fn purged_until(&self) -> u64 {
+        self.purged_elsewhere.load(Relaxed).max(self.replica.purged_until())
     }
 }

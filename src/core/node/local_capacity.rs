@@ -1,13 +1,18 @@
 //! Estimates how much fits into this node, for restores, joins and leaves. The caller supplies the filesystem's figures.
 
-use super::disk::ENTRY_BYTES;
-use super::{Node, RECORDS_SHARE};
+use super::foundation::Foundation;
+use super::memory::RECORDS_SHARE;
+use crate::config::Config;
 use crate::log::{self, Log, SEGMENT_BYTES, Writer};
-use crate::storage::Usage;
+use crate::replica::Replica;
 use crate::storage::chunks::CHUNK_BYTES;
-use std::sync::atomic::Ordering;
+use crate::storage::{Budget, Usage};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::members::room::{Demand, Room, Space};
 
+/// What an entry of the log takes beside key and value.
+pub(super) const ENTRY_BYTES: usize = 48;
 /// Memory is taken in chunks, and indexes can keep the last one out of reach. A large demand gets one chunk as a margin,
 /// and a small one this fraction (1/n) of its size.
 const MARGIN_SHARE: u64 = 8;
@@ -24,7 +29,28 @@ pub struct Filesystem {
     pub free_bytes: u64,
 }
 
-impl Node {
+/// Estimates how much fits into this node's memory and disk.
+#[derive(Debug)]
+pub struct LocalCapacity {
+    replica: Arc<Replica>,
+    budget: Arc<Budget>,
+    backup_copies: usize,
+    overhead_bytes: usize,
+    /// The bytes that the log has or could get on its filesystem; 0 if unknown.
+    disk_bytes: AtomicU64,
+}
+
+impl LocalCapacity {
+    pub(super) fn new(base: &Foundation, config: &Config) -> Self {
+        Self {
+            replica: Arc::clone(&base.replica),
+            budget: Arc::clone(&base.budget),
+            backup_copies: config.backups,
+            overhead_bytes: super::memory::overhead_bytes(config),
+            disk_bytes: AtomicU64::new(0),
+        }
+    }
+
     /// Takes the free space of the data directory's filesystem.
     pub fn note_free_space(&self, free_bytes: u64) {
         let held_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
@@ -71,10 +97,10 @@ impl Node {
             // Under a quota the filesystem reports space that the node cannot get.
             return Some(live_bytes);
         }
-        if 0 < self.backups() {
+        if 0 < self.backup_copies {
             // A member backs up about as much as it masters, and the old copies of moved records stay for a while.
             let free_bytes = disk_bytes.saturating_sub(log.state().held_bytes);
-            return Some(live_bytes + free_bytes / (2 * self.backups() as u64));
+            return Some(live_bytes + free_bytes / (2 * self.backup_copies as u64));
         }
         let entry_bytes = log.space().map_or(Writer::capacity_bytes(log.geometry(), disk_bytes), |limit| {
             log::Space::new(log.geometry(), disk_bytes, log.limit_bytes())
@@ -133,6 +159,22 @@ impl Node {
             bytes.saturating_add(bytes / 8 * RESERVE_EIGHTHS).div_ceil(self.slot_bytes()) + RESERVE_SLOTS;
         let growth = slots.saturating_mul(self.slot_bytes()).saturating_sub(log.state().held_bytes);
         growth.max(if log.is_full() { self.slot_bytes() } else { 0 })
+    }
+
+    /// Whether three quarters of the budget are allocated.
+    #[must_use]
+    pub fn is_near_memory_limit(&self) -> bool {
+        self.budget.limit_bytes() / 4 * 3 <= self.budget.used_bytes()
+    }
+
+    /// Memory in use by records, hints and the reply cache.
+    pub(super) fn used_bytes(&self, usage: &Usage) -> usize {
+        (self.budget.used_bytes() + usage.resident_bytes).saturating_sub(usage.held_bytes)
+    }
+
+    /// The part of `memory-mib` that the process and its threads take.
+    pub(super) fn overhead_bytes(&self) -> usize {
+        self.overhead_bytes
     }
 }
 

@@ -3,19 +3,28 @@
 //! A report is sent when it has changed, and resent until it is acknowledged. An idle cluster sends none. A node that lacks
 //! a member's report asks for it, because the member may consider it delivered.
 
-use super::Node;
-use super::tombstone_gc::is_back;
+use super::current_view::CurrentView;
+use super::foundation::Foundation;
+use super::local_capacity::LocalCapacity;
+use super::metadata::{Metadata, is_back};
+use crate::clock::HybridClock;
+use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::ids::{Generation, MemberId};
 use crate::peer::notice::{Notice, Report};
 use crate::peer::scan::Coverage;
 use crate::peer::{NOTICES_SINCE, PartitionSet};
+use crate::replica::Replica;
+use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::eviction::is_nearly_full;
-use crate::replica::state::CopyStatus;
+use crate::replica::state::{CopyStatus, ReplicaStates};
+use crate::requests::Shared;
+use crate::requests::strict::Strict;
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 /// The shortest interval between two reports, and the time per member that a large cluster takes instead.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
@@ -29,7 +38,7 @@ const URGENT_FILL_STEPS: u64 = 50;
 
 /// The reports of all members.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+struct Reports {
     own: Report,
     serial: u64,
     sent_at: Instant,
@@ -48,17 +57,6 @@ struct Exchange {
     request_at: Option<Instant>,
 }
 
-/// Counts of partitions whose redundancy is reduced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Redundancy {
-    /// In the cluster: partitions with fewer complete, reachable copies than min(replicas, live members).
-    pub under_replicated: usize,
-    /// On this node: copies that lack records of another member.
-    pub incomplete: usize,
-    /// In the cluster: partitions whose replicas all failed at once and have not returned.
-    pub orphaned: usize,
-}
-
 impl Reports {
     fn with(&mut self, member: &Member) -> &mut Exchange {
         let (exchange, generation) = (self.members.entry(member.id).or_default(), member.peer.generation());
@@ -72,7 +70,7 @@ impl Reports {
         self.members.get(&member)?.received.as_ref().map(|(_, report)| report)
     }
 
-    pub(super) fn on_report(&mut self, from: &Member, serial: u64, report: Report) {
+    fn on_report(&mut self, from: &Member, serial: u64, report: Report) {
         self.orphaned.add_all(&report.orphaned);
         let received = &mut self.with(from).received;
         if received.as_ref().is_none_or(|(known, _)| *known < serial) {
@@ -89,7 +87,7 @@ impl Reports {
         }
     }
 
-    pub(super) fn on_acknowledged(&mut self, by: &Member, serial: u64) {
+    fn on_acknowledged(&mut self, by: &Member, serial: u64) {
         let exchange = self.with(by);
         exchange.acknowledged = if serial == 0 { 0 } else { exchange.acknowledged.max(serial) };
     }
@@ -105,7 +103,40 @@ impl Reports {
     }
 }
 
-impl Node {
+/// Exchanges reports of capacity and completeness with the members.
+#[derive(Debug)]
+pub(crate) struct MemberReports {
+    view: Arc<CurrentView>,
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    anti_entropy: Arc<AntiEntropy>,
+    shared: Arc<Shared>,
+    strict: Option<Arc<Strict>>,
+    capacity: Arc<LocalCapacity>,
+    metadata: Arc<Metadata>,
+    /// Only leaf locks are taken while it is held.
+    reports: Mutex<Reports>,
+}
+
+impl MemberReports {
+    pub(super) fn new(base: &Foundation, capacity: &Arc<LocalCapacity>, metadata: &Arc<Metadata>) -> Self {
+        Self {
+            view: Arc::clone(&base.view),
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            anti_entropy: Arc::clone(&base.anti_entropy),
+            shared: Arc::clone(&base.requests.shared),
+            strict: base.strict.clone(),
+            capacity: Arc::clone(capacity),
+            metadata: Arc::clone(metadata),
+            reports: Mutex::default(),
+        }
+    }
+
     /// Sends this node's report to the members that do not have it.
     pub(crate) fn send_reports(&self, turn: &mut Turn<'_>, stretch: u32) {
         let every = REPORT_EVERY.max(REPORT_EVERY_PER_MEMBER * turn.view.size() as u32) * stretch;
@@ -145,8 +176,8 @@ impl Node {
             missing.extend(reports.take_request(member, turn.now).then_some(index));
         }
         drop(reports);
-        missing.into_iter().for_each(|to| self.send_notice(turn, to, &Notice::ReportReceived(0)));
-        due.into_iter().for_each(|to| self.send_notice(turn, to, &notice));
+        missing.into_iter().for_each(|to| self.link.send_notice(turn, to, &Notice::ReportReceived(0)));
+        due.into_iter().for_each(|to| self.link.send_notice(turn, to, &notice));
     }
 
     fn own_report(&self, view: &ClusterView) -> Report {
@@ -159,7 +190,7 @@ impl Node {
             capacity_bytes: if self.replica.is_disk_full() {
                 live_bytes
             } else {
-                self.reported_capacity_bytes()
+                self.capacity.reported_capacity_bytes()
             },
             has_leftovers: self
                 .replica
@@ -170,7 +201,7 @@ impl Node {
             lacking: self.replica.completeness.lacking(),
             orphaned: self.replica.completeness.orphans().partitions,
             wiped_replica: None,
-            suspect_after_ms: self.suspect_after.as_millis() as u64,
+            suspect_after_ms: self.view.base_timeout().as_millis() as u64,
         }
     }
 
@@ -194,7 +225,8 @@ impl Node {
     }
 
     fn review_orphans(&self, turn: &Turn<'_>) {
-        let mut returned: Vec<MemberId> = self.persisted.lock().forgotten().map(|name| name.id).collect();
+        let mut returned: Vec<MemberId> =
+            self.metadata.read(|persisted| persisted.forgotten().map(|name| name.id).collect());
         let reports = self.reports.lock();
         let has_handed_off = |member: &Member| match reports.of(member.id) {
             Some(report) => !report.has_leftovers,
@@ -205,7 +237,7 @@ impl Node {
         };
         returned.extend(turn.view.members().iter().filter(has_returned).map(|member| member.id));
         drop(reports);
-        let expired_before = self.clock().time_at(turn.now - self.comes_back_within());
+        let expired_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
         self.replica.completeness.review_orphans(&returned, expired_before.as_nanos());
     }
 
@@ -223,50 +255,9 @@ impl Node {
             if member.peer.member_status().full {
                 report.syncing = PartitionSet::default();
             }
-            self.is_reachable(view, index).then_some(report)
+            self.view.is_reachable(view, index).then_some(report)
         };
         (0..).zip(view.members()).map(report_of).collect()
-    }
-
-    pub(super) fn is_reachable(&self, view: &ClusterView, member: u16) -> bool {
-        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        view.is_usable(member, now, self.suspect_after(now))
-    }
-
-    /// The partitions whose redundancy is reduced.
-    #[must_use]
-    pub fn redundancy(&self) -> Redundancy {
-        if let Some(status) = self.strict_status() {
-            return Redundancy { under_replicated: status.under_replicated, ..Redundancy::default() };
-        }
-        let view = self.view.load();
-        let reports = self.reports(&view);
-        let live = view
-            .members()
-            .iter()
-            .zip(&reports)
-            .filter(|(member, report)| report.is_some() && view.is_placed(member.id));
-        let wanted = view.replicas_of(0).len().min(live.count());
-        let is_under_replicated = |&partition: &u16| {
-            let replicas = view.replicas_of(partition);
-            let former = view.oldest_replicas(partition).iter().filter(|owner| !replicas.contains(owner));
-            let copies =
-                replicas.iter().chain(former).filter_map(|owner| reports[usize::from(*owner)].as_ref());
-            copies
-                .filter(|report| !report.syncing.contains(partition) && !report.lacking.contains(partition))
-                .count()
-                < wanted
-        };
-        let orphaned: PartitionSet =
-            reports.iter().flatten().flat_map(|report| report.orphaned.iter()).collect();
-        Redundancy {
-            under_replicated: (0..view.partitions())
-                .filter(is_under_replicated)
-                .count()
-                .max(self.under_replicated_by_standby(&view)),
-            incomplete: self.replica.completeness.lacking().iter().count(),
-            orphaned: orphaned.iter().count(),
-        }
     }
 
     /// A member that was wiped alone, and so lacks values that the other replicas still have.
@@ -279,11 +270,10 @@ impl Node {
     /// [`Rules::status`](crate::replica::state::Rules::status), with the orphans that reachable members have reported.
     pub(super) fn copy_status(&self, partition: u16) -> CopyStatus {
         let view = self.view.load();
-        let (mut status, reports) =
-            (self.requests.shared.rules.status(&view, partition), self.reports.lock());
+        let (mut status, reports) = (self.shared.rules.status(&view, partition), self.reports.lock());
         let reports_it = |(index, member): (u16, &Member)| {
             reports.of(member.id).is_some_and(|report| report.orphaned.contains(partition))
-                && self.is_reachable(&view, index)
+                && self.view.is_reachable(&view, index)
         };
         if reports.orphaned.contains(partition) && (0..).zip(view.members()).any(reports_it) {
             status.contents = Coverage::Orphaned;
@@ -293,9 +283,29 @@ impl Node {
 
     /// [`CopyStatus::is_complete`] in either consistency mode, for any partition number.
     pub(super) fn is_complete(&self, partition: u16) -> bool {
-        match self.strict() {
+        match self.strict.as_deref() {
             Some(strict) => strict.is_member(partition),
             None => partition < self.view.load().partitions() && self.copy_status(partition).is_complete(),
         }
+    }
+
+    pub(super) fn on_report(&self, turn: &mut Turn<'_>, from: u16, serial: u64, report: Report) {
+        let sender = turn.view.member(from);
+        sender.peer.set_suspect_after_ms(report.suspect_after_ms);
+        sender.peer.note_fill(report.live_bytes, report.capacity_bytes);
+        self.reports.lock().on_report(sender, serial, report);
+        self.link.send_notice(turn, from, &Notice::ReportReceived(serial));
+    }
+
+    pub(super) fn on_acknowledged(&self, by: &Member, serial: u64) {
+        self.reports.lock().on_acknowledged(by, serial);
+    }
+
+    /// Whether every reachable member has reported its size, unless its release sends no reports.
+    pub(crate) fn has_all_reports(&self, view: &ClusterView) -> bool {
+        view.members().iter().zip(self.reports(view)).all(|(member, report)| {
+            let is_old = member.peer.newest_frames() != 0 && !self.link.speaks(&member.peer, NOTICES_SINCE);
+            is_old || report != Some(Report::default())
+        })
     }
 }

@@ -4,7 +4,6 @@
 //! `job-batches` and `batch-datagrams` is taken from the data's budget. See "Memory budget" in
 //! docs/internals/storage.md.
 
-use super::{PROCESS_BYTES, RECORDS_SHARE};
 use crate::config::{Config, OrAuto, Switch, TlsMode, Values};
 
 const MIB: usize = 1024 * 1024;
@@ -50,6 +49,11 @@ const DEFAULT_WORKERS_SHARE: usize = 16;
 /// The least memory that the reservation must leave for records: two chunks.
 const RECORD_BYTES_MIN: usize = 4 * MIB;
 
+/// Fixed memory overhead: code, tables, receive batches and the threads of a node with one worker.
+/// Measured; see "Memory budget" in docs/internals/storage.md.
+const PROCESS_BYTES: usize = 9 * 1024 * 1024;
+/// Values never get this fraction (1/n) of the memory: a full node must still deduplicate retries and store hints.
+pub(super) const RECORDS_SHARE: usize = 16;
 /// The threads and their buffers would leave no memory for data.
 #[derive(Debug, thiserror::Error)]
 #[error(

@@ -1,6 +1,183 @@
 //! The cluster state that survives a restart, and the changes to it that wait for the controller.
 
-pub(super) mod departures;
+mod departures;
 pub mod healing;
 pub mod identity;
 pub mod persisted_state;
+
+use super::current_view::CurrentView;
+use super::foundation::Foundation;
+use super::horizon::Horizon;
+use crate::clock::HybridClock;
+use crate::cluster::link::Link;
+use crate::cluster::{Member, MemberState, Peer, REPLICAS_MAX};
+use crate::config::Config;
+use crate::ids::MemberId;
+use crate::replica::Replica;
+use crate::replica::reconcile::Reconciler;
+use crate::replica::state::ReplicaStates;
+use crate::requests::Shared;
+use crate::requests::strict::Strict;
+use crate::sorted::VecSet;
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use persisted_state::PersistedState;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use violet_client::wire::cluster::ClusterTag;
+
+/// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
+const HINT_KEEPS: u32 = 24;
+
+/// The layouts that a member uses, the current one first.
+#[derive(Clone, Debug)]
+pub(crate) struct ReceivedLayouts {
+    /// `None` if they come from this node's log.
+    pub(crate) peer: Option<Arc<Peer>>,
+    pub(crate) lists: Vec<Vec<MemberId>>,
+    /// Layouts that it settled recently.
+    pub(crate) settled: Vec<Vec<MemberId>>,
+    /// The [round](ReplicaStates::round) of this node's pause, if the member kept running during it.
+    pub(crate) pause_round: Option<u64>,
+    /// This node has caught up, and asked only which members to place.
+    pub(crate) only_placed: bool,
+}
+
+/// Keeps the cluster state that survives a restart.
+#[derive(Debug)]
+pub struct Metadata {
+    me: MemberId,
+    view: Arc<CurrentView>,
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    reconciler: Arc<Reconciler>,
+    shared: Arc<Shared>,
+    strict: Option<Arc<Strict>>,
+    horizon: Arc<Horizon>,
+    hint_keep: Duration,
+    /// Locked after the reconciler, and before the engine and the log.
+    persisted: Mutex<PersistedState>,
+    /// See [`Self::needs_own_ids`].
+    needs_own_ids: AtomicBool,
+    /// Members that the controller is to forget. A leaf lock.
+    to_forget: Mutex<VecSet<MemberId>>,
+    /// See [`Self::replicas_change`].
+    replicas: AtomicU64,
+    /// Layouts of other members that the controller has not seen yet. A leaf lock.
+    received_layouts: Mutex<Vec<ReceivedLayouts>>,
+}
+
+impl Metadata {
+    pub(super) fn new(base: &Foundation, config: &Config, horizon: &Arc<Horizon>) -> Self {
+        Self {
+            me: base.me,
+            view: Arc::clone(&base.view),
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            reconciler: Arc::clone(&base.reconciler),
+            shared: Arc::clone(&base.requests.shared),
+            strict: base.strict.clone(),
+            horizon: Arc::clone(horizon),
+            hint_keep: Duration::from_secs(config.hint_keep_s),
+            persisted: Mutex::default(),
+            needs_own_ids: AtomicBool::new(false),
+            to_forget: Mutex::default(),
+            replicas: AtomicU64::new(0),
+            received_layouts: Mutex::default(),
+        }
+    }
+
+    /// The state as it was restored or last updated.
+    #[must_use]
+    pub fn persisted(&self) -> PersistedState {
+        self.persisted.lock().clone()
+    }
+
+    /// Reads the persisted state under its lock.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&PersistedState) -> T) -> T {
+        read(&self.persisted.lock())
+    }
+
+    /// The cluster's ID; 0 before the first join.
+    pub(super) fn cluster(&self) -> u64 {
+        self.persisted.lock().cluster
+    }
+
+    /// Takes the state that the replay of the log has found.
+    pub(super) fn restore(&self, replayed: PersistedState) {
+        *self.persisted.lock() = replayed;
+    }
+
+    /// What identifies this node's cluster to clients, once it has one.
+    #[must_use]
+    pub fn cluster_tag(&self) -> Option<ClusterTag> {
+        self.shared.cluster_tags.current()
+    }
+
+    /// A node that has never joined has no state to add the floors to; its join persists them.
+    pub(super) fn persist_scope(&self) {
+        let persisted = self.persisted.lock();
+        if persisted.cluster != 0 {
+            self.persist(&persisted);
+        }
+    }
+
+    /// Appends all state that is not a record, before compaction frees its entries.
+    pub(super) fn persist_all(&self) {
+        self.persist(&self.persisted.lock());
+        self.replica.persist_floor();
+        self.replica.persist_receipts();
+        self.strict.iter().for_each(|strict| strict.persist());
+    }
+
+    /// A member that is away for longer has forgotten removals that it has not heard of.
+    pub(crate) fn comes_back_within(&self) -> Duration {
+        self.hint_keep * HINT_KEEPS
+    }
+
+    /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
+    pub(super) fn last_contact(&self, heard_at: Instant) -> Instant {
+        if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock.time_at(heard_at) }
+    }
+
+    /// The last change of the replica count: the count in the low byte, and above it a number that orders changes.
+    /// 0 if there was none. Gossip spreads the largest value.
+    #[must_use]
+    pub fn replicas_change(&self) -> u64 {
+        self.replicas.load(Ordering::Relaxed)
+    }
+
+    /// Merges a change known to another member or to the previous process.
+    pub(crate) fn hear_replicas(&self, change: u64) {
+        if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
+            && !inject!(self.replica, replica_count_is_not_gossiped)
+        {
+            self.replicas.fetch_max(change, Ordering::Relaxed);
+        }
+    }
+
+    /// Records an operator's change of the replica count at this cluster time.
+    pub(super) fn set_replicas(&self, replicas: u8, time_ms: u64) {
+        let next = |before: u64| ((before >> 8) + 1).max(time_ms) << 8 | u64::from(replicas);
+        self.replicas.update(Ordering::Relaxed, Ordering::Relaxed, next);
+    }
+
+    /// Queues a member's layouts for the controller.
+    pub(super) fn receive_layouts(&self, layouts: ReceivedLayouts) {
+        self.received_layouts.lock().push(layouts);
+    }
+
+    /// The layouts received since the last call.
+    pub(crate) fn take_received_layouts(&self) -> Vec<ReceivedLayouts> {
+        std::mem::take(&mut self.received_layouts.lock())
+    }
+}
+
+/// Whether a member takes part with all that it is to hold.
+pub(super) fn is_back(member: &Member) -> bool {
+    member.state == MemberState::Alive && member.peer.member_status().full && member.peer.has_recent_status()
+}

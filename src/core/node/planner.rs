@@ -4,54 +4,88 @@
 //! the other partitions of its replicas, from their reports.
 
 pub mod operations;
-pub(super) mod standby;
+mod standby;
 
-use super::Node;
+use super::backups::BackupService;
+use super::current_view::CurrentView;
+use super::foundation::Foundation;
+use super::local_capacity::LocalCapacity;
+use super::member_reports::MemberReports;
+use super::metadata::Metadata;
+use super::refusal::Shortfall;
+use crate::clock::HybridClock;
 use crate::cluster::ClusterView;
 use crate::cluster::layout::Layout;
+use crate::config::Config;
 use crate::ids::MemberId;
 use crate::peer::notice::Report;
+use crate::replica::Replica;
+use crate::replica::state::ReplicaStates;
 use crate::sync::Mutex;
-use std::fmt;
-use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use standby::JoinCheck;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A plan may fill a node to this percentage of its capacity. The rest covers estimation error.
 const FILL_PERCENT_MAX: u64 = 95;
 /// A member that has room for this many even shares of a lost site needs no exact plan.
 const SKEW_MAX: u64 = 8;
 
-/// Why a layout does not fit: its most overfull member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shortfall {
-    address: SocketAddr,
-    live_bytes: u64,
-    needed_bytes: u64,
-    usable_bytes: u64,
-    /// This node has `values=disk`, so the member probably has too.
-    has_values_on_disk: bool,
-    /// The same for a data directory.
-    has_disk: bool,
+/// Admits a join, a leave or a new replica count if the data fits.
+#[derive(Debug)]
+pub struct LayoutPlanner {
+    me: MemberId,
+    view: Arc<CurrentView>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    capacity: Arc<LocalCapacity>,
+    backups: Arc<BackupService>,
+    metadata: Arc<Metadata>,
+    member_reports: Arc<MemberReports>,
+    is_strict: bool,
+    configured_replicas: usize,
+    /// Keeps the partition table of the last capacity check cached. A leaf lock.
+    last_plan: Mutex<Option<Layout>>,
+    /// Keeps the table for the loss of a site cached. A leaf lock.
+    site_plan: Mutex<Option<Layout>>,
+    site_loss_fits: Mutex<Option<bool>>,
+    failover_fits: AtomicBool,
+    join_check: Mutex<JoinCheck>,
 }
 
-impl fmt::Display for Shortfall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [live, needed, usable] = [self.live_bytes, self.needed_bytes, self.usable_bytes]
-            .map(|bytes| bytes as f64 / f64::from(1 << 20));
-        write!(
-            f,
-            "{} would need {needed:.1} MiB (now {live:.1} MiB) and has {usable:.1} MiB usable; add nodes, delete keys{} or raise memory-mib{}",
-            self.address,
-            if self.has_disk { ", free disk space" } else { "" },
-            if self.has_values_on_disk { " or disk-mib" } else { "" }
-        )
+impl LayoutPlanner {
+    pub(super) fn new(
+        base: &Foundation,
+        config: &Config,
+        capacity: &Arc<LocalCapacity>,
+        backups: &Arc<BackupService>,
+        metadata: &Arc<Metadata>,
+        member_reports: &Arc<MemberReports>,
+    ) -> Self {
+        Self {
+            me: base.me,
+            view: Arc::clone(&base.view),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            capacity: Arc::clone(capacity),
+            backups: Arc::clone(backups),
+            metadata: Arc::clone(metadata),
+            member_reports: Arc::clone(member_reports),
+            is_strict: base.strict.is_some(),
+            configured_replicas: config.replicas,
+            last_plan: Mutex::default(),
+            site_plan: Mutex::default(),
+            site_loss_fits: Mutex::default(),
+            failover_fits: AtomicBool::new(true),
+            join_check: Mutex::default(),
+        }
     }
-}
 
-impl Node {
     /// Checks the layout of the reachable members, less one if given, with this replica count. Members of a release that
     /// reports no capacity are assumed to have enough.
-    pub(super) fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
+    fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
         self.shortfall_without(|id| Some(id) == without, replicas, &self.last_plan)
     }
 
@@ -66,7 +100,7 @@ impl Node {
             return None;
         }
         let view = self.view.load();
-        let reports = self.reports(&view);
+        let reports = self.member_reports.reports(&view);
         let stays = |id: MemberId| {
             let is_staying = |index: u16| {
                 let peer = &view.member(index).peer;
@@ -92,7 +126,7 @@ impl Node {
     pub(crate) fn check_failover(&self) -> Option<Shortfall> {
         let (view, own_bytes) = (self.view.load(), self.replica.usage().live_bytes as u64);
         let is_tight = |report: &Report| usable_bytes(report) < report.live_bytes + own_bytes;
-        let needs_plan = self.reports(&view).iter().flatten().any(is_tight);
+        let needs_plan = self.member_reports.reports(&view).iter().flatten().any(is_tight);
         let shortfall =
             needs_plan.then(|| self.shortfall(Some(self.me), view.replicas_of(0).len())).flatten();
         self.failover_fits.store(shortfall.is_none(), Ordering::Relaxed);
@@ -108,7 +142,7 @@ impl Node {
         let applies =
             layout.site_of(self.me) != 0 && 0 < survivors && 1 < replicas && !self.replica.eviction.is_on();
         *self.site_loss_fits.lock() = applies.then(|| {
-            let reports = self.reports(&view);
+            let reports = self.member_reports.reports(&view);
             let local = view.members().iter().zip(&reports).filter(|(member, _)| is_local(member.id));
             let lost_bytes: u64 = local.filter_map(|(_, report)| Some(report.as_ref()?.live_bytes)).sum();
             let is_ample = |report: &Report| {
@@ -125,14 +159,16 @@ impl Node {
     }
 
     /// The live bytes of each partition.
-    pub(super) fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
+    fn partition_bytes(&self, view: &ClusterView, reports: &[Option<Report>]) -> Vec<u64> {
         let holders = |partition| match view.oldest_replicas(partition) {
             [] => view.replicas_of(partition),
             oldest => oldest,
         };
         let exact: Vec<Option<u64>> = (0..view.partitions())
             .map(|partition| {
-                self.is_complete(partition).then(|| self.replica.size(partition).live_bytes as u64)
+                self.member_reports
+                    .is_complete(partition)
+                    .then(|| self.replica.size(partition).live_bytes as u64)
             })
             .collect();
         // Per member: the bytes and the number of its partitions whose size is not known here.
@@ -151,6 +187,16 @@ impl Node {
                 bytes.or_else(|| holders(partition).iter().map(average).max()).unwrap_or(0)
             })
             .collect()
+    }
+
+    /// Whether the other members could take over this node's data, as of the last check.
+    pub(super) fn failover_fits(&self) -> bool {
+        self.failover_fits.load(Ordering::Relaxed)
+    }
+
+    /// Whether the other sites could take the copies of this node's site, if there are any.
+    pub(super) fn site_loss_fits(&self) -> Option<bool> {
+        *self.site_loss_fits.lock()
     }
 }
 

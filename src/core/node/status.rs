@@ -3,21 +3,39 @@
 //! Invariant: readiness derives from the [state machine](crate::replica::state); only a detached log and an
 //! older cluster override it.
 
-pub(super) mod statistics;
+mod statistics;
 
-use super::Node;
-use super::member_reports::Redundancy;
-use crate::clock::ClockHealth;
+use super::backups::BackupService;
+use super::boot::Boot;
+use super::current_view::CurrentView;
+use super::foundation::Foundation;
+use super::local_capacity::LocalCapacity;
+use super::member_reports::MemberReports;
+use super::metadata::Metadata;
+use super::planner::LayoutPlanner;
+use super::repair::RepairDriver;
+use super::watchdog::Watchdog;
+use crate::clock::{ClockHealth, HybridClock};
 use crate::cluster::MemberState;
+use crate::cluster::link::Link;
 use crate::config::{Config, Consistency, Durability, Values, WhenFull};
+use crate::events::Recent;
+use crate::ids::{MemberId, Site};
+use crate::metrics::Metrics;
+use crate::peer::PartitionSet;
 use crate::peer::progress::Impairment;
+use crate::replica::Replica;
 use crate::replica::anti_entropy::Backlog;
-use crate::replica::state::{FullySynced, Unready};
-use crate::requests::InProgress;
-use crate::storage::Usage;
-use crate::time::Duration;
+use crate::replica::state::{FullySynced, Join, ReplicaStates, Unready};
+use crate::requests::strict::Strict;
+use crate::requests::strict::status::StrictStatus;
+use crate::requests::{InProgress, Requests};
+use crate::storage::Budget;
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 /// A member's state as reported to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +102,30 @@ pub struct KnownMember {
     pub usual_read: Duration,
 }
 
+/// The seed members' response to this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// A member has answered, or there is none to join.
+    Admitted,
+    /// No member has answered yet.
+    Unheard,
+    /// It waits for `bootstrap-expect`.
+    Bootstrapping,
+    /// A member has refused it, and none has admitted it.
+    Refused,
+}
+
+/// Counts of partitions whose redundancy is reduced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Redundancy {
+    /// In the cluster: partitions with fewer complete, reachable copies than min(replicas, live members).
+    pub under_replicated: usize,
+    /// On this node: copies that lack records of another member.
+    pub incomplete: usize,
+    /// In the cluster: partitions whose replicas all failed at once and have not returned.
+    pub orphaned: usize,
+}
+
 /// A snapshot of the gauges.
 #[derive(Clone, Debug)]
 pub struct NodeState {
@@ -117,7 +159,87 @@ pub struct NodeState {
     pub members: Vec<KnownMember>,
 }
 
-impl Node {
+/// Reports statistics and readiness.
+#[derive(Debug)]
+pub struct StatusReporter {
+    me: MemberId,
+    view: Arc<CurrentView>,
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    budget: Arc<Budget>,
+    requests: Arc<Requests>,
+    metrics: Arc<Metrics>,
+    events: Arc<Recent>,
+    strict: Option<Arc<Strict>>,
+    capacity: Arc<LocalCapacity>,
+    backups: Arc<BackupService>,
+    metadata: Arc<Metadata>,
+    member_reports: Arc<MemberReports>,
+    planner: Arc<LayoutPlanner>,
+    watchdog: Arc<Watchdog>,
+    repairs: Arc<RepairDriver>,
+    configured_replicas: usize,
+    site: Site,
+    mode: Mode,
+    /// See [`Self::report_slow_start`].
+    has_slow_start: AtomicBool,
+    /// See [`Self::report_listener_bottleneck`].
+    is_listener_bottleneck: AtomicBool,
+    /// See [`Self::report_fallbacks`].
+    fallbacks: OnceLock<Vec<&'static str>>,
+    /// The counters at the last `stats reset` of a memcached client. The metrics themselves never go back.
+    counts_at_reset: Mutex<Vec<u64>>,
+}
+
+impl StatusReporter {
+    #[expect(clippy::too_many_arguments, reason = "one for each component that it uses")]
+    pub(super) fn new(
+        base: &Foundation,
+        config: &Config,
+        boot: &Boot,
+        capacity: &Arc<LocalCapacity>,
+        backups: &Arc<BackupService>,
+        metadata: &Arc<Metadata>,
+        member_reports: &Arc<MemberReports>,
+        planner: &Arc<LayoutPlanner>,
+        watchdog: &Arc<Watchdog>,
+        repairs: &Arc<RepairDriver>,
+    ) -> Self {
+        Self {
+            me: base.me,
+            view: Arc::clone(&base.view),
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            budget: Arc::clone(&base.budget),
+            requests: Arc::clone(&base.requests),
+            metrics: Arc::clone(&base.metrics),
+            events: Arc::clone(&base.events),
+            strict: base.strict.clone(),
+            capacity: Arc::clone(capacity),
+            backups: Arc::clone(backups),
+            metadata: Arc::clone(metadata),
+            member_reports: Arc::clone(member_reports),
+            planner: Arc::clone(planner),
+            watchdog: Arc::clone(watchdog),
+            repairs: Arc::clone(repairs),
+            configured_replicas: config.replicas,
+            site: if config.site.is_none() {
+                boot.sites.get(&config.address()).copied().unwrap_or_default()
+            } else {
+                config.site
+            },
+            mode: Mode::of(config, boot.log.is_some()),
+            has_slow_start: false.into(),
+            is_listener_bottleneck: false.into(),
+            fallbacks: OnceLock::new(),
+            counts_at_reset: Mutex::default(),
+        }
+    }
+
     /// What kind of store this node is.
     #[must_use]
     pub fn mode(&self) -> Mode {
@@ -127,16 +249,13 @@ impl Node {
     /// The wanted copies of a key in memory, and of a segment on backups.
     #[must_use]
     pub fn copies(&self) -> (usize, usize) {
-        (
-            self.view.load().changed_replicas().unwrap_or(self.requests.shared.settings.replicas),
-            self.backups(),
-        )
+        (self.view.load().changed_replicas().unwrap_or(self.configured_replicas), self.backups.copies())
     }
 
     /// Samples the gauges.
     #[must_use]
     pub fn state(&self) -> NodeState {
-        let (usage, backlog, view) = (self.replica.usage(), self.backlog(), self.view.load());
+        let (usage, backlog, view) = (self.replica.usage(), self.repairs.backlog(), self.view.load());
         let member = |index: u16| {
             let member = view.member(index);
             let said = if index == view.me() {
@@ -154,12 +273,12 @@ impl Node {
             KnownMember { address: member.address, doing, usual_read: member.peer.usual_read.get() }
         };
         NodeState {
-            memory_bytes: (self.used_bytes(&usage), self.budget.limit_bytes()),
+            memory_bytes: (self.capacity.used_bytes(&usage), self.budget.limit_bytes()),
             allocated_bytes: self.budget.used_bytes(),
-            live_bytes: (usage.live_bytes, self.reachable_capacity_bytes(&usage)),
-            failover_fits: self.failover_fits.load(Ordering::Relaxed),
+            live_bytes: (usage.live_bytes, self.capacity.reachable_capacity_bytes(&usage)),
+            failover_fits: self.planner.failover_fits(),
             redundancy: self.redundancy(),
-            clock: self.clock().health(),
+            clock: self.clock.health(),
             keys: usage.keys,
             cold_keys: usage.cold_keys,
             tombstones: usage.tombstones,
@@ -179,8 +298,8 @@ impl Node {
     }
 
     /// The same as of the last tick.
-    pub(super) fn last_unready(&self) -> Option<String> {
-        let (condition, impairment) = (self.states.condition(), self.impairment());
+    fn last_unready(&self) -> Option<String> {
+        let (condition, impairment) = (self.states.condition(), self.watchdog.impairment());
         let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);
         let reason = match condition.unready() {
             Some(Unready::Left) => "left the cluster",
@@ -199,13 +318,13 @@ impl Node {
             Some(Unready::Discovering) => "joining: discovering members",
             Some(Unready::Ejected) => "standing aside: peers report this node as slow",
             Some(Unready::CatchingUp) => "catching up: fetching missed writes",
-            Some(Unready::Syncing) => match self.syncing() {
+            Some(Unready::Syncing) => match self.repairs.syncing() {
                 Backlog { syncing: 0, .. } => "joining: no partitions assigned yet",
                 Backlog { syncing, owned, .. } => {
                     &format!("catching up: {syncing} of {owned} partitions remaining")
                 }
             },
-            None if self.lacks_backups() => "too few members are up to back up its log",
+            None if self.backups.lacks_backups() => "too few members are up to back up its log",
             None => return None,
         };
         let is_syncing = matches!(condition.unready(), Some(Unready::CatchingUp | Unready::Syncing));
@@ -225,19 +344,8 @@ impl Node {
             Some(status) if 0 < status.epoch && !status.has_quorum => Some(
                 "no voter majority is reachable: start the voters, or run `violet-client recover`".into(),
             ),
-            Some(_) | None => self.tcp_warning(),
+            Some(_) | None => self.watchdog.tcp_warning(),
         }
-    }
-
-    /// Whether three quarters of the budget are allocated.
-    #[must_use]
-    pub fn is_near_memory_limit(&self) -> bool {
-        self.budget.limit_bytes() / 4 * 3 <= self.budget.used_bytes()
-    }
-
-    /// Memory in use by records, hints and the reply cache.
-    pub(super) fn used_bytes(&self, usage: &Usage) -> usize {
-        (self.budget.used_bytes() + usage.resident_bytes).saturating_sub(usage.held_bytes)
     }
 
     /// Reports to the state machine when all partitions are in sync. Called every tick, because that may not last.
@@ -245,9 +353,83 @@ impl Node {
         let round = self.states.round();
         if self.states.condition().fully_synced != FullySynced::SinceFence
             && self.view.load().is_placed(self.me)
-            && self.syncing().syncing == 0
+            && self.repairs.syncing().syncing == 0
         {
             self.states.on_all_synced(round);
         }
+    }
+
+    /// Whether the join waits for members that may have newer data.
+    #[must_use]
+    pub fn waits(&self) -> bool {
+        self.states.condition().join == Join::AwaitingMembers
+    }
+
+    /// The seed members' response to this process.
+    #[must_use]
+    pub fn admission(&self) -> Admission {
+        let view = self.view.load();
+        let is_heard = || view.members().iter().any(|member| Instant::ZERO < member.peer.heard_at());
+        if self.states.condition().join == Join::Refused {
+            Admission::Refused
+        } else if self.states.condition().join == Join::Bootstrapping {
+            Admission::Bootstrapping
+        } else if view.members().len() == 1 || is_heard() {
+            Admission::Admitted
+        } else {
+            Admission::Unheard
+        }
+    }
+
+    /// The partitions whose redundancy is reduced.
+    #[must_use]
+    pub fn redundancy(&self) -> Redundancy {
+        if let Some(status) = self.strict_status() {
+            return Redundancy { under_replicated: status.under_replicated, ..Redundancy::default() };
+        }
+        let view = self.view.load();
+        let reports = self.member_reports.reports(&view);
+        let live = view
+            .members()
+            .iter()
+            .zip(&reports)
+            .filter(|(member, report)| report.is_some() && view.is_placed(member.id));
+        let wanted = view.replicas_of(0).len().min(live.count());
+        let is_under_replicated = |&partition: &u16| {
+            let replicas = view.replicas_of(partition);
+            let former = view.oldest_replicas(partition).iter().filter(|owner| !replicas.contains(owner));
+            let copies =
+                replicas.iter().chain(former).filter_map(|owner| reports[usize::from(*owner)].as_ref());
+            copies
+                .filter(|report| !report.syncing.contains(partition) && !report.lacking.contains(partition))
+                .count()
+                < wanted
+        };
+        let orphaned: PartitionSet =
+            reports.iter().flatten().flat_map(|report| report.orphaned.iter()).collect();
+        Redundancy {
+            under_replicated: (0..view.partitions())
+                .filter(is_under_replicated)
+                .count()
+                .max(self.planner.under_replicated_by_standby(&view)),
+            incomplete: self.replica.completeness.lacking().iter().count(),
+            orphaned: orphaned.iter().count(),
+        }
+    }
+
+    /// The state of strict mode; `None` in the default mode.
+    #[must_use]
+    pub fn strict_status(&self) -> Option<StrictStatus> {
+        let (strict, view) = (self.strict.as_deref()?, self.view.load());
+        let mut status = strict.status(&view);
+        status.under_replicated =
+            status.under_replicated.max(self.planner.under_replicated_by_standby(&view));
+        Some(status)
+    }
+
+    /// In strict mode with several sites, a voter of the site that has a majority of them.
+    #[must_use]
+    pub fn voter_of_majority_site(&self) -> Option<MemberId> {
+        self.strict.as_deref()?.voter_of_majority_site(&self.view.load())
     }
 }

@@ -7,21 +7,31 @@
 //! `stale-after-ms`, after which no frame with an older value can arrive. That relies on receipts, so it does not apply beside an
 //! older release.
 
-pub(super) mod acknowledgements;
-pub(super) mod delivery;
+mod acknowledgements;
+mod delivery;
 
-use super::Node;
+use super::foundation::Foundation;
+use super::horizon::Horizon;
+use super::member_reports::MemberReports;
+use super::metadata::{Metadata, is_back};
+use crate::clock::HybridClock;
+use crate::cluster::link::Link;
 use crate::cluster::{Member, MemberState, Turn};
+use crate::config::Config;
 use crate::ids::MemberId;
-use crate::metrics::Metric;
+use crate::metrics::{Metric, Metrics};
 use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
+use crate::replica::Replica;
+use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::reclaim::Horizons;
-use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN};
+use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN, Reconciler};
+use crate::replica::state::ReplicaStates;
+use crate::requests::Requests;
 use crate::sorted::VecMap;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-
-/// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
-const HINT_KEEPS: u32 = 24;
+use acknowledgements::Acknowledgements;
+use std::sync::Arc;
 
 /// No tombstone of a delete goes sooner. A cache's refresh and a witnessed write can get a version that is seconds old.
 const DELETE_KEPT_FOR: Duration = Duration::from_secs(5);
@@ -39,7 +49,7 @@ const HELD_FOR_MAX: Duration = Duration::from_secs(30);
 
 /// The limits on collecting tombstones before `hint-keep-s`.
 #[derive(Debug, Default)]
-pub(super) struct EarlyGc {
+struct EarlyGc {
     /// See [`Horizons::expiries`].
     expiries: Instant,
     /// Former replicas may still have the values that expired items replaced.
@@ -59,12 +69,59 @@ struct Hold {
     asked_at: Instant,
 }
 
-/// Whether a member takes part with all that it is to hold.
-pub(super) fn is_back(member: &Member) -> bool {
-    member.state == MemberState::Alive && member.peer.member_status().full && member.peer.has_recent_status()
+/// Decides which tombstones can be collected.
+#[derive(Debug)]
+pub(super) struct TombstoneGc {
+    me: MemberId,
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    anti_entropy: Arc<AntiEntropy>,
+    reconciler: Arc<Reconciler>,
+    requests: Arc<Requests>,
+    metrics: Arc<Metrics>,
+    horizon: Arc<Horizon>,
+    metadata: Arc<Metadata>,
+    member_reports: Arc<MemberReports>,
+    is_strict: bool,
+    stale_after: Duration,
+    hint_keep: Duration,
+    /// Locked before all other state.
+    acknowledgements: Mutex<Acknowledgements>,
+    /// A leaf lock.
+    early_gc: Mutex<EarlyGc>,
 }
 
-impl Node {
+impl TombstoneGc {
+    pub(super) fn new(
+        base: &Foundation,
+        config: &Config,
+        horizon: &Arc<Horizon>,
+        metadata: &Arc<Metadata>,
+        member_reports: &Arc<MemberReports>,
+    ) -> Self {
+        Self {
+            me: base.me,
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            anti_entropy: Arc::clone(&base.anti_entropy),
+            reconciler: Arc::clone(&base.reconciler),
+            requests: Arc::clone(&base.requests),
+            metrics: Arc::clone(&base.metrics),
+            horizon: Arc::clone(horizon),
+            metadata: Arc::clone(metadata),
+            member_reports: Arc::clone(member_reports),
+            is_strict: base.strict.is_some(),
+            stale_after: Duration::from_millis(config.stale_after_ms),
+            hint_keep: Duration::from_secs(config.hint_keep_s),
+            acknowledgements: Mutex::default(),
+            early_gc: Mutex::default(),
+        }
+    }
+
     /// Collects a batch of tombstones, and now and then expires hints.
     pub(super) fn sweep(&self, turn: &mut Turn<'_>) {
         if !self.states.condition().has_joined() {
@@ -83,14 +140,14 @@ impl Node {
             turn.outbox.count_many(Metric::HintsDropped, expired as u64);
         }
         let horizons = self.horizons(turn);
-        if !horizons.goes_by_age && self.strict().is_none() {
+        if !horizons.goes_by_age && !self.is_strict {
             self.review_acknowledgements(turn);
         }
         self.replica.sweep(horizons);
     }
 
     fn horizons(&self, turn: &Turn<'_>) -> Horizons {
-        let (deletes, time) = (self.horizon.current(), self.clock().latest(turn.now));
+        let (deletes, time) = (self.horizon.current(), self.clock.latest(turn.now));
         let early = self.early_gc.lock();
         let held_from = early.holds.values().map(|hold| hold.from).min().unwrap_or(u64::MAX);
         // A frame in flight may carry the value that an item has replaced.
@@ -116,7 +173,7 @@ impl Node {
         let view = turn.view;
         let is_in_sync =
             |member: &Member| view.is_settled() && is_back(member) && !member.peer.member_status().ejected;
-        let awaits_handoff = !view.is_settled() || self.may_receive_leftovers(turn);
+        let awaits_handoff = !view.is_settled() || self.member_reports.may_receive_leftovers(turn);
         // An older release would copy the tombstones back.
         let may_advance = view.members().iter().filter(|member| view.is_placed(member.id)).all(|member| {
             is_in_sync(member) && (member.id == self.me || self.link.speaks(&member.peer, PRUNING_SINCE))
@@ -131,7 +188,7 @@ impl Node {
         let lacks_receipts =
             has_release_before(RECEIPTS_SINCE) && !inject!(self.replica, expiries_need_no_receipts);
         let kept_for = if lacks_receipts { EXPIRY_KEPT_WITHOUT_RECEIPTS } else { EXPIRY_KEPT_FOR };
-        let due = self.clock().time_at(turn.now - kept_for).min(departure);
+        let due = self.clock.time_at(turn.now - kept_for).min(departure);
         let untracked_until = self.replica.untracked_until().time();
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
@@ -158,30 +215,10 @@ impl Node {
         }
     }
 
-    /// Records the newest tombstone that another member or an earlier process has collected.
-    pub(super) fn note_purged_elsewhere(&self, time: u64) {
-        self.horizon.note_purged_elsewhere(time, self.states.condition().has_joined());
-    }
-
-    /// The newest tombstone that was collected from this node's copies, or from those that it started with.
-    pub(super) fn purged_here(&self) -> u64 {
-        self.horizon.purged_before_join().max(self.replica.purged_until())
-    }
-
-    /// The newest tombstone known to have been collected in the cluster.
-    pub(super) fn purged_until(&self) -> u64 {
-        self.horizon.purged_elsewhere().max(self.replica.purged_until())
-    }
-
     /// Versions before this are older than `hint-keep-s`.
     fn expired_before(&self, now: Instant) -> Instant {
         let then = now - self.hint_keep;
-        if inject!(self.replica, gc_uses_local_time) { then } else { self.clock().time_at(then) }
-    }
-
-    /// A member that is away for longer has forgotten removals that it has not heard of.
-    pub(crate) fn comes_back_within(&self) -> Duration {
-        self.hint_keep * HINT_KEEPS
+        if inject!(self.replica, gc_uses_local_time) { then } else { self.clock.time_at(then) }
     }
 
     /// From when on the other owners of what is held here keep tombstones.
@@ -204,17 +241,17 @@ impl Node {
         if inject!(self.replica, tombstones_without_agreement) {
             return self.expired_before(turn.now);
         }
-        let given_up_before = self.clock().time_at(turn.now - self.comes_back_within());
+        let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
         let handoff = Instant::from_nanos(self.replica.tombstones_from()).max(given_up_before);
         let due = self.expired_before(turn.now).min(self.first_departure(turn));
-        if self.may_receive_leftovers(turn) { due.min(handoff) } else { due }
+        if self.member_reports.may_receive_leftovers(turn) { due.min(handoff) } else { due }
     }
 
     /// A time before the departure of every member that may return with its data.
     fn first_departure(&self, turn: &Turn<'_>) -> Instant {
         let departed = turn.view.members().iter().filter_map(|member| match member.state {
             MemberState::Down(since)
-                if !member.has_left() && turn.now.since(since) < self.comes_back_within() =>
+                if !member.has_left() && turn.now.since(since) < self.metadata.comes_back_within() =>
             {
                 // Behind a one-way cut it is heard long after it has stopped receiving.
                 let unreachable_since = member.peer.unreachable_since(turn.now).unwrap_or(since);
@@ -224,13 +261,15 @@ impl Node {
             MemberState::Alive => member.peer.unreachable_since(turn.now),
         });
         // The persisted state also knows the members that were gone before this process started.
-        let (persisted, given_up_before) =
-            (self.persisted.lock(), self.clock().time_at(turn.now - self.comes_back_within()));
-        let gone_before = persisted.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
-        let absences = departed
-            .map(|heard_at| self.last_contact(heard_at))
-            .chain(gone_before)
-            .chain(persisted.synced_until());
-        absences.map(|since| since - DEPARTURE_MARGIN).fold(Instant::FAR, Instant::min)
+        self.metadata.read(|persisted| {
+            let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
+            let gone_before =
+                persisted.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
+            let absences = departed
+                .map(|heard_at| self.metadata.last_contact(heard_at))
+                .chain(gone_before)
+                .chain(persisted.synced_until());
+            absences.map(|since| since - DEPARTURE_MARGIN).fold(Instant::FAR, Instant::min)
+        })
     }
 }

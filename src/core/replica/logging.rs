@@ -5,6 +5,7 @@ use super::claims::Claim;
 use super::commit_queue::CommitQueue;
 use crate::ids::{MemberId, RequestKey};
 use crate::log::{Entry, Log, LogState, Reservation};
+use crate::outbox::Outbox;
 use crate::storage::Cursor;
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
@@ -192,5 +193,14 @@ impl Replica {
     #[must_use]
     pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         self.engine.compact(partition, epoch, cursor)
+    }
+
+    /// Runs a handler. With `durability=sync`, its replies then wait for the fsync that they depend on.
+    #[inline(always)]
+    pub(crate) fn with_output_commit(&self, outbox: &mut Outbox, handler: impl FnOnce(&mut Outbox)) {
+        match self.commit_queue() {
+            None => handler(outbox),
+            Some(queue) => queue.around(outbox, handler),
+        }
     }
 }

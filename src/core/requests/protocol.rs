@@ -2,6 +2,8 @@
 //!
 //! It is an enum because generics would compile the request path twice.
 
+mod control;
+
 use super::access::{Permission, Permitted};
 use super::available::Available;
 use super::op::{Client, LocalCommand, ReplyTo};
@@ -29,7 +31,7 @@ pub enum Protocol {
     /// Sloppy quorums and last-write-wins.
     Available(Box<Available>),
     /// Chain replication.
-    Strict(Box<Strict>),
+    Strict(Arc<Strict>),
 }
 
 /// The number of requests in progress.
@@ -56,7 +58,7 @@ impl Protocol {
         match config.consistency {
             Consistency::Available => Self::Available(Box::new(Available::new(shared, config, budget, seed))),
             Consistency::Strict => {
-                Self::Strict(Box::new(Strict::new(shared, config, budget, ramcloud, me, seed, now)))
+                Self::Strict(Arc::new(Strict::new(shared, config, budget, ramcloud, me, seed, now)))
             }
         }
     }

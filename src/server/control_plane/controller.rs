@@ -255,7 +255,7 @@ impl Controller {
             self.control.tick(now, &mut self.runner.outbox);
             self.copy_pool.tick(now);
             self.slow_start.tick(now, &self.node);
-            self.purger.tick(now, self.node.is_near_memory_limit());
+            self.purger.tick(now, self.node.capacity.is_near_memory_limit());
         }
         self.runner.log_events(&*self.node);
         if self.exits_after_leave {

@@ -57,10 +57,11 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
         let view = node.view();
         let is_there = |index: u16| {
             let member = view.member(index);
-            member.has_left() || (node.is_there(&view, index) && Instant::ZERO < member.peer.heard_at())
+            member.has_left()
+                || (node.view.is_there(&view, index) && Instant::ZERO < member.peer.heard_at())
         };
         let mut others = (0..view.members().len() as u16).filter(|index| *index != view.me());
-        node.admission() == Admission::Admitted && 1 < view.alive_count() && others.all(is_there)
+        node.status.admission() == Admission::Admitted && 1 < view.alive_count() && others.all(is_there)
     })?;
     if *are_all_known && are_all_there {
         return None;

@@ -19,7 +19,8 @@ impl SlowStartWatch {
     pub(crate) fn tick(&mut self, now: Instant, node: &Node) {
         if self.read_at.is_none_or(|at| READ_EVERY <= now.since(at)) {
             self.read_at = Some(now);
-            node.report_slow_start(std::fs::read_to_string(SYSCTL).is_ok_and(|value| value.trim() != "0"));
+            node.status
+                .report_slow_start(std::fs::read_to_string(SYSCTL).is_ok_and(|value| value.trim() != "0"));
         }
     }
 }

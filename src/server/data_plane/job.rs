@@ -71,13 +71,13 @@ impl DataPlane for Node {
         Self::next_deadline(self)
     }
     fn has_room_for_few(&self) -> bool {
-        self.is_reply_cache_nearly_full()
+        self.protocol().is_reply_cache_nearly_full()
     }
     fn log_offsets(&self) -> (u64, u64) {
         self.replica().log_offsets()
     }
     fn report_listener_bottleneck(&self, is_bottleneck: bool) {
-        Self::report_listener_bottleneck(self, is_bottleneck);
+        self.status.report_listener_bottleneck(is_bottleneck);
     }
     fn keep_event(&self, unix_ms: u64, event: Event) {
         self.events().keep(unix_ms, event);

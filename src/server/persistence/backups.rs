@@ -81,7 +81,7 @@ impl SegmentFiles {
             node.load_copy(name, length, read).map_err(|error| fail(io::Error::other(error)))?;
             on_progress();
         }
-        node.load_heads(&fs::read(self.0.join(HEADS_FILE)).unwrap_or_default());
+        node.backups.load_heads(&fs::read(self.0.join(HEADS_FILE)).unwrap_or_default());
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl SegmentFiles {
 
     /// The file is only further evidence of damage, so it is not fsynced, and an error is ignored.
     fn save_heads(&self, node: &Node) {
-        if let Some(bytes) = node.take_heads() {
+        if let Some(bytes) = node.backups.take_heads() {
             let _ =
                 open_file(&self.0.join(HEADS_FILE), true, true).and_then(|file| file.write_all_at(&bytes, 0));
         }
@@ -179,7 +179,7 @@ impl BackupThreads {
         if let Some(clock) = runners.first().map(|runner| runner.clock) {
             all.spawn("v-backup-scrub", Parker::new(), move |node, files| {
                 let read = &mut |name, at, bytes: &mut [u8]| files.read_uncached(name, at, bytes);
-                node.scrub_segments(clock.now(), read).since(clock.now())
+                node.backups.scrub_segments(clock.now(), read).since(clock.now())
             })?;
         }
         let syncer = Parker::new();
@@ -218,7 +218,7 @@ impl BackupThreads {
     /// Returns once all segments are fsynced; exits the process if they cannot be.
     pub(crate) fn stop(self) {
         let is_flushed = (0..LAST_LOOKS_MAX).any(|_| {
-            self.node.flush_backups() || {
+            self.node.backups.flush_backups() || {
                 std::thread::sleep(LOOK_EVERY);
                 false
             }
@@ -264,17 +264,17 @@ impl Worker {
                 self.housekeeping_due = clock.now() + LOOK_EVERY;
             }
         }
-        let task = node.next_backup_task(now, self.lane);
+        let task = node.backups.next_backup_task(now, self.lane);
         if let Some(task) = &task {
             let began = clock.now();
             let outcome = execute(node, files, task);
             if matches!(task, Task::Sync { .. }) {
                 self.runner.outbox.record(Timer::Fsync, clock.now().since(began));
             }
-            node.on_backup_task(clock.now(), task, outcome, &mut self.runner.outbox);
+            node.backups.on_backup_task(clock.now(), task, outcome, &mut self.runner.outbox);
             self.runner.flush();
         }
-        if self.lane == Lane::Write && node.is_backup_sync_due(clock.now()) {
+        if self.lane == Lane::Write && node.backups.is_backup_sync_due(clock.now()) {
             self.syncer.unpark();
         }
         if task.is_some() { Duration::ZERO } else { LOOK_EVERY }
@@ -294,7 +294,7 @@ fn execute(node: &Node, files: &SegmentFiles, task: &Task) -> Outcome {
                 NotFound | PermissionDenied | UnexpectedEof,
                 Task::Write { at: 1.., .. } | Task::Sync { .. },
             ) => {
-                node.on_backup_file_lost(task);
+                node.backups.on_backup_file_lost(task);
                 break;
             }
             _ => files.fail(&format!(

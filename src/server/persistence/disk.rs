@@ -372,7 +372,7 @@ impl Opening<'_> {
         let opened = DiskPlane::open(Arc::clone(node), Arc::clone(log), slots, begin);
         drop(threads);
         let plane = opened.map_err(|source| DataError::Damaged { path: path.to_owned(), source })?;
-        if log.is_salvaged() && !may_heal(&node.persisted()) {
+        if log.is_salvaged() && !may_heal(&node.metadata.persisted()) {
             return Err(DataError::Damaged { path: path.to_owned(), source: Damage::Unrepaired });
         }
         Ok(plane)
@@ -397,7 +397,7 @@ impl Disk {
         directory.files.reads_ahead = 2 * SEGMENT_BYTES <= log.limit_bytes();
         directory.zero_ahead = log.is_sync().then(ZeroAhead::default);
         let mut plane = opening.replay((path, &mut directory.files), node, log, clock, on_progress)?;
-        if 0 < node.backups() {
+        if 0 < node.backups.copies() {
             SegmentFiles::of(path).load(node, on_progress)?;
         }
         directory.adopt_slots(on_progress).map_err(fail)?;

@@ -27,7 +27,7 @@ pub(crate) fn start(directory: &Path, node: &Arc<Node>) -> io::Result<flume::Sen
     spawn("v-space".into(), move || {
         loop {
             if let Some((filesystem, node)) = filesystem(&directory).zip(node.upgrade()) {
-                node.note_free_space(filesystem.free_bytes);
+                node.capacity.note_free_space(filesystem.free_bytes);
             }
             if stopped.recv_timeout(MEASURE_EVERY) != Err(RecvTimeoutError::Timeout) {
                 return Ok(());

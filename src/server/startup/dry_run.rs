@@ -30,7 +30,7 @@ impl Source for DryRun {
         opening: Opening<'_>,
     ) -> Result<(), DataError> {
         self.read(path, |slots| opening.replay((path, slots), node, log, Clock::start(), &|| {}))??;
-        if 0 < node.backups() { SegmentFiles::of(path).load_existing(node, &|| {}) } else { Ok(()) }
+        if 0 < node.backups.copies() { SegmentFiles::of(path).load_existing(node, &|| {}) } else { Ok(()) }
     }
 
     fn repair(&mut self, path: &Path, cause: DataError, opening: Opening<'_>) -> Result<usize, DataError> {

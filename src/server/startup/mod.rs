@@ -19,7 +19,7 @@ use crate::ids::Site;
 use crate::log::{Geometry, Space};
 use crate::node::Boot;
 use crate::node::disk::new_log;
-use crate::node::metadata::identity::Identity;
+use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::greeting::Accord;
 use crate::persistence::data;

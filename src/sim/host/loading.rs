@@ -6,7 +6,7 @@ use super::Host;
 use crate::control::claim::Refusal;
 use crate::control::heartbeat::Heartbeat;
 use crate::node::Boot;
-use crate::node::metadata::identity::Identity;
+use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::HEARTBEATS_SINCE;
 use crate::time::{Duration, Instant};

@@ -11,7 +11,7 @@ use crate::ids::OwnAddress;
 use crate::log::{Slots, Superseded};
 use crate::metrics::Metrics;
 use crate::node::disk::{Start, new_log};
-use crate::node::metadata::identity::Identity;
+use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::node::{Boot, Node};
 use crate::outbox::{Datagram, Outbox};

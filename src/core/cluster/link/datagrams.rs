@@ -7,6 +7,7 @@ use crate::metrics::traffic::FrameKind;
 use crate::outbox::{Bundling, Lane, Outbox};
 use crate::peer::Message;
 use crate::peer::message::answered::push_answered;
+use crate::peer::notice::Notice;
 use crate::time::Instant;
 
 /// What precedes the entries in the body of a frame: an empty acknowledgement list, the kind and the other fields.
@@ -151,6 +152,15 @@ impl Link {
         );
         count_frames(outbox, kind, sent);
         member.peer.flow.window.on_sent(sent.bytes);
+    }
+
+    /// [`Self::send`] with the time, view and outbox of a turn.
+    pub(crate) fn send_message(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
+        self.send(turn.now, turn.view, to, message, turn.outbox);
+    }
+
+    pub(crate) fn send_notice(&self, turn: &mut Turn<'_>, to: u16, notice: &Notice) {
+        self.send_message(turn, to, &Message::Notice(&notice.encode()));
     }
 }
 

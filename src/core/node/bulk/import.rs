@@ -1,16 +1,15 @@
 //! Answers the bulk requests of `violet-client load`: checks each record against the layout and the cluster's clock.
 
+use super::BulkService;
 use crate::ids::Version;
 use crate::log::{Log, ReadSlot};
-use crate::node::Node;
 use crate::peer::transfer::{self, Copied, Kept, TIME};
 use crate::replica::import::apply;
 use crate::time::Instant;
-use std::sync::atomic::Ordering;
 use violet_client::members::import::{self, AHEAD_NANOS_MAX, NodeStatus, Outcome, STATUS};
 use violet_client::members::strict::{self, Receipt};
 
-impl Node {
+impl BulkService {
     /// Whether this is a load by an older client that would be refused because the disk is behind. Such a client never
     /// retries, so the caller should delay the request for a bounded time.
     #[must_use]
@@ -21,14 +20,9 @@ impl Node {
     }
 
     /// Answers a loader's request. Returns `false` for any other or an invalid request.
-    pub(in crate::node) fn answer_import(
-        &self,
-        request: &[u8],
-        read: ReadSlot<'_>,
-        response: &mut Vec<u8>,
-    ) -> bool {
-        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
-        let clock = &self.requests.shared.clock;
+    pub(super) fn answer_import(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
+        let now = self.view.last_tick();
+        let clock = &self.clock;
         let time = clock.latest(now).as_nanos().max(clock.last());
         if request == TIME {
             response.extend_from_slice(&time.to_le_bytes());
@@ -39,12 +33,12 @@ impl Node {
             let (wiped_at, is_empty) = (self.replica.emptied_at(), self.replica.partitions_held().is_empty());
             let log_durable = self.replica.local_log().map_or(0, Log::durable_offset);
             NodeStatus { time, wiped_at, log_end, log_written, is_empty, log_durable }.encode(response);
-            response.extend(self.strict().map(|_| strict::STATUS_MARK));
+            response.extend(self.strict.as_deref().map(|_| strict::STATUS_MARK));
             response.extend(self.replica.eviction.is_on().then_some(import::CACHE_MARK));
             return true;
         }
         let time_max = time.saturating_add(AHEAD_NANOS_MAX);
-        let Some(strict) = self.strict() else {
+        let Some(strict) = self.strict.as_deref() else {
             return self.import(time_max, request, read, response)
                 || self.import_legacy(now, time_max, request, read, response);
         };
@@ -113,7 +107,7 @@ impl Node {
                 return response.push(Kept::Refused.code());
             }
             let version = if time_max < record.version.time {
-                self.requests.shared.clock.next(now)
+                self.clock.next(now)
             } else {
                 import::after_wipeout(record.version, self.replica.emptied_at())
             };
@@ -135,8 +129,8 @@ impl Node {
 
     fn import_record(&self, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
         // The next load or wipeout must get a later version, even within the same tick.
-        self.requests.shared.clock.observe(record.version.time);
-        apply(&self.replica, read, record, self.has_items())
+        self.clock.observe(record.version.time);
+        apply(&self.replica, read, record, self.shared.has_items())
     }
 }
 

@@ -2,22 +2,20 @@
 //!
 //! Nodes decode their own logs, so the client does not depend on the log format.
 
+use super::BulkService;
 use crate::log::{Entry, Log, PinnedLog, PinnedReader, ReadSlot, is_damage};
-use crate::node::Node;
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
-use crate::time::Instant;
 use std::io;
-use std::sync::atomic::Ordering;
 use violet_client::members::questions::ANSWER_BYTES;
 use violet_client::members::snapshot::{ACCEPTED, Action, Locator, PinStatus, Refusal, Request};
 use violet_client::members::strict::Link;
 
-impl Node {
+impl BulkService {
     /// Appends the response to a snapshot request, or in strict mode to a request for links. Returns `false` for any other
     /// or an invalid request.
     pub fn answer_snapshot(&self, request: &[u8], read: ReadSlot<'_>, response: &mut Vec<u8>) -> bool {
-        if let (Some(strict), Some(partitions)) = (self.strict(), Link::requested(request)) {
+        if let (Some(strict), Some(partitions)) = (self.strict.as_deref(), Link::requested(request)) {
             for partition in partitions {
                 strict.link(partition).inspect(|link| link.encode(partition, response));
             }
@@ -40,10 +38,10 @@ impl Node {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let log = self.replica.log().ok_or(Refusal::NoLog)?;
-        if 0 < self.backups() {
+        if 0 < self.backup_copies {
             return Err(Refusal::HasBackups);
         }
-        if action != Action::Release && self.is_withdrawn_for_stalled_disk() {
+        if action != Action::Release && self.watchdog.is_withdrawn_for_stalled_disk() {
             return Err(Refusal::ReadOnly);
         }
         let held = || log.pinned(pin)?.ok_or(Refusal::UnknownPin);
@@ -64,7 +62,7 @@ impl Node {
                 // Taken first: a copy that becomes complete after the pin may have records that the pin lacks.
                 let status = self.pin_status(None);
                 // A hung disk must fail the pin, because a read from it would block the bulk thread.
-                self.probe_disk();
+                self.watchdog.probe_disk();
                 return log.pin(pin).map(|()| status.encode(out));
             }
             Action::Renew => return log.pinned(pin).map(|held| self.pin_status(held.as_deref()).encode(out)),
@@ -85,18 +83,18 @@ impl Node {
 
     fn pin_status(&self, pinned: Option<&PinnedLog>) -> PinStatus {
         let view = self.view.load();
-        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+        let now = self.view.last_tick();
         let partitions = 0..view.partitions();
-        let (complete, purged_until) = match self.strict() {
+        let (complete, purged_until) = match self.strict.as_deref() {
             // Copies without tombstones cannot be merged, so a client that does not check the chains must use only one.
             Some(strict) => {
                 (partitions.map(|it| strict.is_likely_tail(it)).collect(), PinStatus::NO_TOMBSTONES)
             }
-            None => (partitions.map(|it| self.is_complete(it)).collect(), self.trusted_from()),
+            None => (partitions.map(|it| self.member_reports.is_complete(it)).collect(), self.trusted_from()),
         };
         PinStatus {
             layout: view.layout(),
-            time: self.clock().latest(now).as_nanos(),
+            time: self.clock.latest(now).as_nanos(),
             purged_until,
             pinned: pinned.map(PinnedLog::range),
             complete,
@@ -105,7 +103,7 @@ impl Node {
 
     /// The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
     fn trusted_from(&self) -> u64 {
-        let collected_until = self.horizon.highest().max(self.purged_until());
+        let collected_until = self.horizon.highest().max(self.horizon.purged_until());
         let (sole, _) = self.replica.sole_writes();
         let shared_until = if sole.is_empty() { u64::MAX } else { sole.from.saturating_sub(1) };
         let is_ignored = inject!(self.replica, snapshots_ignore_absences);

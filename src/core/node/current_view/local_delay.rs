@@ -8,14 +8,14 @@ const LOCAL_DELAY_WINDOW: Duration = Duration::from_secs(1);
 
 /// The highest recent delay of a datagram and when it occurred, in nanoseconds.
 #[derive(Debug, Default)]
-pub(in crate::node) struct LocalDelay {
+pub(super) struct LocalDelay {
     highest: AtomicU64,
     at: AtomicU64,
 }
 
 impl LocalDelay {
     #[inline]
-    pub(in crate::node) fn note(&self, now: Instant, waited: Duration) {
+    pub(super) fn note(&self, now: Instant, waited: Duration) {
         let waited = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
         if self.highest.load(Relaxed) <= waited || !self.is_recent(now) {
             self.highest.store(waited, Relaxed);
@@ -24,7 +24,7 @@ impl LocalDelay {
     }
 
     #[inline]
-    pub(in crate::node) fn recent(&self, now: Instant) -> Duration {
+    pub(super) fn recent(&self, now: Instant) -> Duration {
         if self.is_recent(now) { Duration::from_nanos(self.highest.load(Relaxed)) } else { Duration::ZERO }
     }
 

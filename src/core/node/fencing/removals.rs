@@ -8,10 +8,10 @@
 //!
 //! Until the notice arrives, or anti-entropy repairs its partitions, such a member can serve overwritten values.
 
+use super::Fencing;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
-use crate::node::Node;
 use crate::peer::EVICTION_NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::VecMap;
@@ -22,23 +22,23 @@ use std::cmp::Ordering;
 const STATUS_VALID_FOR: Duration = Duration::from_millis(500);
 
 /// The evicted members that have not acknowledged a notice.
-pub(in crate::node) type Evictions = VecMap<MemberId, EvictedBy>;
+pub(super) type Evictions = VecMap<MemberId, EvictedBy>;
 
 /// The side that this node was on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum EvictedBy {
+pub(super) enum EvictedBy {
     /// With this node's catch-up round then.
     Majority(u64),
     Half,
 }
 
-impl Node {
+impl Fencing {
     /// Records the members that a new layout evicts. `side` compares the number of those that stay with that of the absent ones.
     pub(crate) fn note_evictions(&self, evicted: impl Iterator<Item = MemberId>, side: Ordering) {
         let by = if side.is_eq() { EvictedBy::Half } else { EvictedBy::Majority(self.states.round()) };
         let mut evictions = self.evictions.lock();
         // A strict node needs no notice: every request checks the epoch of its chain.
-        if side.is_ge() && self.strict().is_none() && !inject!(self.replica, evicted_members_are_not_told) {
+        if side.is_ge() && !self.is_strict && !inject!(self.replica, evicted_members_are_not_told) {
             evictions.extend(evicted.map(|id| (id, by)));
         } else {
             evictions.clear();
@@ -75,7 +75,7 @@ impl Node {
             understands
         });
         due.retain(|to| self.link.may_ask(turn, *to, Topic::Eviction));
-        due.into_iter().for_each(|to| self.send_notice(turn, to, &Notice::Evicted));
+        due.into_iter().for_each(|to| self.link.send_notice(turn, to, &Notice::Evicted));
     }
 
     /// Fences this node, unless it is going to sync all its partitions anyway.
@@ -86,6 +86,10 @@ impl Node {
         if (0..view.partitions()).any(serves) {
             self.rejoin(turn.now, turn.now, turn.outbox);
         }
-        self.send_notice(turn, from, &Notice::EvictedReceived);
+        self.link.send_notice(turn, from, &Notice::EvictedReceived);
+    }
+
+    pub(in crate::node) fn on_removal_acknowledged(&self, by: MemberId) {
+        self.evictions.lock().remove(&by);
     }
 }

@@ -1,7 +1,7 @@
 //! Exchanges `suspect-after-ms` between members, and applies the [safe timeouts](crate::replica::state::timeouts).
 
+use super::Fencing;
 use crate::cluster::{ClusterView, Member, MemberState, Turn};
-use crate::node::Node;
 use crate::peer::NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::replica::state::timeouts::{self, SUSPECT_AFTER_ASSUMED};
@@ -10,18 +10,22 @@ use std::net::SocketAddr;
 
 /// The two timeouts as configured.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Configured {
-    pub(in crate::node) fence_after: Duration,
-    pub(in crate::node) suspect_after: Duration,
+pub(super) struct Configured {
+    pub(super) fence_after: Duration,
+    pub(super) suspect_after: Duration,
 }
 
-impl Node {
+impl Fencing {
     /// Accompanies the catch-up handshake, which precedes a node's first write. Reports repeat the value reliably.
     pub(in crate::node) fn announce_timeout(&self, turn: &mut Turn<'_>, to: u16) {
-        if self.suspect_after != SUSPECT_AFTER_ASSUMED
+        if self.view.base_timeout() != SUSPECT_AFTER_ASSUMED
             && self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE)
         {
-            self.send_notice(turn, to, &Notice::SuspectAfterMs(self.suspect_after.as_millis() as u64));
+            self.link.send_notice(
+                turn,
+                to,
+                &Notice::SuspectAfterMs(self.view.base_timeout().as_millis() as u64),
+            );
         }
     }
 
@@ -38,10 +42,10 @@ impl Node {
         let suspect_after = |member: &Member| match member.peer.suspect_after_ms() {
             Some(reported) => timeouts::suspect_after(reported),
             None if self.link.speaks(&member.peer, NOTICES_SINCE) => {
-                SUSPECT_AFTER_ASSUMED.min(self.suspect_after)
+                SUSPECT_AFTER_ASSUMED.min(self.view.base_timeout())
             }
             // An older release reports nothing, and is assumed to be configured like this node.
-            None => self.suspect_after,
+            None => self.view.base_timeout(),
         };
         let peers = view.members().iter().filter(|member| {
             Instant::ZERO < member.peer.heard_at()
@@ -56,8 +60,9 @@ impl Node {
         let (theirs, peer) = self.strictest_peer(&self.view.load())?;
         let safe = timeouts::fence_after(fence_after, theirs);
         let mut problems = Vec::new();
-        if suspect_after < self.suspect_after {
-            let [setting, used] = [suspect_after, self.suspect_after].map(|timeout| timeout.as_millis());
+        if suspect_after < self.view.base_timeout() {
+            let [setting, used] =
+                [suspect_after, self.view.base_timeout()].map(|timeout| timeout.as_millis());
             problems.push(format!(
                 "suspect-after-ms={setting} is shorter than any pause that peers detect; using {used} ms"
             ));

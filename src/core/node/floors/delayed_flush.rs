@@ -2,10 +2,11 @@
 //!
 //! Invariant: the floor is the due time, so a member that applies it late erases nothing that was written after that time.
 
+use super::FloorExchange;
 use crate::cluster::Turn;
 use crate::events::Level;
 use crate::ids::Token;
-use crate::node::{Node, TICK_EVERY};
+use crate::node::current_view::TICK_EVERY;
 use crate::peer::notice::{FlushSchedule, Notice};
 use crate::time::{Duration, Instant};
 
@@ -20,19 +21,19 @@ pub(in crate::node) struct FlushTimer {
     held_until: Instant,
 }
 
-impl Node {
+impl FloorExchange {
     /// Logs the schedule if it has changed, and applies it if it is due. Call it every tick.
     pub(in crate::node) fn review_delayed_flush(&self, turn: &mut Turn<'_>, timer: &mut FlushTimer) {
         let (eviction, schedule) = (&self.replica.eviction, self.replica.eviction.schedule());
         if std::mem::replace(&mut timer.logged, schedule) != schedule {
-            self.persist_scope();
+            self.metadata.persist_scope();
         }
         let pause_min = turn.suspect_after.max(2 * TICK_EVERY);
         if timer.ticked_at.replace(turn.now).is_some_and(|last| pause_min < turn.now.since(last)) {
             timer.held_until = turn.now + REPORTS_WITHIN;
         }
         let is_due =
-            eviction.floor() < schedule.due_at && schedule.due_at <= self.clock().latest(turn.now).as_nanos();
+            eviction.floor() < schedule.due_at && schedule.due_at <= self.clock.latest(turn.now).as_nanos();
         // A node that was down or paused must first hear whether the flush was cancelled.
         if is_due
             && self.states.condition().has_joined()
@@ -40,7 +41,7 @@ impl Node {
             && self.has_heard_all_scopes(turn)
         {
             eviction.note_flush(schedule.due_at);
-            self.requests.shared.raise_floor(schedule.due_at);
+            self.shared.raise_floor(schedule.due_at);
             turn.outbox.say(Level::Warn, "flush", "a delayed flush_all erases all keys".to_owned());
         }
     }
@@ -54,11 +55,11 @@ impl Node {
         schedule: FlushSchedule,
     ) {
         self.adopt_schedule(schedule);
-        self.persist_scope();
-        self.send_notice(turn, from, &Notice::Flushed(token, schedule.due_at, 0));
+        self.metadata.persist_scope();
+        self.link.send_notice(turn, from, &Notice::Flushed(token, schedule.due_at, 0));
     }
 
-    pub(in crate::node) fn adopt_schedule(&self, schedule: FlushSchedule) {
+    pub(super) fn adopt_schedule(&self, schedule: FlushSchedule) {
         if !inject!(self.replica, flush_schedules_stay_local) {
             self.replica.eviction.merge_schedule(schedule);
         }

@@ -1,9 +1,9 @@
 //! Tells a new member which members were absent before it started. Gossip names only the live ones, so it would otherwise
 //! collect the tombstones that the other replicas keep for them.
 
+use super::Metadata;
 use crate::cluster::Turn;
 use crate::ids::MemberId;
-use crate::node::Node;
 use crate::peer::HANDOVERS_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::CompactSort;
@@ -12,15 +12,14 @@ use crate::time::Instant;
 /// A notice names this many of the earliest departures, which hold the most tombstones.
 const NAMED_MAX: usize = 32;
 
-impl Node {
+impl Metadata {
     /// Sends them to a member that compares its copies, until it has its place in the layout.
     pub(in crate::node) fn report_departures(&self, turn: &mut Turn<'_>, to: u16) {
         let peer = &turn.view.member(to).peer;
         if (peer.member_status().full && turn.view.is_settled()) || !self.link.speaks(peer, HANDOVERS_SINCE) {
             return;
         }
-        let unknown =
-            self.clock().time_at(turn.now - self.comes_back_within()).as_millis()..peer.generation();
+        let unknown = self.clock.time_at(turn.now - self.comes_back_within()).as_millis()..peer.generation();
         let persisted = self.persisted.lock();
         let departed =
             persisted.departed.iter().filter(|(_, contact)| unknown.contains(&contact.as_millis()));
@@ -31,7 +30,7 @@ impl Node {
         absent.compact_sort_by_key(|(_, contact)| *contact);
         absent.truncate(NAMED_MAX);
         if !absent.is_empty() && !inject!(self.replica, newcomers_ignore_absences) {
-            self.send_notice(turn, to, &Notice::Absent(absent));
+            self.link.send_notice(turn, to, &Notice::Absent(absent));
         }
     }
 

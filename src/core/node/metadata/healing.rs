@@ -1,9 +1,9 @@
 //! Decides whether a node can [heal](crate::replica::reconcile) a salvaged log from other replicas, and prepares that.
 
+use super::Metadata;
+use super::persisted_state::PersistedState;
 use crate::cluster::layout::replicas_in;
 use crate::config::Config;
-use crate::node::Node;
-use crate::node::metadata::persisted_state::PersistedState;
 use crate::time::Instant;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -20,7 +20,7 @@ pub fn has_other_copies(config: &Config, seeds: &[SocketAddr], stored: &Persiste
     (1 < replicas || 0 < config.backups) && (has_seeds || (recalls_others && !is_split_off))
 }
 
-impl Node {
+impl Metadata {
     /// Call it after the replay of a salvaged log, and before the wipeout floor is restored.
     pub(in crate::node) fn begin_healing(
         &self,
@@ -28,7 +28,7 @@ impl Node {
         wiped_at: u64,
         persisted: &mut PersistedState,
     ) {
-        let (count, held) = (self.view().partitions(), self.replica.partitions_held());
+        let (count, held) = (self.view.load_full().partitions(), self.replica.partitions_held());
         // The entry of a wipeout may be lost, but every later batch has its time.
         held.iter().for_each(|partition| self.replica.forget_until(*partition, wiped_at));
         // Even a log that has lost everything is not a new one.

@@ -6,41 +6,26 @@
 //! derives from the receiver's address. Replication frames and transfers use the real ID, so a node on a reused address
 //! never answers for its predecessor.
 
+use super::Metadata;
 use crate::cluster::MemberState;
 use crate::cluster::membership::Name;
 use crate::ids::MemberId;
-use crate::node::Node;
 use crate::peer::greeting::IdMode;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::members::operations::forget::{DONE, NOT_YET, UNKNOWN};
 
-/// The outcome of a claim. The default is that of a node whose ID derives from its address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
-    /// The member ID, unless it derives from the address.
-    pub id: Option<MemberId>,
-    /// Identifies the data directory and its copies; 0 if there is none.
-    pub directory: u64,
-    /// What is known of the cluster.
-    pub mode: IdMode,
-    /// The `separate-cluster` setting, given or remembered.
-    pub separate_cluster: String,
-    /// The directory comes from another cluster, whose addresses must not be used.
-    pub is_split_off: bool,
-}
-
 /// The persisted form. It is encoded with `postcard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredIdentity {
     /// This member, with generation 0.
     pub name: Name,
-    /// See [`Identity::directory`].
+    /// See [`Identity::directory`](crate::node::Identity::directory).
     pub directory: u64,
-    /// See [`Identity::mode`].
+    /// See [`Identity::mode`](crate::node::Identity::mode).
     pub mode: IdMode,
-    /// See [`Identity::separate_cluster`].
+    /// See [`Identity::separate_cluster`](crate::node::Identity::separate_cluster).
     pub separate_cluster: String,
     /// The members that were alive or placed, with generation 0.
     pub members: Vec<Name>,
@@ -48,13 +33,13 @@ pub struct StoredIdentity {
     pub forgotten: Vec<Name>,
 }
 
-impl Node {
+impl Metadata {
     /// Whether members of older releases are refused ([`IdMode::InUse`]).
     pub(crate) fn needs_own_ids(&self) -> bool {
         self.needs_own_ids.load(Ordering::Relaxed)
     }
 
-    /// See [`Node::needs_own_ids`].
+    /// See [`Self::needs_own_ids`].
     pub(crate) fn require_own_ids(&self) {
         self.needs_own_ids.store(true, Ordering::Relaxed);
     }
@@ -69,7 +54,8 @@ impl Node {
         let is_meant = |other: MemberId, at: SocketAddr| address.map_or(other == id, |address| address == at);
         let view = self.view.load();
         let meant = (0..).zip(view.members()).filter(|(_, member)| is_meant(member.id, member.address));
-        let is_dead = |index| view.member(index).state != MemberState::Alive && !self.is_there(&view, index);
+        let is_dead =
+            |index| view.member(index).state != MemberState::Alive && !self.view.is_there(&view, index);
         let (dead, alive): (Vec<_>, Vec<_>) = meant
             .partition(|(index, _)| is_dead(*index) || inject!(self.replica, live_members_are_forgotten));
         if !dead.is_empty() {

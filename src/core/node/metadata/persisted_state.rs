@@ -6,13 +6,12 @@
 //! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the
 //! unreplicated writes and the gaps.
 
+use super::identity::StoredIdentity;
+use super::{Metadata, ReceivedLayouts, is_back};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
 use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
-use crate::node::metadata::identity::StoredIdentity;
-use crate::node::tombstone_gc::is_back;
-use crate::node::{Node, ReceivedLayouts};
 use crate::peer::greeting::IdMode;
 use crate::peer::notice::FlushSchedule;
 use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
@@ -24,7 +23,6 @@ use crate::replica::unreplicated::{Period, Unreplicated};
 use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
-use violet_client::wire::cluster::ClusterTag;
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
@@ -61,16 +59,16 @@ pub struct PersistedState {
     /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
     pub(in crate::node) unreplicated: Option<Unreplicated>,
     /// When the first process after [`Self::synced_until`] started.
-    pub(in crate::node) resumed_at: u64,
+    pub(super) resumed_at: u64,
     /// Encoded last. `None` if release `f78e63c` or an earlier one wrote the entry.
-    pub(in crate::node) gaps: Option<Gaps>,
+    pub(super) gaps: Option<Gaps>,
     /// What `departed` had for the members that are back. It is not stored.
     pub(in crate::node) returned: VecMap<MemberId, Instant>,
 }
 
 /// The copies that lack values of other replicas. A restart must not make them look complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct Gaps {
+pub(super) struct Gaps {
     partitions: PartitionSet,
     /// The last wipeout that they account for.
     wiped_at: u64,
@@ -79,7 +77,7 @@ pub(in crate::node) struct Gaps {
 /// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
-    /// [`Node::replicas_change`].
+    /// [`Metadata::replicas_change`].
     pub replicas_change: u64,
     /// The replica count in the frame key; 0 if unknown.
     pub founding_count: usize,
@@ -88,7 +86,7 @@ pub struct Extension {
     /// The newest tombstone known to have been collected in the cluster.
     pub(in crate::node) purged_until: u64,
     /// The complete copies, grouped by origin.
-    pub(in crate::node) complete: Vec<(u64, PartitionSet)>,
+    pub(super) complete: Vec<(u64, PartitionSet)>,
     /// The number of partitions that `complete` and `orphans` refer to.
     partitions: u16,
     orphans: Orphans,
@@ -215,21 +213,9 @@ impl PersistedState {
     }
 }
 
-impl Node {
-    /// The state as it was restored or last updated.
-    #[must_use]
-    pub fn persisted(&self) -> PersistedState {
-        self.persisted.lock().clone()
-    }
-
-    /// What identifies this node's cluster to clients, once it has one.
-    #[must_use]
-    pub fn cluster_tag(&self) -> Option<ClusterTag> {
-        self.requests.shared.cluster_tags.current()
-    }
-
+impl Metadata {
     /// Appends the state to the log, if there is one.
-    pub(in crate::node) fn persist(&self, persisted: &PersistedState) {
+    pub(super) fn persist(&self, persisted: &PersistedState) {
         if inject!(self.replica, floors_are_not_logged) {
             return self.persist_with(persisted, &Floors::default());
         }
@@ -277,7 +263,7 @@ impl Node {
         founding_count: usize,
         identity: StoredIdentity,
     ) {
-        let (view, time) = (self.view.load(), self.clock().latest(now).as_nanos());
+        let (view, time) = (self.view.load(), self.clock.latest(now).as_nanos());
         let (origins, is_current) = (self.replica.completeness.origins(), self.reconciler.is_current());
         let mut stored = self.persisted.lock();
         let mut persisted = stored.clone();
@@ -285,10 +271,10 @@ impl Node {
         if persisted.cluster != 0 && persisted.cluster != cluster {
             (extension.former_cluster, extension.merged_at) = (persisted.cluster, time);
         }
-        self.requests.shared.cluster_tags.set(cluster, extension.former_cluster);
+        self.shared.cluster_tags.set(cluster, extension.former_cluster);
         (extension.replicas_change, extension.founding_count) = (self.replicas_change(), founding_count);
         if is_current {
-            (extension.synced_until, extension.purged_until) = (None, self.purged_until());
+            (extension.synced_until, extension.purged_until) = (None, self.horizon.purged_until());
         }
         extension.complete = group_by_origin(origins);
         extension.partitions = view.partitions();
@@ -334,7 +320,7 @@ impl Node {
         persisted.returned.retain(|id, _| view.index_of(*id).is_some());
         for (index, member) in (0..).zip(view.members()) {
             // Behind a one-way cut a member stays alive. The next process must know of an outage that the margin does not cover.
-            let receives = view.is_usable(index, now, self.suspect_after(now))
+            let receives = view.is_usable(index, now, self.view.suspect_after(now))
                 && (member.id == self.me
                     || member.peer.is_known_to_receive(now, self.states.started_at())
                     || inject!(self.replica, frames_end_absences));
@@ -355,11 +341,6 @@ impl Node {
         }
     }
 
-    /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
-    pub(in crate::node) fn last_contact(&self, heard_at: Instant) -> Instant {
-        if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock().time_at(heard_at) }
-    }
-
     /// Whether a member that was absent when this process started is still expected back.
     pub(crate) fn may_return(&self, now: Instant, member: MemberId) -> bool {
         let is_forgotten = self.persisted.lock().forgotten().any(|name| name.id == member);
@@ -370,7 +351,7 @@ impl Node {
     /// Records in the log that this node is a member now.
     pub(crate) fn note_presence(&self, now: Instant) {
         if self.states.condition().has_joined() {
-            self.replica.note_time(self.clock().latest(now).as_nanos());
+            self.replica.note_time(self.clock.latest(now).as_nanos());
             self.persist(&self.persisted.lock());
         }
     }
@@ -380,7 +361,7 @@ impl Node {
         let mut persisted = self.persisted.lock();
         persisted.identity = Some(identity);
         let held = self.replica.partitions_held();
-        self.clock().advance_to(persisted.until, now);
+        self.clock.advance_to(persisted.until, now);
         let is_verified = (held.is_empty() && !self.replica.completeness.is_salvaged())
             || inject!(self.replica, outdated_directory_is_trusted);
         self.states.on_restored(
@@ -406,10 +387,10 @@ impl Node {
         // Writes that arrive from now on advance the log's time, but do not make the rest of it current.
         if extension.synced_until.is_none() {
             extension.synced_until = Some(persisted.until.as_nanos());
-            persisted.resumed_at = self.clock().latest(now).as_nanos();
+            persisted.resumed_at = self.clock.latest(now).as_nanos();
         }
-        self.requests.shared.cluster_tags.set(persisted.cluster, extension.former_cluster);
-        self.note_purged_elsewhere(extension.purged_until);
+        self.shared.cluster_tags.set(persisted.cluster, extension.former_cluster);
+        self.horizon.note_purged_elsewhere(extension.purged_until);
         if extension.partitions == partitions {
             self.replica.completeness.restore(&extension.complete, extension.orphans.clone());
         }

@@ -1,85 +1,12 @@
 //! Operator commands that move data: a planned leave and a change of the replica count. Both check capacity first.
 
+use super::LayoutPlanner;
 use crate::cluster::REPLICAS_MAX;
-use crate::node::Node;
-use crate::node::planner::Shortfall;
+use crate::node::refusal::Refusal;
 use crate::replica::state::Leave;
-use crate::time::Instant;
-use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 
-/// Why a command changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// No other member could take the data.
-    LastMember,
-    /// The data would not fit.
-    NoCapacity(Shortfall),
-    /// This member was wiped alone and would not accept the data.
-    Wiped(SocketAddr),
-    /// The node has not joined a cluster yet.
-    NotJoined,
-    /// The replica count is out of range.
-    InvalidCount,
-    /// There is no leave to cancel.
-    NotLeaving,
-    /// The leave is too far along to cancel.
-    Exiting,
-    /// The remaining members could not have this many backups each.
-    TooFewBackups(usize),
-    /// `backups` needs one replica.
-    HasBackups,
-    /// This member may run a release without record format 2.
-    OldMember(SocketAddr),
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::LastMember => f.write_str("no other member can take the data"),
-            Self::NoCapacity(shortfall) => write!(f, "the data would not fit: {shortfall}"),
-            Self::Wiped(member) => write!(
-                f,
-                "{member} was wiped and refuses older keys that other nodes still hold; restart it with no data to refill it, or wipe all nodes"
-            ),
-            Self::NotJoined => f.write_str("the node has not joined the cluster yet; retry when it is ready"),
-            Self::InvalidCount => write!(f, "the replica count must be 1 to {REPLICAS_MAX}"),
-            Self::TooFewBackups(backups) => {
-                write!(f, "backups={backups} needs {} members to stay; add a node first", backups + 1)
-            }
-            Self::HasBackups => {
-                f.write_str("a cluster with backups keeps one replica; move the data with dump and load")
-            }
-            Self::OldMember(member) => write!(
-                f,
-                "{member} runs an older release or has not been heard; upgrade, start or forget it first"
-            ),
-            Self::NotLeaving => f.write_str("the node is not leaving"),
-            Self::Exiting => {
-                f.write_str("the node has handed off all data and is exiting; start it again to rejoin")
-            }
-        }
-    }
-}
-
-impl Node {
-    /// The last change of the replica count: the count in the low byte, and above it a number that orders changes.
-    /// 0 if there was none. Gossip spreads the largest value.
-    #[must_use]
-    pub fn replicas_change(&self) -> u64 {
-        self.replicas.load(Ordering::Relaxed)
-    }
-
-    /// Merges a change known to another member or to the previous process.
-    pub(crate) fn hear_replicas(&self, change: u64) {
-        if (1..=REPLICAS_MAX as u64).contains(&(change & 0xff))
-            && !inject!(self.replica, replica_count_is_not_gossiped)
-        {
-            self.replicas.fetch_max(change, Ordering::Relaxed);
-        }
-    }
-
+impl LayoutPlanner {
     /// Changes the replica count of the whole cluster.
     ///
     /// # Errors
@@ -89,7 +16,7 @@ impl Node {
         if !(1..=REPLICAS_MAX).contains(&count) {
             return Err(Refusal::InvalidCount);
         }
-        if 0 < self.backups() && count != 1 {
+        if 0 < self.backups.copies() && count != 1 {
             return Err(Refusal::HasBackups);
         }
         if !self.states.condition().has_joined() {
@@ -100,14 +27,12 @@ impl Node {
         {
             return Err(Refusal::NoCapacity(shortfall));
         }
-        if let Some(member) = self.wiped_replica() {
+        if let Some(member) = self.member_reports.wiped_replica() {
             return Err(Refusal::Wiped(member));
         }
         // Ordered by time, so that it also supersedes changes that only absent members know.
-        let time =
-            self.clock().latest(Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed))).as_millis();
-        let next = |before: u64| ((before >> 8) + 1).max(time) << 8 | u64::from(replicas);
-        self.replicas.update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let time = self.clock.latest(self.view.last_tick()).as_millis();
+        self.metadata.set_replicas(replicas, time);
         Ok(())
     }
 
@@ -123,21 +48,23 @@ impl Node {
     }
 
     /// Checks that the other members can take this node's data.
-    pub(in crate::node) fn check_leave(&self) -> Result<(), Refusal> {
+    pub(super) fn check_leave(&self) -> Result<(), Refusal> {
         let view = self.view.load();
         let stays = |index: u16| {
             index != view.me()
-                && self.is_there(&view, index)
+                && self.view.is_there(&view, index)
                 && !view.member(index).peer.member_status().leaving
         };
         match (0..view.members().len() as u16).filter(|index| stays(*index)).count() {
             0 => return Err(Refusal::LastMember),
-            staying if staying <= self.backups() => return Err(Refusal::TooFewBackups(self.backups())),
+            staying if staying <= self.backups.copies() => {
+                return Err(Refusal::TooFewBackups(self.backups.copies()));
+            }
             _ => {}
         }
         let is_obstacle =
             |member: &SocketAddr| *member != view.member(view.me()).address && !self.is_leaving();
-        if let Some(member) = self.wiped_replica().filter(is_obstacle) {
+        if let Some(member) = self.member_reports.wiped_replica().filter(is_obstacle) {
             return Err(Refusal::Wiped(member));
         }
         if !self.is_leaving()
@@ -169,10 +96,10 @@ impl Node {
         let view = self.view.load();
         let agrees = |index: u16| {
             index != view.me()
-                && self.is_there(&view, index)
+                && self.view.is_there(&view, index)
                 && view.member(index).peer.member_status().layout == view.layout()
         };
-        self.strict().is_some()
+        self.is_strict
             || self.states.condition().leave == Leave::Exiting
             || (!view.is_placed(self.me) && (0..view.members().len() as u16).any(agrees))
             || inject!(self.replica, leaves_need_no_witness)

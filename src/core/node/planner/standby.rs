@@ -3,12 +3,12 @@
 //!
 //! To the other members that is a planned leave that does not end. The node joins by itself once its share fits.
 
+use super::LayoutPlanner;
 use crate::cluster::ClusterView;
 use crate::events::Level;
-use crate::node::Node;
 use crate::outbox::Outbox;
+use crate::peer::PartitionSet;
 use crate::peer::notice::Report;
-use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::state::Leave;
 
 /// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
@@ -18,7 +18,7 @@ const ESTIMATE_ERROR_SLOTS: u64 = 2;
 
 /// The progress of the check. Locked before the reports.
 #[derive(Debug, Default)]
-pub(in crate::node) enum JoinCheck {
+pub(super) enum JoinCheck {
     /// The node is copying its first partitions, or awaits the members' reports.
     #[default]
     Copying,
@@ -28,7 +28,7 @@ pub(in crate::node) enum JoinCheck {
     Ended,
 }
 
-impl Node {
+impl LayoutPlanner {
     /// Whether this node holds no partitions because its disk is too small for them.
     #[must_use]
     pub fn is_standing_by(&self) -> bool {
@@ -38,7 +38,7 @@ impl Node {
     /// The partitions that lack a copy because this node stands by: all of them, if too few members are placed. The other
     /// members cannot tell a standby from a leave, so only this node counts them.
     pub(in crate::node) fn under_replicated_by_standby(&self, view: &ClusterView) -> usize {
-        let replicas = view.changed_replicas().unwrap_or(self.requests.shared.settings.replicas);
+        let replicas = view.changed_replicas().unwrap_or(self.configured_replicas);
         let lacks_copies = self.replica.is_standing_by() && view.replicas_of(0).len() < replicas;
         if lacks_copies { view.partitions().into() } else { 0 }
     }
@@ -55,8 +55,11 @@ impl Node {
         if matches!(check, JoinCheck::Ended) || inject!(self.replica, joins_ignore_disk_space) {
             return;
         }
-        let capacity =
-            if 0 < self.backups() { self.backup_capacity_bytes() } else { self.disk_capacity_bytes() };
+        let capacity = if 0 < self.backups.copies() {
+            self.backups.backup_capacity_bytes()
+        } else {
+            self.capacity.disk_capacity_bytes()
+        };
         let (view, Some(capacity)) = (self.view.load(), capacity) else { return };
         if let JoinCheck::StandingBy(partitions) = check {
             let needed = self.share_bytes(&view, partitions);
@@ -78,19 +81,19 @@ impl Node {
         }
         let partitions: PartitionSet =
             (0..view.partitions()).filter(|it| view.replicas_of(*it).contains(&view.me())).collect();
-        let has_copied = partitions.iter().all(|partition| self.is_complete(partition));
+        let has_copied = partitions.iter().all(|partition| self.member_reports.is_complete(partition));
         if partitions.is_empty() || (has_copied && !self.states.condition().has_joined()) {
             return;
         }
         // A small share can arrive before the reports. They are checked first, so that the estimate includes them all.
-        let is_final = has_copied && self.has_all_reports(&view);
+        let is_final = has_copied && self.member_reports.has_all_reports(&view);
         let needed = self.share_bytes(&view, &partitions);
         // The capacity of a full log is its live bytes, even if they fit only its buffer.
-        let has_overflowed = has_copied && self.backups() == 0 && self.replica.is_disk_full();
+        let has_overflowed = has_copied && self.backups.copies() == 0 && self.replica.is_disk_full();
         let capacity = if has_overflowed { capacity.min(needed.saturating_sub(1)) } else { capacity };
-        let mut others = self.reports(&view);
+        let mut others = self.member_reports.reports(&view);
         others[usize::from(view.me())] = None;
-        if is_too_small(capacity, needed, self.slot_bytes(), &others) && self.check_leave().is_ok() {
+        if is_too_small(capacity, needed, self.capacity.slot_bytes(), &others) && self.check_leave().is_ok() {
             self.states.advance_leave(Leave::None, Leave::HandingOff);
             *check = JoinCheck::StandingBy(partitions);
             self.replica.note_standby(true);
@@ -105,28 +108,21 @@ impl Node {
         }
     }
 
-    /// Whether every reachable member has reported its size, unless its release sends no reports.
-    pub(crate) fn has_all_reports(&self, view: &ClusterView) -> bool {
-        view.members().iter().zip(self.reports(view)).all(|(member, report)| {
-            let is_old = member.peer.newest_frames() != 0 && !self.link.speaks(&member.peer, NOTICES_SINCE);
-            is_old || report != Some(Report::default())
-        })
-    }
-
     fn are_all_placed_there(&self, view: &ClusterView) -> bool {
         (0..)
             .zip(view.members())
-            .all(|(index, member)| !view.is_placed(member.id) || self.is_there(view, index))
+            .all(|(index, member)| !view.is_placed(member.id) || self.view.is_there(view, index))
     }
 
     /// The live bytes of these partitions, as far as this node's memory admits them.
     fn share_bytes(&self, view: &ClusterView, partitions: &PartitionSet) -> u64 {
-        if 0 < self.backups() {
+        if 0 < self.backups.copies() {
             // Its disk takes an equal part of all masters' logs.
-            let total: u64 = self.reports(view).iter().flatten().map(|report| report.live_bytes).sum();
+            let total: u64 =
+                self.member_reports.reports(view).iter().flatten().map(|report| report.live_bytes).sum();
             return total / u64::from(view.partitions()) * partitions.iter().count() as u64;
         }
-        let sizes = self.partition_bytes(view, &self.reports(view));
+        let sizes = self.partition_bytes(view, &self.member_reports.reports(view));
         let bytes = partitions.iter().map(|partition| sizes[usize::from(partition)]).sum();
         if self.replica.tiered().is_some() {
             bytes

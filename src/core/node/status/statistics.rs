@@ -1,11 +1,10 @@
 //! The STATS report. Invariant: its lists are shortened so that it stays valid JSON within one datagram.
 
+use super::{Redundancy, StatusReporter};
 use crate::cluster::link::LinkStatus;
 use crate::cluster::{ClusterView, Member, MemberState};
 use crate::metrics::times::{Histogram, Timer, command_of};
 use crate::metrics::{Group, Metric, Metrics};
-use crate::node::Node;
-use crate::node::member_reports::Redundancy;
 use crate::requests::InProgress;
 use crate::requests::strict::status::{BackupStatus, StrictStatus, VoterStatus};
 use crate::sorted::CompactSort;
@@ -29,7 +28,7 @@ const DISPENSABLE: [&str; 3] = ["latencies_log2_ns", "latency_log2_ns", "counter
 /// The space that the lists always have.
 const LISTS_BYTES_MIN: usize = 400;
 
-impl Node {
+impl StatusReporter {
     /// Records whether the listener is saturated while workers are idle, so that `worker-receive` would help.
     pub fn report_listener_bottleneck(&self, is_bottleneck: bool) {
         self.is_listener_bottleneck.store(is_bottleneck, Ordering::Relaxed);
@@ -71,7 +70,9 @@ impl Node {
     }
 
     fn unsettled_with(&self, redundancy: Redundancy) -> usize {
-        self.backlog().total() + redundancy.under_replicated + usize::from(!self.view.load().is_settled())
+        self.repairs.backlog().total()
+            + redundancy.under_replicated
+            + usize::from(!self.view.load().is_settled())
     }
 
     /// Counters and ledger as JSON, as the STATS command returns them.
@@ -88,8 +89,8 @@ impl Node {
         let usage = self.replica.usage();
         let (hints, hint_bytes) = self.replica.hints.usage();
         let view = self.view.load();
-        let backlog = self.backlog();
-        let (redundancy, clock) = (self.redundancy(), self.clock().health());
+        let backlog = self.repairs.backlog();
+        let (redundancy, clock) = (self.redundancy(), self.clock.health());
         let mut stats = serde_json::json!({
             "address": view.member(view.me()).address.to_string(),
             "members_alive": view.alive_count(),
@@ -104,7 +105,7 @@ impl Node {
             "catching_up": self.is_catching_up(),
             "unmeasured_links": view.unmeasured_links(),
             "aside": self.states.condition().is_ejected(),
-            "leaving": self.is_leaving(),
+            "leaving": self.planner.is_leaving(),
             "ledger": {
                 "entered": group(Group::Entered),
                 "settled": group(Group::Settled),
@@ -128,14 +129,14 @@ impl Node {
             "peer_lost": group(Group::PeerLost),
             "counters": group(Group::Other),
             "memory": {
-                "limit_bytes": self.budget.limit_bytes() + self.overhead_bytes,
+                "limit_bytes": self.budget.limit_bytes() + self.capacity.overhead_bytes(),
                 "budget_bytes": self.budget.limit_bytes(),
-                "used_bytes": self.used_bytes(&usage),
+                "used_bytes": self.capacity.used_bytes(&usage),
                 "allocated_bytes": self.budget.used_bytes(),
                 "live_bytes": usage.live_bytes,
-                "capacity_bytes": self.reachable_capacity_bytes(&usage),
-                "failover_fits": self.failover_fits.load(Ordering::Relaxed),
-                "site_loss_fits": *self.site_loss_fits.lock(),
+                "capacity_bytes": self.capacity.reachable_capacity_bytes(&usage),
+                "failover_fits": self.planner.failover_fits(),
+                "site_loss_fits": self.planner.site_loss_fits(),
                 "keys": usage.keys,
                 "cold_keys": usage.cold_keys,
                 "tombstones": usage.tombstones,
@@ -143,7 +144,7 @@ impl Node {
                 "engine_bytes": usage.held_bytes,
                 "hints": hints,
                 "hint_bytes": hint_bytes,
-                "reply_cache_bytes": self.completion_bytes(),
+                "reply_cache_bytes": self.requests.protocol.completion_bytes(),
                 "sessions": self.requests.protocol.sessions(),
             },
             // Null without a log.
@@ -169,18 +170,21 @@ impl Node {
             "cluster_time_ahead_ms": clock.cluster_ahead_ms,
         });
         stats["strict"] = self.strict_status().as_ref().map(strict_json).into();
-        let impairment =
-            self.impairment().map(|it| serde_json::json!({ "cause": it.label(), "text": self.describe(it) }));
+        let impairment = self
+            .watchdog
+            .impairment()
+            .map(|it| serde_json::json!({ "cause": it.label(), "text": self.watchdog.describe(it) }));
         stats["impairment"] = impairment.into();
-        stats["access"] = self.access().to_json();
+        stats["access"] = self.requests.shared.access.to_json();
         let without_gso = self.link.loses_bursts().then_some("send-segments=off");
         stats["fallbacks"] = self.fallbacks.get().into_iter().flatten().copied().chain(without_gso).collect();
         stats["wan_slow_start"] = self.has_wan_slow_start(&view).into();
-        stats["standby"] = self.is_standing_by().into();
+        stats["standby"] = self.planner.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
-        stats["rollback_possible"] = (!self.needs_own_ids() && !self.is_activated()).into();
-        stats["founded_with_items"] = self.is_founded_with_items().into();
-        stats["record_format"] = (1 + u8::from(self.has_items())).into();
+        stats["rollback_possible"] =
+            (!self.metadata.needs_own_ids() && !self.requests.shared.is_activated()).into();
+        stats["founded_with_items"] = self.requests.shared.is_founded_with_items().into();
+        stats["record_format"] = (1 + u8::from(self.requests.shared.has_items())).into();
         stats["version"] = env!("CARGO_PKG_VERSION").into();
         stats["latency_log2_ns"] = latency_buckets(metrics).into();
         stats["latencies_log2_ns"] = serde_json::json!({
@@ -192,11 +196,16 @@ impl Node {
         stats["mode"] = self.mode().labels().into_iter().collect();
         let (replicas, backups) = self.copies();
         (stats["mode"]["replicas"], stats["mode"]["backups"]) = (replicas.into(), backups.into());
-        stats["wiped_replica"] = self.wiped_replica().map(|member| member.to_string()).into();
+        stats["wiped_replica"] = self.member_reports.wiped_replica().map(|member| member.to_string()).into();
         stats["listener_bottleneck"] = self.is_listener_bottleneck.load(Ordering::Relaxed).into();
         stats["unready"] = self.last_unready().into();
-        stats["tcp_unreachable"] =
-            self.tcp_unreachable().iter().take(TCP_UNREACHABLE_MAX).map(ToString::to_string).collect();
+        stats["tcp_unreachable"] = self
+            .watchdog
+            .tcp_unreachable()
+            .iter()
+            .take(TCP_UNREACHABLE_MAX)
+            .map(ToString::to_string)
+            .collect();
         let unconfirmed = self.oldest_unconfirmed_write();
         stats["unconfirmed_write"] = unconfirmed
             .map(|(age, member)| serde_json::json!({ "member": member.to_string(), "age_ms": age.as_millis() as u64 }))
@@ -221,7 +230,7 @@ impl Node {
 
     /// The members that are marked down, and for how long.
     fn down(&self, view: &ClusterView) -> Vec<serde_json::Value> {
-        let now = Instant::from_nanos(self.ticked_at.load(Ordering::Relaxed));
+        let now = self.view.last_tick();
         let members = view.members().iter().filter_map(|member| match member.state {
             MemberState::Alive => None,
             MemberState::Down(since) => Some((member, since)),
@@ -237,6 +246,36 @@ impl Node {
             })
         };
         members.map(one).collect()
+    }
+
+    /// The links to the live members, by address.
+    #[must_use]
+    pub fn links(&self) -> Vec<(SocketAddr, LinkStatus)> {
+        let (view, now) = (self.view.load(), self.view.last_tick());
+        let others = (0..)
+            .zip(view.members())
+            .filter(|(index, _)| *index != view.me() && self.view.is_there(&view, *index));
+        others.map(|(_, member)| (member.address, member.peer.flow.status(now))).collect()
+    }
+
+    /// For how long the oldest write of this node has been waiting for another member, and that member's address.
+    #[must_use]
+    pub fn oldest_unconfirmed_write(&self) -> Option<(Duration, SocketAddr)> {
+        let (view, now) = (self.view.load(), self.view.last_tick());
+        let (since, member) = self.requests.protocol.oldest_unconfirmed()?;
+        Some((now.since(since), view.member(view.index_of(member)?).address))
+    }
+
+    /// Handles `stats reset` of a memcached client.
+    pub(crate) fn reset_counts(&self) {
+        let totals = Metric::ALL.iter().map(|metric| self.metrics.total(*metric)).collect();
+        *self.counts_at_reset.lock() = totals;
+    }
+
+    /// A counter's increase since [`Self::reset_counts`].
+    pub(crate) fn count_since_reset(&self, metric: Metric) -> u64 {
+        let before = self.counts_at_reset.lock().get(metric as usize).copied();
+        self.metrics.total(metric).saturating_sub(before.unwrap_or(0))
     }
 }
 

@@ -6,11 +6,11 @@
 //! Invariant: a tombstone is acknowledged only if no member was absent in either round. An absent member may have any key, because
 //! it may accept writes behind a network partition. The rounds then only raise the watermark of the members that are present.
 
+use super::TombstoneGc;
+use super::delivery::{FsyncAge, basis_of};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
-use crate::node::Node;
-use crate::node::tombstone_gc::delivery::{FsyncAge, basis_of};
 use crate::peer::HANDOVERS_SINCE;
 use crate::peer::notice::{Delivery, Notice};
 use crate::replica::reconcile::DEPARTURE_MARGIN;
@@ -29,8 +29,8 @@ const NOTICED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The state of the rounds.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Acknowledgements {
-    pub(in crate::node) fsync_age: FsyncAge,
+pub(super) struct Acknowledgements {
+    pub(super) fsync_age: FsyncAge,
     round: Option<Round>,
     ended_at: Instant,
     /// The round that waits for a second one, and when it ended.
@@ -60,9 +60,9 @@ impl Round {
     }
 }
 
-impl Node {
+impl TombstoneGc {
     /// Advances the rounds, and marks what they have acknowledged.
-    pub(in crate::node) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
+    pub(super) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
         let state = &mut *self.acknowledgements.lock();
         state.fsync_age.advance(turn.now, self.replica.log());
         self.replica.acknowledge(&mut state.to_mark.0, state.to_mark.1);
@@ -95,7 +95,7 @@ impl Node {
         for to in round.waiting.iter().filter_map(|id| turn.view.index_of(*id)) {
             if self.link.may_ask(turn, to, Topic::Delivery) {
                 turn.view.member(to).peer.note_asked(turn.now);
-                self.send_notice(turn, to, &Notice::CheckDelivery(round.began.as_nanos()));
+                self.link.send_notice(turn, to, &Notice::CheckDelivery(round.began.as_nanos()));
             }
         }
     }
@@ -149,7 +149,7 @@ impl Node {
     pub(in crate::node) fn report_reclaimed(&self, turn: &mut Turn<'_>, to: u16, tombstones_from: u64) {
         let time = self.replica.reclaimed_until();
         if tombstones_from < time && self.link.speaks(&turn.view.member(to).peer, HANDOVERS_SINCE) {
-            self.send_notice(turn, to, &Notice::Reclaimed(time));
+            self.link.send_notice(turn, to, &Notice::Reclaimed(time));
         }
     }
 
@@ -162,7 +162,7 @@ impl Node {
             })
         };
         state.departures.retain(|id, _| absent.contains_key(id) || is_returning(*id));
-        let end = (self.clock().latest(turn.now) + NOTICED_WITHIN).as_nanos();
+        let end = (self.clock.latest(turn.now) + NOTICED_WITHIN).as_nanos();
         for (id, contact) in absent.iter() {
             let period = state.departures.entry(*id).or_insert((*contact - DEPARTURE_MARGIN).as_nanos()..end);
             if period.end < (*contact + NOTICED_WITHIN).as_nanos() {
@@ -178,17 +178,17 @@ impl Node {
     /// The members that are out of service and may return with data, each with its last contact in cluster time.
     fn absent_members(&self, turn: &Turn<'_>) -> VecMap<MemberId, Instant> {
         // The persisted state also knows the members that were gone before this process started.
-        let mut absent = self.persisted.lock().departed.clone();
+        let mut absent = self.metadata.read(|persisted| persisted.departed.clone());
         for (index, member) in (0..).zip(turn.view.members()) {
             if index == turn.view.me() || turn.is_available(index) || member.has_left() {
                 absent.remove(&member.id);
             } else if Instant::ZERO < member.peer.heard_at() {
-                absent.insert(member.id, self.last_contact(member.peer.heard_at()));
+                absent.insert(member.id, self.metadata.last_contact(member.peer.heard_at()));
             } else {
-                absent.entry(member.id).or_insert_with(|| self.clock().time_at(self.states.started_at()));
+                absent.entry(member.id).or_insert_with(|| self.clock.time_at(self.states.started_at()));
             }
         }
-        let given_up_before = self.clock().time_at(turn.now - self.comes_back_within());
+        let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
         absent.retain(|_, contact| given_up_before < *contact);
         absent
     }

@@ -3,10 +3,10 @@
 //! Invariant: it covers a partition only if this node's copy has every write, and no write, hint, transfer or leftover here can
 //! bring an older record to a member that is present.
 
+use super::TombstoneGc;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
 use crate::log::Log;
-use crate::node::Node;
 use crate::peer::PartitionSet;
 use crate::peer::notice::{Delivery, Notice};
 use crate::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const HINTS_LISTED_MAX: usize = 1_024;
 
 /// How far the log's fsyncs are behind.
 #[derive(Debug, Default)]
-pub(in crate::node) struct FsyncAge {
+pub(super) struct FsyncAge {
     /// The end of the log at some time.
     checkpoint: (u64, Instant),
     synced_until: Instant,
@@ -36,7 +36,7 @@ impl FsyncAge {
 }
 
 /// See [`Delivery::basis`].
-pub(in crate::node) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
+pub(super) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
     let present = (0..).zip(turn.view.members()).filter(|(index, _)| turn.is_available(*index));
     present.fold(turn.view.layout(), |hash, (index, member)| {
         let generation = if index == turn.view.me() { link.generation() } else { member.peer.generation() };
@@ -44,13 +44,13 @@ pub(in crate::node) fn basis_of(turn: &Turn<'_>, link: &Link) -> u64 {
     })
 }
 
-impl Node {
+impl TombstoneGc {
     pub(in crate::node) fn on_check_delivery(&self, turn: &mut Turn<'_>, from: u16, serial: u64) {
         let delivery = self.delivery(turn, &self.acknowledgements.lock().fsync_age);
-        self.send_notice(turn, from, &Notice::Delivery(serial, delivery));
+        self.link.send_notice(turn, from, &Notice::Delivery(serial, delivery));
     }
 
-    pub(in crate::node) fn delivery(&self, turn: &Turn<'_>, fsync_age: &FsyncAge) -> Delivery {
+    pub(super) fn delivery(&self, turn: &Turn<'_>, fsync_age: &FsyncAge) -> Delivery {
         let in_flight = [
             self.requests.protocol.oldest_unconfirmed().map(|(began, _)| began),
             self.anti_entropy.pulling_since(),
@@ -62,7 +62,7 @@ impl Node {
                 .filter(|_| !inject!(self.replica, stalled_turns_are_not_detected)),
         ];
         let until = self
-            .clock()
+            .clock
             .time_at(in_flight.into_iter().flatten().fold(turn.now, Instant::min) - IN_FLIGHT_FOR)
             .as_nanos();
         let except = match inject!(self.replica, acknowledgements_ignore_backlog) {

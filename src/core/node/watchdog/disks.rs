@@ -1,26 +1,9 @@
 //! The disk threads of a node: that of its log and, with `backups`, the two lanes of its segment files.
 
 use super::meter::{Meter, Sample};
-use crate::backup::store::Lane;
 use crate::ids::RequestKey;
 use crate::log::{Entry, Log};
 use crate::time::Duration;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Counts each lane's task when it begins and when it ends, so a count is odd while one runs.
-#[derive(Debug, Default)]
-pub(in crate::node) struct LaneCounters([AtomicU64; 2]);
-
-impl LaneCounters {
-    /// Call it each time that a lane asks for a task, which ends its previous one.
-    pub(in crate::node) fn on_poll(&self, lane: Lane, has_task: bool) {
-        let count = &self.0[lane as usize];
-        count.store(
-            count.load(Ordering::Relaxed).next_multiple_of(2) + u64::from(has_task),
-            Ordering::Relaxed,
-        );
-    }
-}
 
 /// A meter for each thread.
 #[derive(Debug, Default)]
@@ -36,15 +19,14 @@ impl Disks {
         elapsed: Duration,
         log: &Log,
         flush_after: Duration,
-        lanes: &LaneCounters,
+        lane_counts: [u64; 2],
     ) {
         let (synced, written, end) = (log.durable_offset(), log.written(), log.end());
         let is_due = written < end || log.is_sync() || synced < log.urgent_offset();
         let has_work = synced < end && !log.is_read_only();
         let due_after = has_work.then_some(if is_due { Duration::ZERO } else { flush_after });
         self.log.advance(elapsed, Sample { written, synced, due_after });
-        for (meter, count) in self.lanes.iter_mut().zip(&lanes.0) {
-            let count = count.load(Ordering::Relaxed);
+        for (meter, count) in self.lanes.iter_mut().zip(lane_counts) {
             let due_after = (count % 2 == 1).then_some(Duration::ZERO);
             meter.advance(elapsed, Sample { written: 0, synced: count / 2, due_after });
         }

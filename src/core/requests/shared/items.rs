@@ -4,6 +4,7 @@ use super::Shared;
 use crate::cluster::ClusterView;
 use crate::peer::{ITEMS_SINCE, LEASES_SINCE};
 use crate::replica::eviction::ACTIVATED;
+use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::token_of;
 use crate::requests::op::{Client, Extension, ReplyTo};
 use crate::time::Instant;
@@ -140,6 +141,17 @@ impl Shared {
         let mut stored = Vec::new();
         self.replica.read_stored(partition, key, &mut stored).ok()?;
         Item::decode(&stored).filter(|item| item.token == token_of(request)).map(|item| item.value.to_vec())
+    }
+
+    /// Sets the time against which expiry is checked.
+    pub(crate) fn update_expiry_time(&self, now: Instant) {
+        let median = self.clock.time_for_expiry(now).filter(|_| self.states.condition().has_joined());
+        self.replica.expiry.set_now(match median {
+            _ if inject!(self.replica, expiry_uses_the_own_clock) => ExpiryTime::Median(now.as_millis()),
+            Some(median) => ExpiryTime::Median(median.as_millis()),
+            None if inject!(self.replica, unsure_nodes_serve_expired_items) => ExpiryTime::Local(0),
+            None => ExpiryTime::Local(now.as_millis()),
+        });
     }
 }
 

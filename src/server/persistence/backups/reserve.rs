@@ -33,13 +33,14 @@ impl<'a> Reserve<'a> {
         let Some(filesystem) = statvfs(self.directory).ok().filter(|it| 0 < it.f_blocks) else { return };
         let reserve_bytes = self.bytes();
         let free_bytes = filesystem.f_bavail.saturating_mul(filesystem.f_frsize);
-        let wanted = node.on_backup_space(DiskSpace { reserve_bytes, free_bytes });
+        let wanted = node.backups.on_backup_space(DiskSpace { reserve_bytes, free_bytes });
         if wanted != reserve_bytes
             && let Err(error) = self.resize(wanted.min(reserve_bytes + GROWTH_BYTES_MAX))
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
             // Under a quota the filesystem reports space that the node cannot get.
-            let _ = node.on_backup_space(DiskSpace { reserve_bytes: self.bytes(), free_bytes: 0 });
+            let _ =
+                node.backups.on_backup_space(DiskSpace { reserve_bytes: self.bytes(), free_bytes: 0 });
         }
     }
 

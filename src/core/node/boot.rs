@@ -1,0 +1,73 @@
+//! What a process is given when it starts.
+
+use crate::config::Config;
+use crate::ids::{Generation, MemberId, Site};
+use crate::log::Log;
+use crate::peer::greeting::{Accord, IdMode};
+use crate::time::Instant;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use violet_client::AccessKey;
+
+/// The startup inputs of a process.
+#[derive(Clone, Debug)]
+pub struct Boot {
+    /// The start time.
+    pub now: Instant,
+    /// The operating system's process id.
+    pub pid: u32,
+    /// Random seed, new at every start.
+    pub seed: u64,
+    /// Which member it is.
+    pub identity: Identity,
+    /// The key and settings that all members must share.
+    pub accord: Accord,
+    /// The keys that clients must authenticate with; empty if they need none.
+    pub client_keys: Vec<AccessKey>,
+    /// The keys of clients that may only read.
+    pub read_only_keys: Vec<AccessKey>,
+    /// The seed addresses, which may include this node's.
+    pub members: Vec<SocketAddr>,
+    /// The sites given in the seed list.
+    pub sites: BTreeMap<SocketAddr, Site>,
+    /// The log, if data is persisted.
+    pub log: Option<Arc<Log>>,
+    /// Store values on huge pages. Off when many small nodes share a process, where zeroing the pages would dominate.
+    pub huge_pages: bool,
+}
+
+impl Boot {
+    /// Applies the outcome of a claim.
+    pub fn set_identity(&mut self, identity: Identity) {
+        self.accord = self.accord.clone().separated(&identity.separate_cluster);
+        self.identity = identity;
+    }
+
+    /// The member ID of this process.
+    #[must_use]
+    pub fn id(&self, config: &Config) -> MemberId {
+        self.identity.id.unwrap_or_else(|| MemberId::of(config.address()))
+    }
+
+    /// Identifies this process among the restarts of its member.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.now.as_millis()
+    }
+}
+
+/// The outcome of a claim. The default is that of a node whose ID derives from its address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// The member ID, unless it derives from the address.
+    pub id: Option<MemberId>,
+    /// Identifies the data directory and its copies; 0 if there is none.
+    pub directory: u64,
+    /// What is known of the cluster.
+    pub mode: IdMode,
+    /// The `separate-cluster` setting, given or remembered.
+    pub separate_cluster: String,
+    /// The directory comes from another cluster, whose addresses must not be used.
+    pub is_split_off: bool,
+}
