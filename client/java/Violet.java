@@ -293,10 +293,10 @@ public final class Violet implements AutoCloseable {
     /** Not private, for tests. */
     final Router router;
     /** Not private, for tests. */
-    final Transports transports = new Transports();
-    private final Async async = new Async(new EventLoop());
+    final Transports transports = new Transports(this);
+    private final Async async = new Async(new EventLoop(this));
     /** Runs the blocking calls that use streams. */
-    private final EventLoop streamLoop = new EventLoop();
+    private final EventLoop streamLoop = new EventLoop(this);
     /** Not private, for tests. */
     final Set<Engine> engines = ConcurrentHashMap.newKeySet();
     /** Each blocking call takes an engine and puts it back, so threads do not wait for each other. */
@@ -359,7 +359,7 @@ public final class Violet implements AutoCloseable {
         hasNames = hosts.stream().anyMatch(Host::isName);
         resolver = options.resolver;
         timeouts = new Timeouts(options.waitsMs, options.deadlineMs);
-        router = new Router(options.isRouting);
+        router = new Router(this, options.isRouting);
         deadlineMs = options.deadlineMs;
         datagramBytes = options.datagramBytes;
         clientKey = options.clientKey;
@@ -497,7 +497,7 @@ public final class Violet implements AutoCloseable {
     /** As {@link #scanPages(String)}. */
     public Iterable<Page> scanPages(byte[] prefix) {
         Operation<Page> firstPage = Page.operation(prefix.clone(), new byte[0]);
-        return () -> new PageIterator(firstPage);
+        return () -> new PageIterator(this, firstPage);
     }
 
     /**
@@ -1969,7 +1969,7 @@ public final class Violet implements AutoCloseable {
 
     private Engine openEngine(boolean isShared) {
         try {
-            Engine engine = new Engine(isShared);
+            Engine engine = new Engine(this, isShared);
             engines.add(engine);
             return engine;
         } catch (IOException error) {
@@ -2018,10 +2018,12 @@ public final class Violet implements AutoCloseable {
     }
 
     /** Fetches the pages of a scan as they are needed. */
-    private final class PageIterator implements Iterator<Page> {
+    private static final class PageIterator implements Iterator<Page> {
+        private final Violet client;
         private Operation<Page> nextPage;
 
-        PageIterator(Operation<Page> firstPage) {
+        PageIterator(Violet client, Operation<Page> firstPage) {
+            this.client = client;
             nextPage = firstPage;
         }
 
@@ -2035,7 +2037,7 @@ public final class Violet implements AutoCloseable {
             if (!hasNext()) {
                 throw new NoSuchElementException("the scan has ended");
             }
-            Page page = ask(nextPage);
+            Page page = client.ask(nextPage);
             nextPage = page.next;
             return page;
         }
@@ -3045,7 +3047,7 @@ public final class Violet implements AutoCloseable {
     }
 
     /** Chooses between datagrams and streams for all engines of a client. */
-    final class Transports {
+    static final class Transports {
         /** After so many silent attempts, the path may be dropping long datagrams. */
         private static final int NARROW_AFTER_ATTEMPTS = 2;
         private static final long NARROW_FOR_MS = 30_000;
@@ -3054,6 +3056,7 @@ public final class Violet implements AutoCloseable {
         /** What slow start needs for a value that fits datagrams, with one to spare. */
         private static final int SLOW_START_ROUND_TRIPS = 4;
 
+        private final Violet client;
         /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
         long openingMsMax = 100;
         /** Whether streams probe the MTU even on loopback. Tests set it. */
@@ -3064,6 +3067,10 @@ public final class Violet implements AutoCloseable {
         /** A long reply was lost shortly before. */
         private volatile long congestedUntilMs;
         private final Lengths lengths = new Lengths();
+
+        Transports(Violet client) {
+            this.client = client;
+        }
 
         private void onSilence(int attempts, long now) {
             if (NARROW_AFTER_ATTEMPTS <= attempts) {
@@ -3077,18 +3084,18 @@ public final class Violet implements AutoCloseable {
 
         /** Whether datagrams must avoid IP fragments. */
         private boolean isLimited(long now) {
-            return 0 < datagramBytes || !isLoopback || isNarrow(now);
+            return 0 < client.datagramBytes || !client.isLoopback || isNarrow(now);
         }
 
         private int datagramBytesMax(long now) {
             int bytes =
-                0 < datagramBytes ? datagramBytes : isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+                0 < client.datagramBytes ? client.datagramBytes : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
             return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
         }
 
         private boolean isOversized(Command command, long now) {
             int bytes = command.code == ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
-            return isLimited(now) && datagramBytesMax(now) < protectionBytes + ENVELOPE_BYTES_MAX + bytes;
+            return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + ENVELOPE_BYTES_MAX + bytes;
         }
 
         private boolean isLongReply(int valueBytes, long now) {
@@ -3098,7 +3105,7 @@ public final class Violet implements AutoCloseable {
         /** Whether an item write fits neither a datagram nor pieces. */
         private boolean needsFragments(Command command, long now) {
             return command.code == ITEM && isOversized(command, now)
-                && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < piecesFromMs);
+                && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < client.piecesFromMs);
         }
 
         private int valueBytes(Command command) {
@@ -3117,14 +3124,14 @@ public final class Violet implements AutoCloseable {
 
         private boolean needsStream(Request request, long now) {
             return request.needsStream || ITEM_VALUE_BYTES_MAX < request.command.valueBytes()
-                || needsFragments(request.command, now) && streamsFromMs <= now;
+                || needsFragments(request.command, now) && client.streamsFromMs <= now;
         }
 
         /** Whether a stream is better for a request that datagrams could carry. */
         private boolean prefersStream(Request request, long now) {
             Command command = request.command;
-            boolean isItem = command.code == ITEM || command.code == GET && isViolet() && itemsFromMs <= now;
-            if (!isItem || now < streamsFromMs) {
+            boolean isItem = command.code == ITEM || command.code == GET && client.isViolet() && client.itemsFromMs <= now;
+            if (!isItem || now < client.streamsFromMs) {
                 return false;
             }
             int bytes = valueBytes(command);
@@ -3132,13 +3139,13 @@ public final class Violet implements AutoCloseable {
                 return true;
             }
             // Futures share one window for datagrams, which would cost them more on a long path.
-            boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * timeouts.distanceMs() < deadlineMs
+            boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * client.timeouts.distanceMs() < client.deadlineMs
                 || request.call.hasFuture && bytes <= INITIAL_WINDOW_BYTES;
             return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
         }
 
         private boolean needsMtuProbe(Server server) {
-            return !server.passesFullSegments && (!isLoopback || probesLoopback);
+            return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
         }
 
         private boolean usesStreams(Call call) {
@@ -3152,12 +3159,12 @@ public final class Violet implements AutoCloseable {
 
         /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
         private long openingWaitMs(boolean hasWorkingStream, long now) {
-            if (deadlineMs == NEVER && (hasWorkingStream || now < congestedUntilMs)) {
+            if (client.deadlineMs == NEVER && (hasWorkingStream || now < congestedUntilMs)) {
                 // A full link delays the opening, and datagrams would make that worse.
-                return timeouts.fallBackMs;
+                return client.timeouts.fallBackMs;
             }
-            long waitMs = Math.min(openingMsMax, Math.min(timeouts.shareMs, timeouts.outageMs) / 2);
-            return streamsFromMs == 0 && Math.max(openingMs, 2 * timeouts.floorMs()) <= waitMs ? waitMs : 0;
+            long waitMs = Math.min(openingMsMax, Math.min(client.timeouts.shareMs, client.timeouts.outageMs) / 2);
+            return client.streamsFromMs == 0 && Math.max(openingMs, 2 * client.timeouts.floorMs()) <= waitMs ? waitMs : 0;
         }
     }
 
@@ -3168,13 +3175,14 @@ public final class Violet implements AutoCloseable {
      * <p>A request waits for earlier ones on its key, then for admission, and then belongs to {@link Datagrams} or
      * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
      */
-    private final class Engine {
+    private static final class Engine {
+        private final Violet client;
         final Selector selector = Selector.open();
         /** Also runs if an unclosed client is garbage collected. */
         private final Cleaner.Cleanable sockets = CLEANER.register(this, new SocketCloser(selector));
-        final Mac mac = clientKey == null ? null : Wire.mac(clientKey);
+        final Mac mac;
         final Datagrams datagrams;
-        final Streams streams = new Streams(this);
+        final Streams streams;
         /** An I/O thread drives it. Only such an engine opens streams, because they need attention between calls. */
         private final boolean isShared;
         /** Oldest first, which is also the order of their deadlines. */
@@ -3213,10 +3221,13 @@ public final class Violet implements AutoCloseable {
         private String overloadedServer;
         IOException sendError;
 
-        Engine(boolean isShared) throws IOException {
+        Engine(Violet client, boolean isShared) throws IOException {
+            this.client = client;
             this.isShared = isShared;
+            mac = client.clientKey == null ? null : Wire.mac(client.clientKey);
+            streams = new Streams(client, this);
             try {
-                datagrams = new Datagrams(this);
+                datagrams = new Datagrams(client, this);
             } catch (IOException error) {
                 sockets.clean();
                 throw error;
@@ -3225,7 +3236,7 @@ public final class Violet implements AutoCloseable {
         }
 
         void close() {
-            engines.remove(this);
+            client.engines.remove(this);
             sockets.clean();
         }
 
@@ -3249,8 +3260,8 @@ public final class Violet implements AutoCloseable {
             Command command = call.requests.get(0).command;
             long now = call.startMs;
             return call.requests.size() == 1 && command.isBatchable() && command.bytes() <= NETWORK_DATAGRAM_BYTES
-                && !transports.isOversized(command, now) && listed == servers && now < router.tickAtMs
-                && datagramBytesMax == transports.datagramBytesMax(now) && !isStalled;
+                && !client.transports.isOversized(command, now) && listed == client.servers && now < client.router.tickAtMs
+                && datagramBytesMax == client.transports.datagramBytesMax(now) && !isStalled;
         }
 
         /**
@@ -3259,11 +3270,11 @@ public final class Violet implements AutoCloseable {
          */
         private boolean tryAtOnce(Request request, long now) throws IOException {
             sendError = null;
-            prepare(request, router.turns());
-            router.skipForbidden(request);
+            prepare(request, client.router.turns());
+            client.router.skipForbidden(request);
             Flight flight = datagrams.frame(List.of(request), now);
             datagrams.send(flight, flight.server);
-            selector.select(key -> { }, Math.max(1, Math.min(flight.dueMs - now, deadlineMs)));
+            selector.select(key -> { }, Math.max(1, Math.min(flight.dueMs - now, client.deadlineMs)));
             InetSocketAddress sender = datagrams.channel.receive(datagrams.channel.sockets.current);
             Reply reply = sender == null ? null : datagrams.decode(sender);
             if (reply != null && (reply.status == Status.SUCCESS || reply.status == Status.NO_SUCH_KEY)
@@ -3292,7 +3303,7 @@ public final class Violet implements AutoCloseable {
                 resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? nowMs() : resumedAtMs;
             }
             calls.add(call);
-            wakeAt(call.startMs + Math.min(deadlineMs, timeouts.outageMs));
+            wakeAt(call.startMs + Math.min(client.deadlineMs, client.timeouts.outageMs));
             if (call.sizeCheck != null) {
                 makeReady(call.sizeCheck);
             }
@@ -3318,7 +3329,7 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             // A caller's own engine has one call, whose requests may all share batches.
-            request.traffic = isShared ? transports.traffic(request, request.call.startMs) : Traffic.BULK_WRITE;
+            request.traffic = isShared ? client.transports.traffic(request, request.call.startMs) : Traffic.BULK_WRITE;
             ready.computeIfAbsent(request.traffic, traffic -> new LinkedHashSet<>()).add(request);
         }
 
@@ -3330,25 +3341,25 @@ public final class Violet implements AutoCloseable {
                 await(now);
                 onTimer(now);
             }
-            if (listed != servers) {
+            if (listed != client.servers) {
                 onNewServers();
             }
-            isLimited = transports.isLimited(now);
-            datagramBytesMax = transports.datagramBytesMax(now);
+            isLimited = client.transports.isLimited(now);
+            datagramBytesMax = client.transports.datagramBytesMax(now);
             datagrams.channel.sockets.closeRetired(calls.isEmpty() ? NEVER : first(calls).startMs);
             if (calls.isEmpty() && !isShared) {
                 return;
             }
-            boolean isDiscovering = now < router.discoveryEndMs;
+            boolean isDiscovering = now < client.router.discoveryEndMs;
             if (isDiscovering ? isShared : !calls.isEmpty()) {
                 datagrams.sendInquiries(now);
                 wakeAt(isDiscovering ? now + Router.TICK_MS : NEVER);
             }
             if (isStalled && !calls.isEmpty()) {
-                refresh(now);
+                client.refresh(now);
                 wakeAt(now + REFRESH_POLL_INTERVAL_MS);
-            } else if (hasNames && namesExpireAtMs <= now) {
-                refresh(now);
+            } else if (client.hasNames && client.namesExpireAtMs <= now) {
+                client.refresh(now);
             }
             admit(now);
             do {
@@ -3378,10 +3389,10 @@ public final class Violet implements AutoCloseable {
         /** Moves pending requests to the new list. */
         private void onNewServers() {
             Set<SocketAddress> old = addresses(listed);
-            listed = servers;
+            listed = client.servers;
             Set<SocketAddress> current = addresses(listed);
             boolean hasGained = !old.containsAll(current);
-            List<Server> turns = router.turns();
+            List<Server> turns = client.router.turns();
             for (Request request : pending.values()) {
                 request.servers = turns;
                 request.turn = 0;
@@ -3399,7 +3410,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private int pendingMax() {
-            return isViolet() ? PENDING_MAX : FIRST_PENDING_MAX;
+            return client.isViolet() ? PENDING_MAX : FIRST_PENDING_MAX;
         }
 
         private int lag() {
@@ -3421,7 +3432,7 @@ public final class Violet implements AutoCloseable {
                 }
                 hasStarted = true;
                 while (!queue.isEmpty() && BATCH_REQUESTS_MAX <= room(traffic)) {
-                    List<Server> turns = router.turns();
+                    List<Server> turns = client.router.turns();
                     for (int count = 0; count < BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
                         Request request = first(queue);
                         queue.remove(request);
@@ -3471,11 +3482,11 @@ public final class Violet implements AutoCloseable {
 
         /** Gives a request its route and its ID. */
         private void prepare(Request request, List<Server> turns) {
-            if (request.command.code == GET && hasItems && request.call.requests.size() == 1
-                    && itemBatchesFromMs <= request.call.startMs) {
+            if (request.command.code == GET && client.hasItems && request.call.requests.size() == 1
+                    && client.itemBatchesFromMs <= request.call.startMs) {
                 request.askForItem();
             }
-            request.servers = router.route(request.command, turns);
+            request.servers = client.router.route(request.command, turns);
             request.id = ByteBuffer.wrap(request.isInSession() ? session.nextId(lag()) : newId());
         }
 
@@ -3491,12 +3502,12 @@ public final class Violet implements AutoCloseable {
 
         /** Hands a request that cannot have executed to the datagrams or the streams. */
         void chooseTransport(Request request, long now) {
-            if (transports.needsStream(request, now)) {
+            if (client.transports.needsStream(request, now)) {
                 stream(request, false);
-            } else if (transports.prefersStream(request, now)) {
+            } else if (client.transports.prefersStream(request, now)) {
                 stream(request, true);
             } else {
-                boolean needsFragments = transports.needsFragments(request.command, now);
+                boolean needsFragments = client.transports.needsFragments(request.command, now);
                 request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
                 datagrams.add(request);
             }
@@ -3505,11 +3516,11 @@ public final class Violet implements AutoCloseable {
         /** Moves a read that timed out to a stream if its value is long, since a retry would repeat all pieces. */
         boolean tryStream(Request request, long now) {
             if (!request.command.isGet() || request.needsStream || request.streamMoves == STREAM_MOVES_MAX
-                    || streamsFromMs != 0 || !transports.prefersStream(request, now)) {
+                    || client.streamsFromMs != 0 || !client.transports.prefersStream(request, now)) {
                 return false;
             }
             request.streamMoves++;
-            transports.congestedUntilMs = now + timeouts.fallBackMs;
+            client.transports.congestedUntilMs = now + client.timeouts.fallBackMs;
             restart(request, request.plainGet == null ? request.command : request.plainGet);
             stream(request, true);
             return true;
@@ -3572,25 +3583,25 @@ public final class Violet implements AutoCloseable {
             progressAtMs = nowMs();
             overloadedServer = null;
             isStalled = false;
-            if (router.onAnswer() && (isShared || 1 < engines.size() || 1 < request.call.requests.size())) {
+            if (client.router.onAnswer() && (isShared || 1 < client.engines.size() || 1 < request.call.requests.size())) {
                 // A burst may end before the members are known, and no later call may read its sockets in time.
-                (async.loop.engine == this ? async.loop : streamLoop).discover();
+                (client.async.loop.engine == this ? client.async.loop : client.streamLoop).discover();
             }
             if (request.transfer != null) {
                 // The duration of a transfer does not show whether its server is near.
-                router.distances.startProbing();
+                client.router.distances.startProbing();
             }
             Command command = request.command;
             if (command.code == ITEM && Status.lacksItems(reply.status)) {
-                hasItems = false;
-                itemsFromMs = progressAtMs + FEATURE_RETRY_INTERVAL_MS;
+                client.hasItems = false;
+                client.itemsFromMs = progressAtMs + FEATURE_RETRY_INTERVAL_MS;
                 if (request.plainGet != null) {
                     restart(request, request.plainGet);
                     datagrams.requeue(List.of(request), true);
                     return false;
                 }
-            } else if (command.code == ITEM && !hasItems && reply.status <= Status.NO_SUCH_KEY) {
-                hasItems = true;
+            } else if (command.code == ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
+                client.hasItems = true;
             }
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
                     && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
@@ -3600,9 +3611,9 @@ public final class Violet implements AutoCloseable {
             reply.isItem = command.code == ITEM;
             if (command.isGet()) {
                 int valueBytes = Math.max(0, reply.value.length - (reply.isItem ? Item.HEAD_BYTES : 0));
-                transports.onRead(command, valueBytes, progressAtMs);
+                client.transports.onRead(command, valueBytes, progressAtMs);
             } else if (0 < command.valueBytes() && reply.status == Status.SUCCESS) {
-                transports.lengths.record(command.checksum, command.valueBytes());
+                client.transports.lengths.record(command.checksum, command.valueBytes());
             }
             request.reply = reply;
             return true;
@@ -3626,7 +3637,7 @@ public final class Violet implements AutoCloseable {
             request.command = command;
             request.plainGet = null;
             request.transfer = null;
-            request.servers = router.route(request.command, router.turns());
+            request.servers = client.router.route(request.command, client.router.turns());
             request.turn = 0;
             request.sent = 0;
             request.timeouts = 0;
@@ -3642,9 +3653,9 @@ public final class Violet implements AutoCloseable {
             overloadedServer = reply.server;
             int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
             // The server is starting, or its pause would use up the deadline. Another one may answer now.
-            if (timeouts.isAdaptive() && (reply.overloadWaitMs == null || timeouts.shareMs < waitMs)
+            if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
                     && request.skippedPauses < Math.min(request.servers.size(), DEADLINE_SERVERS) - 1) {
-                router.suspect(request.server());
+                client.router.suspect(request.server());
                 request.skippedPauses++;
                 resume(request);
             } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
@@ -3676,7 +3687,7 @@ public final class Violet implements AutoCloseable {
             request.scheduleStartMs = NEVER;
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
-            boolean keepsId = hasBatchReply || secret != null;
+            boolean keepsId = client.hasBatchReply || client.secret != null;
             if (!keepsId && request.command.code <= REMOVE && !request.mayHaveExecuted && request.awaited == null) {
                 identify(request, newId());
             }
@@ -3701,8 +3712,8 @@ public final class Violet implements AutoCloseable {
         private void expireCalls(long now) {
             Map<Call, VioletException> expired = new LinkedHashMap<>();
             for (Call call : calls) {
-                long endMs = deadlineMs == NEVER ? NEVER : call.startMs + deadlineMs;
-                long outageAtMs = Math.max(call.startMs, progressAtMs) + timeouts.outageMs;
+                long endMs = client.deadlineMs == NEVER ? NEVER : call.startMs + client.deadlineMs;
+                long outageAtMs = Math.max(call.startMs, progressAtMs) + client.timeouts.outageMs;
                 Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
                 if (endMs <= now) {
                     datagrams.onDeadline(call, now);
@@ -3714,7 +3725,7 @@ public final class Violet implements AutoCloseable {
                     // Its retry schedule ends it.
                     wakeAt(endMs);
                 } else if (overloadedServer == null) {
-                    expired.put(call, timedOut("no server replied for " + timeouts.outageMs + " ms", call));
+                    expired.put(call, timedOut("no server replied for " + client.timeouts.outageMs + " ms", call));
                 } else {
                     expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
                 }
@@ -3733,7 +3744,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private TimedOutException missedDeadline(Call call) {
-            return timedOut("no reply within the deadline of " + deadlineMs + " ms", call);
+            return timedOut("no reply within the deadline of " + client.deadlineMs + " ms", call);
         }
 
         private TimedOutException timedOut(String what, Call call) {
@@ -3935,7 +3946,8 @@ public final class Violet implements AutoCloseable {
      * Sends an engine's requests over UDP through a sliding window. A request waits in the lane of its server, leaves
      * in a flight, and returns to the front of a lane if that times out.
      */
-    private final class Datagrams {
+    private static final class Datagrams {
+        private final Violet client;
         private final Engine engine;
         private final Channel channel;
         private final Map<Lane, Deque<Request>> lanes = new LinkedHashMap<>();
@@ -3950,9 +3962,10 @@ public final class Violet implements AutoCloseable {
         /** A decaying maximum of the size of a read's reply; 0 while it is unknown. */
         private int replyBytes;
 
-        Datagrams(Engine engine) throws IOException {
+        Datagrams(Violet client, Engine engine) throws IOException {
+            this.client = client;
             this.engine = engine;
-            Encryption encryption = secret == null ? null : new Encryption(secret, sessionDatagramsMax);
+            Encryption encryption = client.secret == null ? null : new Encryption(client.secret, client.sessionDatagramsMax);
             channel = new Channel(engine.selector, engine.mac, encryption);
         }
 
@@ -3975,7 +3988,7 @@ public final class Violet implements AutoCloseable {
 
         private Deque<Request> assignLane(Request request) {
             detach(request);
-            router.skipForbidden(request);
+            client.router.skipForbidden(request);
             Lane lane = new Lane(request.server(), request.traffic);
             request.lane = lanes.computeIfAbsent(lane, key -> new ArrayDeque<>());
             return request.lane;
@@ -4032,7 +4045,7 @@ public final class Violet implements AutoCloseable {
                 if (isExhausted(first, now)) {
                     engine.timeOut(first);
                 } else if (first.sent == 0 && first.streamFailure == null
-                        && transports.needsFragments(first.command, now)) {
+                        && client.transports.needsFragments(first.command, now)) {
                     // Nodes deduplicate by a request's bytes, so only an unsent write may move to a stream.
                     detach(first);
                     engine.chooseTransport(first, now);
@@ -4047,32 +4060,32 @@ public final class Violet implements AutoCloseable {
         /** Whether a lone write travels as a batch in pieces. */
         private boolean needsPieces(Request request, long now) {
             Command command = request.command;
-            if (!command.isBatchable() || !transports.isOversized(command, now) || now < piecesFromMs
+            if (!command.isBatchable() || !client.transports.isOversized(command, now) || now < client.piecesFromMs
                     || Math.min(PIECES_MAX * room(), BATCH_BYTES_MAX) < 2 + request.datagram().length) {
                 return false;
             }
-            return command.code == ITEM && command.valueBytes() <= PIECED_VALUE_BYTES_MAX || transports.isNarrow(now);
+            return command.code == ITEM && command.valueBytes() <= PIECED_VALUE_BYTES_MAX || client.transports.isNarrow(now);
         }
 
         private boolean isExhausted(Request request, long now) {
-            return request.sendByMs < now || timeouts.isExhausted(request, now);
+            return request.sendByMs < now || client.timeouts.isExhausted(request, now);
         }
 
         private boolean isBatchable(Request request, long now) {
             return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
                 && request.streamFailure == null
-                && batchesFromMs.get() <= now && (request.command.code != ITEM || itemBatchesFromMs <= now);
+                && client.batchesFromMs.get() <= now && (request.command.code != ITEM || client.itemBatchesFromMs <= now);
         }
 
         /** The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it. */
         private int room() {
-            return engine.datagramBytesMax - protectionBytes - ENVELOPE_BYTES_MAX - PIECE_HEAD_BYTES;
+            return engine.datagramBytesMax - client.protectionBytes - ENVELOPE_BYTES_MAX - PIECE_HEAD_BYTES;
         }
 
         /** The longest value of a batch. A lost piece delays all requests, so after a timeout it fits a datagram. */
         private int batchBytesMax(Request first, long now) {
             boolean usesPieces =
-                engine.isLimited && first.timeouts == 0 && piecesFromMs <= now && !transports.isNarrow(now);
+                engine.isLimited && first.timeouts == 0 && client.piecesFromMs <= now && !client.transports.isNarrow(now);
             return usesPieces ? Math.max(room(), Math.min(PIECES_MAX * room(), PIECED_BATCH_BYTES_MAX)) : room();
         }
 
@@ -4124,7 +4137,7 @@ public final class Violet implements AutoCloseable {
             if (flight.isBatch() || needsPieces(first, now)) {
                 pack(flight, Wire.batch(selected), first.batchId);
                 first.batchId = null;
-                if (!flight.isBatch() && first.command.code == PUT && !isViolet()) {
+                if (!flight.isBatch() && first.command.code == PUT && !client.isViolet()) {
                     // A course server may ignore pieces.
                     flight.datagrams.add(first.datagram());
                 }
@@ -4139,7 +4152,7 @@ public final class Violet implements AutoCloseable {
                 request.flight = flight;
                 request.scheduleStartMs = Math.min(request.scheduleStartMs, now);
                 if (++request.sent == 1 && request.command.isWrite) {
-                    request.sendByMs = now + resendAgeMsMax;
+                    request.sendByMs = now + client.resendAgeMsMax;
                 }
             }
             return flight;
@@ -4155,7 +4168,7 @@ public final class Violet implements AutoCloseable {
             Request first = selected.get(0);
             Flight flight = frame(selected, now);
             track(flight);
-            if (first.sent == 1 && timeouts.takeProbe(now)) {
+            if (first.sent == 1 && client.timeouts.takeProbe(now)) {
                 // Its reply comes before that of the request, so the call is still there to time it.
                 Inquiry probe = new Inquiry(flight.server, IS_ALIVE, null);
                 probe.measuresFloor = true;
@@ -4166,11 +4179,11 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             // The previous server got the request only once. It relays the reply to a second copy, which gets through NAT.
-            if ((timeouts.isAdaptive() ? 0 : 2) < first.timeouts && 0 < first.turn) {
+            if ((client.timeouts.isAdaptive() ? 0 : 2) < first.timeouts && 0 < first.turn) {
                 send(flight, first.servers.get((first.turn - 1) % first.servers.size()));
             }
             // A schedule of two attempts would otherwise never reach a second server.
-            if (timeouts.waitsMs.length == 2 && first.timeouts == 1 && first.flight == flight) {
+            if (client.timeouts.waitsMs.length == 2 && first.timeouts == 1 && first.flight == flight) {
                 first.turn++;
                 send(flight, first.server());
             }
@@ -4184,14 +4197,14 @@ public final class Violet implements AutoCloseable {
             long now = nowMs();
             flight.sentAtMs = now;
             flight.wasHeard = false;
-            flight.dueMs = timeouts.dueMs(flight, now, router.distances.waitMsMin(flight.hasWrite()));
+            flight.dueMs = client.timeouts.dueMs(flight, now, client.router.distances.waitMsMin(flight.hasWrite()));
             engine.wakeAt(flight.dueMs);
             for (Request request : flight.requests) {
                 if (request.sendByMs < now) {
                     return;
                 }
             }
-            byte[] header = router.header(server, false);
+            byte[] header = client.router.header(server, false);
             if (header == null) {
                 return;
             }
@@ -4224,7 +4237,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private byte[] hello(Flight flight, Server server) {
-            if (secret != null) {
+            if (client.secret != null) {
                 // The channel replaces it.
                 return flight.datagrams.get(0);
             }
@@ -4233,17 +4246,17 @@ public final class Violet implements AutoCloseable {
             Inquiry inquiry = new Inquiry(server, HELLO, null);
             inquiry.flightId = flight.id;
             putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
-            return Wire.envelope(id, hello);
+            return Wire.envelope(id, client.hello);
         }
 
         void sendInquiries(long now) {
-            for (Inquiry inquiry : router.inquiries(now)) {
+            for (Inquiry inquiry : client.router.inquiries(now)) {
                 send(inquiry);
             }
         }
 
         private void send(Inquiry inquiry) {
-            byte[] header = router.header(inquiry.server, inquiry.code == IS_ALIVE);
+            byte[] header = client.router.header(inquiry.server, inquiry.code == IS_ALIVE);
             if (header == null) {
                 return;
             }
@@ -4277,7 +4290,7 @@ public final class Violet implements AutoCloseable {
             channel.sockets.onHeard(nowMs());
             byte[] bytes = channel.buffer.array();
             int length = channel.buffer.position();
-            if (secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
+            if (client.secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
                 // "Unknown command" from a node without access control.
                 channel.grants.remove(sender);
                 return null;
@@ -4287,13 +4300,13 @@ public final class Violet implements AutoCloseable {
                 return null;
             }
             String server = Servers.joined(sender.getAddress(), sender.getPort());
-            return secret == null ? Wire.reply(bytes, length, server)
+            return client.secret == null ? Wire.reply(bytes, length, server)
                 : channel.encryption.receive(Arrays.copyOf(bytes, length), server);
         }
 
         private void onTagRefusal(byte[] refusal, SocketAddress sender) {
-            if (router.isRefusedBy(refusal) && !listedAddresses.contains(sender)) {
-                router.expel(sender);
+            if (client.router.isRefusedBy(refusal) && !client.listedAddresses.contains(sender)) {
+                client.router.expel(sender);
                 failOver(sender);
             }
         }
@@ -4323,9 +4336,9 @@ public final class Violet implements AutoCloseable {
                     onRefusal(flight, reply, sender);
                 }
             } else if (request != null) {
-                if (request.silentBatchServer != null && !hasBatchReply
+                if (request.silentBatchServer != null && !client.hasBatchReply
                         && (request.turn == 0 || sender.equals(request.silentBatchServer))) {
-                    batchesFromMs.accumulateAndGet(nowMs() + FEATURE_RETRY_INTERVAL_MS, Math::max);
+                    client.batchesFromMs.accumulateAndGet(nowMs() + FEATURE_RETRY_INTERVAL_MS, Math::max);
                 }
                 onAnswer(request, reply);
             } else if (reply.id.length == ID_BYTES && startsWith(reply.id, SPLIT_MAGIC)) {
@@ -4341,8 +4354,8 @@ public final class Violet implements AutoCloseable {
         private void onReadPiece(Request read, Reply piece) {
             if (read.flight != null && !read.flight.wasHeard && read.command.isGet()) {
                 read.flight.wasHeard = true;
-                hasBatchReply = true;
-                transports.onRead(read.command, Pieces.entryBytes(piece.value), nowMs());
+                client.hasBatchReply = true;
+                client.transports.onRead(read.command, Pieces.entryBytes(piece.value), nowMs());
             }
             for (byte[] entry : pieces.entries(piece.value, read.id).values()) {
                 onEntry(Wire.reply(entry, entry.length, piece.server));
@@ -4370,13 +4383,13 @@ public final class Violet implements AutoCloseable {
 
         private void onInquiryReply(Inquiry inquiry, Reply reply) {
             if (inquiry.measuresFloor && engine.resumedAtMs <= inquiry.sentAtMs) {
-                timeouts.onProbeReply(nowMs() - inquiry.sentAtMs);
+                client.timeouts.onProbeReply(nowMs() - inquiry.sentAtMs);
             }
             if (inquiry.code == IS_ALIVE && inquiry.challenges == 0) {
-                router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, nowMs());
+                client.router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, nowMs());
             }
             if (!REFUSALS.containsKey(reply.status)) {
-                router.onReply(inquiry, reply);
+                client.router.onReply(inquiry, reply);
             } else if (inquiry.challenges++ < CHALLENGES_MAX && channel.accept(reply, inquiry.server, nowMs())) {
                 send(inquiry);
             }
@@ -4396,7 +4409,7 @@ public final class Violet implements AutoCloseable {
             boolean isChallenge = channel.accept(refusal, server, nowMs());
             // Each timeout sent up to two more copies, whose refusals may all arrive now.
             boolean canResend = flight.challenges < CHALLENGES_MAX + 2 * first.timeouts;
-            if (secret == null ? canResend || !isChallenge : refusal.isAuthentic) {
+            if (client.secret == null ? canResend || !isChallenge : refusal.isAuthentic) {
                 for (Request request : flight.requests) {
                     request.onRejected(server);
                 }
@@ -4404,9 +4417,9 @@ public final class Violet implements AutoCloseable {
             if (isChallenge && canResend) {
                 flight.challenges++;
                 resend(flight, server);
-            } else if (isChallenge || secret != null && refusal.status == ENCRYPTION_REQUIRED) {
+            } else if (isChallenge || client.secret != null && refusal.status == ENCRYPTION_REQUIRED) {
                 // These may be duplicates while the reply is on its way, so the retry schedule decides.
-                String why = server.name + " did not accept " + (secret == null ? "a cookie" : "an encryption session");
+                String why = server.name + " did not accept " + (client.secret == null ? "a cookie" : "an encryption session");
                 flight.remaining().forEach(request -> request.call.obstacle = why);
             } else {
                 onFinalRefusal(flight, refusal, server);
@@ -4418,7 +4431,7 @@ public final class Violet implements AutoCloseable {
          * no reply is authentic, so a write must be refused twice: if it executed, the resend gets its result.
          */
         private void onFinalRefusal(Flight flight, Reply refusal, Server server) {
-            if (!isListed(server) && refusal.status != READ_ONLY_KEY) {
+            if (!client.isListed(server) && refusal.status != READ_ONLY_KEY) {
                 // The address may belong to another cluster by now.
                 flight.remaining().forEach(request -> request.call.obstacle = answered(server.name, refusal.status));
                 channel.onRefused(server, refusal.status);
@@ -4428,12 +4441,12 @@ public final class Violet implements AutoCloseable {
             boolean needsConfirmation = false;
             for (Request request : flight.remaining()) {
                 int previous = request.swapRefusal(server, refusal.status);
-                boolean isCredible = secret == null ? previous == refusal.status : refusal.isAuthentic;
-                if (clientKey == null || !request.hasLeft || isCredible && request.isSettledBy(refusal.status)) {
+                boolean isCredible = client.secret == null ? previous == refusal.status : refusal.isAuthentic;
+                if (client.clientKey == null || !request.hasLeft || isCredible && request.isSettledBy(refusal.status)) {
                     engine.onAnswer(request, refusal);
                 } else {
                     request.call.obstacle = answered(server.name, refusal.status);
-                    needsConfirmation |= secret == null && previous == 0;
+                    needsConfirmation |= client.secret == null && previous == 0;
                 }
             }
             if (needsConfirmation) {
@@ -4492,7 +4505,7 @@ public final class Violet implements AutoCloseable {
         private void onBatchFailure(Flight flight, Reply whole) {
             List<Request> remaining = flight.remaining();
             if (flight.pieced != null && whole.status != Status.SUCCESS && whole.status != Status.OVERLOAD) {
-                piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
+                client.piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
                 for (Request request : remaining) {
                     if (request.sent == 1 && !flight.datagrams.contains(request.datagram())) {
                         // Its only attempt was not executed.
@@ -4504,7 +4517,7 @@ public final class Violet implements AutoCloseable {
                 requeue(remaining, false);
             } else if (flight.isBatch()) {
                 if (whole.status == Status.UNKNOWN_COMMAND) {
-                    batchesFromMs.set(NEVER);
+                    client.batchesFromMs.set(NEVER);
                 }
                 remaining.forEach(request -> request.onRejected(flight.server));
                 requeue(remaining, true);
@@ -4518,16 +4531,16 @@ public final class Violet implements AutoCloseable {
             if (reply == null) {
                 return false;
             }
-            if (!hasBatchReply || batchesFromMs.get() != 0) {
-                hasBatchReply = true;
-                batchesFromMs.set(0);
+            if (!client.hasBatchReply || client.batchesFromMs.get() != 0) {
+                client.hasBatchReply = true;
+                client.batchesFromMs.set(0);
             }
             Request request = engine.pending.get(engine.requestId(reply));
             if (request == null) {
                 return false;
             }
             if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == ITEM) {
-                itemBatchesFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+                client.itemBatchesFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
                 return false;
             }
             onAnswer(request, reply);
@@ -4549,13 +4562,13 @@ public final class Violet implements AutoCloseable {
 
         void measure(Flight flight, Request last) {
             long now = nowMs();
-            RoundTrip roundTrip = timeouts.roundTrips.get(flight.workload());
+            RoundTrip roundTrip = client.timeouts.roundTrips.get(flight.workload());
             // The wait for a lost or filtered reply is no sign of distance.
             long sentAtMs = roundTrip.isPrompt(now - flight.sentAtMs) ? flight.sentAtMs : last.scheduleStartMs;
-            router.distances.onAnswer(flight.server, sentAtMs, now, flight.hasWrite(), last.sent == 1);
+            client.router.distances.onAnswer(flight.server, sentAtMs, now, flight.hasWrite(), last.sent == 1);
             if (last.sent == 1) {
-                timeouts.onSample(flight.workload(), now - flight.sentAtMs);
-                router.trust(flight.server);
+                client.timeouts.onSample(flight.workload(), now - flight.sentAtMs);
+                client.router.trust(flight.server);
             } else if (0 < last.timeouts && (flight.isBatch() || !last.wasInLostBatch)) {
                 roundTrip.onAmbiguousSample(now - last.scheduleStartMs, now - flight.sentAtMs);
             }
@@ -4574,7 +4587,7 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             windowBytes = Math.min(Math.max(windowBytes / 2, WINDOW_BYTES_MIN), channel.windowBytes);
-            engine.isStalled = hasNames;
+            engine.isStalled = client.hasNames;
             for (Flight flight : expired) {
                 onFlightTimeout(flight, now);
             }
@@ -4590,10 +4603,10 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onSilence(Flight flight, long now) {
-            timeouts.needsProbe = true;
+            client.timeouts.needsProbe = true;
             if (!flight.wasHeard) {
                 channel.sockets.onSilence(flight.sentAtMs, now);
-                transports.onSilence(Math.max(channel.sockets.silentAttempts, flight.remaining().get(0).timeouts), now);
+                client.transports.onSilence(Math.max(channel.sockets.silentAttempts, flight.remaining().get(0).timeouts), now);
             }
         }
 
@@ -4602,11 +4615,11 @@ public final class Violet implements AutoCloseable {
             Request first = remaining.get(0);
             boolean isSilent = remaining.size() == flight.requests.size();
             // With explicit waits, the first retry goes only to the same server, and a batch uses up no wait.
-            boolean movesOn = timeouts.isAdaptive() || 0 < first.timeouts;
+            boolean movesOn = client.timeouts.isAdaptive() || 0 < first.timeouts;
             boolean isUncutBatch = flight.isBatch() && flight.pieced == null;
             for (Request request : remaining) {
                 request.mayHaveExecuted |= request.awaited != null;
-                request.timeouts += timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
+                request.timeouts += client.timeouts.isAdaptive() || !flight.isBatch() ? 1 : 0;
                 request.wasInLostBatch |= flight.isBatch();
                 request.silentBatchServer = isUncutBatch ? flight.server.address : request.silentBatchServer;
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
@@ -4617,10 +4630,10 @@ public final class Violet implements AutoCloseable {
             }
             if (first.streamFailure != null && 1 < first.timeouts) {
                 // The path may drop IP fragments, so streams deserve another try.
-                streamsFromMs = 0;
+                client.streamsFromMs = 0;
             }
             if (isSilent) {
-                router.suspect(flight.server);
+                client.router.suspect(flight.server);
                 if (movesOn) {
                     divert(flight.server);
                 }
@@ -4644,7 +4657,7 @@ public final class Violet implements AutoCloseable {
         private void repeatBatch(Flight flight) {
             Server previous = flight.server;
             Request first = flight.requests.get(0);
-            router.skipForbidden(first);
+            client.router.skipForbidden(first);
             flight.server = first.server();
             for (Request request : flight.requests) {
                 request.sent++;
@@ -4664,7 +4677,7 @@ public final class Violet implements AutoCloseable {
                 queued.addAll(lanes.getOrDefault(new Lane(silent, traffic), new ArrayDeque<>()));
             }
             for (Request request : queued) {
-                if (!router.isSuspect(request.servers.get((request.turn + 1) % request.servers.size()))) {
+                if (!client.router.isSuspect(request.servers.get((request.turn + 1) % request.servers.size()))) {
                     request.turn++;
                     add(request);
                 }
@@ -4776,7 +4789,8 @@ public final class Violet implements AutoCloseable {
      * Sends an engine's long values over TCP, with one stream per lane. The requests of a stalled stream move to
      * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
      */
-    private final class Streams {
+    private static final class Streams {
+        private final Violet client;
         private final Engine engine;
         private final Map<Lane, Stream> open = new LinkedHashMap<>();
         /** All reads and writes pass through it. Null until the first stream opens. */
@@ -4786,22 +4800,23 @@ public final class Violet implements AutoCloseable {
         /** For each kind of traffic, how long the request that last made progress had waited. */
         private final long[] lagsMs = new long[Traffic.COUNT];
 
-        Streams(Engine engine) {
+        Streams(Violet client, Engine engine) {
+            this.client = client;
             this.engine = engine;
         }
 
         void add(Request request, boolean isOptional) {
-            boolean isLarge = !isOptional || ITEM_VALUE_BYTES_MAX < transports.valueBytes(request.command);
+            boolean isLarge = !isOptional || ITEM_VALUE_BYTES_MAX < client.transports.valueBytes(request.command);
             request.transfer = new Transfer(request, isOptional, isLarge);
             request.streamFailure = null;
             if (isOptional) {
                 long now = nowMs();
-                request.transfer.fallBackAtMs = now + transports.openingWaitMs(now < workingUntilMs, now);
+                request.transfer.fallBackAtMs = now + client.transports.openingWaitMs(now < workingUntilMs, now);
             } else if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX
                     : engine.isLimited && !request.canReturnToStreams) {
                 // If TCP was blocked last time, it probably still is. A late greeting corrects that.
-                long waitMs = streamsFromMs == 0 ? NEVER : timeouts.streamWaitMs(false);
-                request.transfer.fallBackAtMs = nowMs() + Math.min(waitMs, timeouts.fallBackMs);
+                long waitMs = client.streamsFromMs == 0 ? NEVER : client.timeouts.streamWaitMs(false);
+                request.transfer.fallBackAtMs = nowMs() + Math.min(waitMs, client.timeouts.fallBackMs);
             }
             dispatch(request);
         }
@@ -4831,12 +4846,12 @@ public final class Violet implements AutoCloseable {
             }
             for (Server server : request.servers) {
                 Stream stream = open.get(new Lane(server, request.transfer.traffic));
-                if (stream != null && router.permits(server)) {
+                if (stream != null && client.router.permits(server)) {
                     attach(request, stream);
                     return;
                 }
             }
-            engine.isStalled = hasNames;
+            engine.isStalled = client.hasNames;
             Transfer transfer = request.transfer;
             long leftMs = 0 < request.sent ? NEVER : transfer.fallBackAtMs - nowMs();
             if (transfer.isWorthRetrying && 0 < leftMs
@@ -4868,7 +4883,7 @@ public final class Violet implements AutoCloseable {
                 boolean isNew = !transfer.tried.contains(server.address);
                 boolean hasOpened = stream != null && stream.phase == Phase.READY
                     && !transfer.asked.contains(server.address);
-                if (stream != null && stream.isStalled || !isNew && !hasOpened || !router.permits(server)) {
+                if (stream != null && stream.isStalled || !isNew && !hasOpened || !client.router.permits(server)) {
                     continue;
                 }
                 if (isNew) {
@@ -4916,7 +4931,7 @@ public final class Violet implements AutoCloseable {
             boolean isReady = stream.phase == Phase.READY;
             boolean isShort = isReady && !stream.isIdle()
                 && !first(stream.sent.isEmpty() ? stream.unsent : stream.sent).transfer.isLarge;
-            stream.dueMs = nowMs() + (isShort ? timeouts.stallMs(stream.workload()) : timeouts.streamWaitMs(isReady));
+            stream.dueMs = nowMs() + (isShort ? client.timeouts.stallMs(stream.workload()) : client.timeouts.streamWaitMs(isReady));
             engine.wakeAt(stream.dueMs);
         }
 
@@ -4930,7 +4945,7 @@ public final class Violet implements AutoCloseable {
             long now = nowMs();
             Traffic traffic = request.transfer.traffic;
             if (workingUntilMs <= now || open.keySet().stream().noneMatch(lane -> lane.traffic == traffic)) {
-                streamsFromMs = now + FEATURE_RETRY_INTERVAL_MS;
+                client.streamsFromMs = now + FEATURE_RETRY_INTERVAL_MS;
             }
             request.transfer = null;
             request.turn = 0;
@@ -4950,7 +4965,7 @@ public final class Violet implements AutoCloseable {
                 engine.fail(request, new VioletException(why, null));
                 return;
             }
-            streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+            client.streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
             request.turn = 0;
             engine.datagrams.requeue(List.of(request), true);
         }
@@ -4975,12 +4990,12 @@ public final class Violet implements AutoCloseable {
             if (stream.isIdle() && !stream.awaitsInput()) {
                 return Math.min(stream.waitingSinceMs + STREAM_IDLE_MS_MAX, stream.greetedAtMs + Stream.AGE_MS_MAX);
             }
-            return stream.waitingSinceMs + Math.max(timeouts.outageMs, Timeouts.PATIENCE_MS);
+            return stream.waitingSinceMs + Math.max(client.timeouts.outageMs, Timeouts.PATIENCE_MS);
         }
 
         /** Sends the waiting requests, as many as possible with each system call. */
         private void write(Stream stream) throws IOException {
-            if (stream.canSend() && !router.permits(stream.server, stream.greeting)) {
+            if (stream.canSend() && !client.router.permits(stream.server, stream.greeting)) {
                 throw new ProtocolException("it is no longer known to be a member");
             }
             do {
@@ -5006,7 +5021,7 @@ public final class Violet implements AutoCloseable {
                 engine.onSizeChecked(request.call);
             } else if (request.sendByMs < now) {
                 engine.timeOut(request);
-            } else if (0 < stream.unanswered && deadlineMs < now - request.call.startMs + timeouts.distanceMs()) {
+            } else if (0 < stream.unanswered && client.deadlineMs < now - request.call.startMs + client.timeouts.distanceMs()) {
                 // Its reply would be too late, and would delay the others. The deadline ends it.
                 detach(request);
             } else {
@@ -5068,8 +5083,8 @@ public final class Violet implements AutoCloseable {
                 if (!stream.sent.isEmpty()) {
                     lagsMs[stream.lane.traffic.ordinal()] = nowMs() - first(stream.sent).transfer.sentAtMs;
                 }
-                if (streamsFromMs != 0 && streamsFromMs <= stream.waitingSinceMs) {
-                    streamsFromMs = 0;
+                if (client.streamsFromMs != 0 && client.streamsFromMs <= stream.waitingSinceMs) {
+                    client.streamsFromMs = 0;
                 }
             }
             watch(stream);
@@ -5078,14 +5093,14 @@ public final class Violet implements AutoCloseable {
         private void onGreeting(Stream stream, int status) throws IOException {
             if (status == Status.OVERLOAD) {
                 throw new ProtocolException("it has too many streams, or is stopping");
-            } else if (!router.permits(stream.server, stream.greeting)) {
-                if (router.permits(stream.server)) {
-                    router.expel(stream.server.address);
+            } else if (!client.router.permits(stream.server, stream.greeting)) {
+                if (client.router.permits(stream.server)) {
+                    client.router.expel(stream.server.address);
                 }
                 throw new ProtocolException("it is not known to be a member");
-            } else if (status == CLIENT_KEY_REQUIRED && secret != null) {
-                stream.encrypt(secret);
-            } else if (status == Status.SUCCESS && secret != null) {
+            } else if (status == CLIENT_KEY_REQUIRED && client.secret != null) {
+                stream.encrypt(client.secret);
+            } else if (status == Status.SUCCESS && client.secret != null) {
                 onHandshakeEnd(stream, CANNOT_ENCRYPT);
             } else if (status == CLIENT_KEY_REQUIRED && engine.mac != null) {
                 stream.prove(engine.mac);
@@ -5095,20 +5110,20 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onHandshakeEnd(Stream stream, int status) throws ProtocolException {
-            if (secret != null && status != Status.SUCCESS && !isPlaintextRefusal(status)) {
+            if (client.secret != null && status != Status.SUCCESS && !isPlaintextRefusal(status)) {
                 throw new ProtocolException("it sent a plaintext result");
             }
             if (status != Status.SUCCESS) {
-                router.suspect(stream.server);
+                client.router.suspect(stream.server);
                 for (Request request : stream.requests()) {
-                    if (isListed(stream.server) && !canLeave(request) && (clientKey == null || !request.hasLeft)) {
+                    if (client.isListed(stream.server) && !canLeave(request) && (client.clientKey == null || !request.hasLeft)) {
                         engine.fail(request, new RefusedException(stream.server.name, status));
                     }
                 }
                 // The other requests have an alternative, or may have executed on another stream.
                 throw new ProtocolException(answered("it", status));
             }
-            if (stream.lane.traffic.isWrite() && transports.needsMtuProbe(stream.server)) {
+            if (stream.lane.traffic.isWrite() && client.transports.needsMtuProbe(stream.server)) {
                 stream.probeMtu();
             } else {
                 onOpened(stream);
@@ -5117,10 +5132,10 @@ public final class Violet implements AutoCloseable {
 
         private void onOpened(Stream stream) {
             stream.phase = Phase.READY;
-            transports.openingMs = nowMs() - stream.openedAtMs;
+            client.transports.openingMs = nowMs() - stream.openedAtMs;
             // The greeting takes two round trips.
-            timeouts.onPathSample((stream.greetedAtMs - stream.openedAtMs) / 2);
-            streamsFromMs = 0;
+            client.timeouts.onPathSample((stream.greetedAtMs - stream.openedAtMs) / 2);
+            client.streamsFromMs = 0;
             watch(stream);
             for (Stream other : open.values()) {
                 if (other.isStalled) {
@@ -5146,11 +5161,11 @@ public final class Violet implements AutoCloseable {
                 return;
             } else if (reply.status == TOO_LATE) {
                 onTooLate(stream, request);
-            } else if (clientKey != null && request.hasLeft && REFUSALS.containsKey(reply.status)) {
+            } else if (client.clientKey != null && request.hasLeft && REFUSALS.containsKey(reply.status)) {
                 onRefusedWrite(stream, request, reply);
             } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
                 if (!request.transfer.isLarge && request.transfer.asked.lastIndexOf(stream.server.address) == 0) {
-                    timeouts.onSample(stream.workload(), stream.waitingSinceMs - request.transfer.firstSentAtMs);
+                    client.timeouts.onSample(stream.workload(), stream.waitingSinceMs - request.transfer.firstSentAtMs);
                 }
                 engine.onAnswer(request, reply);
             }
@@ -5186,7 +5201,7 @@ public final class Violet implements AutoCloseable {
             // Java shows ECONNRESET only as text.
             boolean wasAccepted = stream.phase != Phase.CONNECTING || String.valueOf(error).contains("reset");
             if (!wasAccepted) {
-                router.suspect(stream.server);
+                client.router.suspect(stream.server);
             }
             boolean wasClosed = wasAccepted && !(error instanceof ProtocolException);
             for (Request request : stream.requests()) {
@@ -5199,7 +5214,7 @@ public final class Violet implements AutoCloseable {
                     transfer.hasReconnected = true;
                     transfer.tried.remove(stream.server.address);
                 } else if (wasClosed && transfer.fallBackAtMs != NEVER) {
-                    transfer.fallBackAtMs = Math.min(transfer.fallBackAtMs, nowMs() + timeouts.streamWaitMs(false));
+                    transfer.fallBackAtMs = Math.min(transfer.fallBackAtMs, nowMs() + client.timeouts.streamWaitMs(false));
                 }
                 dispatch(request);
             }
@@ -5210,7 +5225,7 @@ public final class Violet implements AutoCloseable {
                 boolean isExpired = expiryMs(stream) <= now;
                 if (stream.phase == Phase.READY && now < workingUntilMs) {
                     // Slow replies elsewhere show a full link rather than a dead node, and copies would add to it.
-                    long graceMs = Math.min(2 * lagsMs[stream.lane.traffic.ordinal()], timeouts.outageMs / 2);
+                    long graceMs = Math.min(2 * lagsMs[stream.lane.traffic.ordinal()], client.timeouts.outageMs / 2);
                     stream.dueMs = Math.max(stream.dueMs, stream.waitingSinceMs + graceMs);
                 }
                 if (!stream.isIdle() && (stream.dueMs <= now || isExpired)) {
@@ -5237,11 +5252,11 @@ public final class Violet implements AutoCloseable {
             // No other stream has made progress meanwhile, or this one has stalled before.
             boolean isSilent = workingUntilMs <= stream.waitingSinceMs + Timeouts.STREAM_WAIT_MS || stream.isStalled;
             stream.isStalled = true;
-            engine.isStalled = hasNames;
-            router.suspect(stream.server);
+            engine.isStalled = client.hasNames;
+            client.router.suspect(stream.server);
             watch(stream);
             for (Request request : stream.requests()) {
-                if (Math.max(stream.waitingSinceMs, request.call.startMs) + timeouts.outageMs <= now) {
+                if (Math.max(stream.waitingSinceMs, request.call.startMs) + client.timeouts.outageMs <= now) {
                     engine.fail(request, new TimedOutException("no reply on the stream to " + stream.server.name, null));
                 } else if (now < request.sendByMs && !moveOn(request) && canLeave(request)
                         && (request.sent == 0 ? stream.phase == Phase.READY : isSilent)) {
@@ -5536,17 +5551,22 @@ public final class Violet implements AutoCloseable {
      * Drives one engine for all futures, or for the streams of many blocking calls. Its thread starts on demand, and
      * never runs user code.
      */
-    private final class EventLoop implements Runnable {
+    private static final class EventLoop implements Runnable {
         /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
         private static final long IDLE_MS_MAX = 5_000;
 
-        // This object's monitor guards all fields.
+        private final Violet client;
+        // This object's monitor guards the rest.
         private final List<Call> submitted = new ArrayList<>();
         private final List<Call> cancelled = new ArrayList<>();
         /** Null while no thread runs. */
         private volatile Engine engine;
         private int queuedOperations;
         private long queuedBytes;
+
+        EventLoop(Violet client) {
+            this.client = client;
+        }
 
         <T> CompletableFuture<T> submit(List<? extends Operation<?>> operations, Function<Results, T> conclude) {
             Call call = new Call(operations);
@@ -5581,7 +5601,7 @@ public final class Violet implements AutoCloseable {
             call.keys = new HashMap<>();
             try {
                 post(call).wakeup();
-                if (deadlineMs != NEVER && !done.await(deadlineMs - (nowMs() - startMs), TimeUnit.MILLISECONDS)) {
+                if (client.deadlineMs != NEVER && !done.await(client.deadlineMs - (nowMs() - startMs), TimeUnit.MILLISECONDS)) {
                     cancel(call);
                 }
                 done.await();
@@ -5605,7 +5625,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private synchronized Selector enqueue(Call call, long bytes) {
-            if (!isClosed && !hasRoom(call, bytes)) {
+            if (!client.isClosed && !hasRoom(call, bytes)) {
                 throw new QueueFullException(queuedOperations, queuedBytes);
             }
             Selector selector = post(call);
@@ -5616,7 +5636,7 @@ public final class Violet implements AutoCloseable {
 
         /** Returns the selector, which the caller must wake. Under the monitor, that would stall all other callers. */
         private synchronized Selector post(Call call) {
-            if (isClosed) {
+            if (client.isClosed) {
                 throw closed();
             }
             if (engine == null) {
@@ -5633,7 +5653,7 @@ public final class Violet implements AutoCloseable {
                 if (engine == null) {
                     start();
                 }
-                router.discoveryEndMs = nowMs() + Router.DISCOVERY_MS;
+                client.router.discoveryEndMs = nowMs() + Router.DISCOVERY_MS;
                 engine.selector.wakeup();
             } catch (VioletException noThread) {
                 // Later calls send the inquiries instead.
@@ -5643,7 +5663,7 @@ public final class Violet implements AutoCloseable {
         private void start() {
             Thread thread = new Thread(this, "violet-io");
             thread.setDaemon(true);
-            engine = openEngine(true);
+            engine = client.openEngine(true);
             try {
                 thread.start();
             } catch (OutOfMemoryError noThread) {
@@ -5689,13 +5709,13 @@ public final class Violet implements AutoCloseable {
         }
 
         private synchronized boolean hasWork() {
-            return isClosed || !submitted.isEmpty() || !cancelled.isEmpty();
+            return client.isClosed || !submitted.isEmpty() || !cancelled.isEmpty();
         }
 
         /** Passes new calls and cancellations to the engine. Returns false if the loop has stopped instead. */
         private synchronized boolean takeCalls(long stopAtMs) {
-            if (isClosed || Thread.interrupted()) {
-                failAll(isClosed ? closed() : new InterruptedCallException());
+            if (client.isClosed || Thread.interrupted()) {
+                failAll(client.isClosed ? closed() : new InterruptedCallException());
                 return false;
             }
             if (submitted.isEmpty() && stopAtMs <= nowMs()) {
@@ -6091,7 +6111,7 @@ public final class Violet implements AutoCloseable {
      * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
      * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
      */
-    final class Router {
+    static final class Router {
         /** A short-lived client would not recover the cost of fetching the placement. */
         private static final int ANSWERS_BEFORE_ROUTING = 64;
         private static final long TICK_MS = 100;
@@ -6109,6 +6129,7 @@ public final class Violet implements AutoCloseable {
         /** The bytes of the tag that end a stream's greeting. */
         private static final int GREETING_TAG_BYTES = 4;
 
+        private final Violet client;
         final Distances distances = new Distances();
         private final boolean isRouting;
         private final Map<SocketAddress, Suspect> suspects = new ConcurrentHashMap<>();
@@ -6132,7 +6153,8 @@ public final class Violet implements AutoCloseable {
         /** The answered question for the tag, whose server then supplies the table; null between downloads. */
         private Inquiry source;
 
-        Router(boolean isRouting) {
+        Router(Violet client, boolean isRouting) {
+            this.client = client;
             this.isRouting = isRouting;
         }
 
@@ -6141,7 +6163,7 @@ public final class Violet implements AutoCloseable {
          * learned members, and each group starts at random.
          */
         List<Server> turns() {
-            List<Server> turns = new ArrayList<>(servers);
+            List<Server> turns = new ArrayList<>(client.servers);
             Collections.shuffle(turns, ThreadLocalRandom.current());
             List<Server> members = learned;
             int start = members.isEmpty() ? 0 : ThreadLocalRandom.current().nextInt(members.size());
@@ -6165,13 +6187,13 @@ public final class Violet implements AutoCloseable {
 
         /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
         byte[] header(Server server, boolean isProbe) {
-            if (isListed(server)) {
+            if (client.isListed(server)) {
                 return NO_BYTES;
             }
             // A new tag is published after the old routes are dropped, so it must be read before them.
             byte[] header = tagHeader;
             boolean isSafe = 0 < header.length || isProbe || nowMs() < confirmedUntilMs
-                || servers.stream().allMatch(this::isGone);
+                || client.servers.stream().allMatch(this::isGone);
             return isSafe && usable.contains(server.address) ? header : null;
         }
 
@@ -6196,7 +6218,7 @@ public final class Violet implements AutoCloseable {
         void skipForbidden(Request request) {
             for (int left = request.servers.size(); !permits(request.server()); request.turn++) {
                 if (--left == 0) {
-                    request.servers = servers;
+                    request.servers = client.servers;
                     return;
                 }
             }
@@ -6223,7 +6245,7 @@ public final class Violet implements AutoCloseable {
             }
             List<Server> replicas = table.liveReplicas(key);
             replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
-            if (!timeouts.isAdaptive()) {
+            if (!client.timeouts.isAdaptive()) {
                 // Explicit waits might all be spent on an unlisted member.
                 replicas.removeIf(this::isLearned);
             }
@@ -6287,7 +6309,7 @@ public final class Violet implements AutoCloseable {
         private synchronized List<Inquiry> tick(long now) {
             tickAtMs = now + TICK_MS;
             List<Inquiry> due = new ArrayList<>();
-            Set<SocketAddress> listed = listedAddresses;
+            Set<SocketAddress> listed = client.listedAddresses;
             boolean hasChoice = 1 < listed.size() || !listed.containsAll(usable);
             for (Suspect suspect : suspects.values()) {
                 boolean isListed = listed.contains(suspect.server.address);
@@ -6300,7 +6322,7 @@ public final class Violet implements AutoCloseable {
                     due.add(new Inquiry(suspect.server, IS_ALIVE, null));
                 }
             }
-            List<Server> known = new ArrayList<>(servers);
+            List<Server> known = new ArrayList<>(client.servers);
             if (placement != null) {
                 placement.liveMembers().stream().filter(member -> usable.contains(member.address)).forEach(known::add);
             }
@@ -6326,7 +6348,7 @@ public final class Violet implements AutoCloseable {
                 // A listed server that has left the cluster gets no calls, so nothing else notices its silence.
                 Collections.shuffle(turns, ThreadLocalRandom.current());
             } else {
-                turns.sort(Comparator.comparing(one -> !isListed(one) || isSuspect(one)));
+                turns.sort(Comparator.comparing(one -> !client.isListed(one) || isSuspect(one)));
             }
             return turns.stream().filter(this::permits).findFirst().orElse(turns.get(0));
         }
@@ -6365,7 +6387,7 @@ public final class Violet implements AutoCloseable {
             byte[] header = !hasTag ? NO_BYTES
                 : ByteBuffer.allocate(TAG_HEADER_BYTES).put(TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
             if (!Arrays.equals(header, tagHeader)) {
-                if (isListed(inquiry.server)) {
+                if (client.isListed(inquiry.server)) {
                     install(null);
                 }
                 download.table.reset();
@@ -6379,14 +6401,14 @@ public final class Violet implements AutoCloseable {
         private void onTable(Placement table) {
             install(table);
             // The replies may have waited in a socket, so the time of the question counts.
-            confirmedUntilMs = isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
-            boolean expires = tagHeader.length == 0 && !listedAddresses.containsAll(usable);
+            confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
+            boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
             fetchAtMs = nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
             source = null;
         }
 
         private void learn(Server member) {
-            if (usable.contains(member.address) && !isLearned(member) && !isListed(member)) {
+            if (usable.contains(member.address) && !isLearned(member) && !client.isListed(member)) {
                 List<Server> members = new ArrayList<>(learned);
                 members.add(member);
                 learned = members;
@@ -6394,7 +6416,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void install(Placement table) {
-            Set<SocketAddress> listed = listedAddresses;
+            Set<SocketAddress> listed = client.listedAddresses;
             // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
             if (table == null || Collections.disjoint(addresses(turns()), table.addresses)) {
                 placement = null;
