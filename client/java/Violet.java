@@ -113,14 +113,6 @@ public final class Violet implements AutoCloseable {
     /** The TTL of an item that does not expire. */
     public static final Duration NO_EXPIRY = ChronoUnit.FOREVER.getDuration();
 
-    /** A request reaches this many servers within its deadline. */
-    private static final int DEADLINE_SERVERS = 3;
-    /** The longest pause that an overloaded server can impose. */
-    private static final int OVERLOAD_WAIT_MS_MAX = 5_000;
-    /** How long to wait for one that does not say it, such as a node that starts with its data. */
-    private static final int UNNAMED_WAIT_MS = 500;
-    /** How often a request starts over after such a pause. */
-    private static final int OVERLOAD_ROUNDS_MAX = 10;
     /**
      * A write is never resent later than this after its first attempt. Nodes deduplicate for 10 s, and a request can
      * spend 2 s in their queues.
@@ -132,141 +124,12 @@ public final class Violet implements AutoCloseable {
     private static final long NAMES_USED_FOR_MS = 30_000;
     /** A long list is refreshed less often: at most 20 entries per second. */
     private static final long REFRESH_INTERVAL_PER_HOST_MS = 50;
-    /** How often a call that waits for a silent server checks for new addresses. */
-    private static final long REFRESH_POLL_INTERVAL_MS = 50;
-    private static final long NEVER = Long.MAX_VALUE;
-
-    static final int PUT = 1;
-    static final int GET = 2;
-    static final int REMOVE = 3;
-    static final int IS_ALIVE = 6;
-    static final int PUT_WITH_CONTEXT = 0x25;
-    static final int GET_SIBLINGS = 0x26;
-    static final int GET_PLACEMENT = 0x28;
-    static final int BATCH = 0x29;
-    static final int ITEM = 0x2b;
-    static final int SCAN = 0x2c;
-    static final int HELLO = 0x2d;
-    static final int BATCH_PIECE = 0x2e;
-    /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
-    private static final byte[] SCAN_REPORT_KEY = utf8("unreachable");
-    private static final int CONTEXT_BYTES_MAX = 1_000;
-    private static final int ID_BYTES = 16;
-    private static final int DATAGRAM_BYTES_MAX = 65_507;
-
-    /** Servers take no more requests in one batch. */
-    private static final int BATCH_REQUESTS_MAX = 64;
-    /** The limit of servers on a batch, and on all parts of its reply together. */
-    private static final int BATCH_BYTES_MAX = 59_000;
-    /** Servers do not split replies into smaller datagrams. */
-    private static final int BATCH_BYTES_MIN = 512;
-    /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
-    private static final int NETWORK_DATAGRAM_BYTES = 1_232;
-    /** Below macOS's default limit of 9,216 bytes. */
-    private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
-    /** The most that a datagram without a key adds to its value field. */
-    private static final int ENVELOPE_BYTES_MAX = 37;
-    /** The most that an entry of a batch reply adds to its value. */
-    private static final int REPLY_OVERHEAD_BYTES = 49;
-    /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
-    private static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
-
-    /** Servers join no more pieces into one batch. */
-    private static final int PIECES_MAX = 64;
-    /** Checksum and length of the whole batch, index and count. The key of an uncut batch takes as much. */
-    private static final int PIECE_HEAD_BYTES = 8;
-    /** The longest batch in pieces. It fits the smallest congestion window. */
-    private static final int PIECED_BATCH_BYTES_MAX = 32 << 10;
-    /** The longest value of an item that uses pieces while there is no stream. */
-    private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
-    /** How long to avoid pieces after a server rejected them. */
-    private static final long PIECES_RETRY_INTERVAL_MS = 30_000;
 
     /** Idle engines that are kept, each with a UDP socket. Each running call allows one more, which avoids churn. */
     private static final int IDLE_ENGINES_MAX = 8;
-    /** Unanswered requests on one stream. They fill a long path with values of a few kilobytes. */
-    private static final int STREAM_REQUESTS_MAX = 512;
-    /** The same limit for a large value. */
-    private static final int STREAM_LARGE_REQUESTS_MAX = 64;
-    /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
-    private static final int STREAM_ABANDONED_MAX = 8;
-    /** Half the time after which a node closes an idle stream. It may close one earlier. */
-    private static final long STREAM_IDLE_MS_MAX = 60_000;
-    /** A write reopens a stream that was idle for longer, because a firewall may have forgotten it. */
-    private static final long STREAM_TRUSTED_FOR_MS = 20_000;
-    /** How often a read may leave datagrams that timed out for a stream. */
-    private static final int STREAM_MOVES_MAX = 3;
-    /** A streamed write executes at most once if all its attempts must start within this time. */
-    private static final long START_WITHIN_MS = 5_000;
-    /** The same limit for a read, and for a write that is never retried. */
-    private static final long SLOW_START_WITHIN_MS = 120_000;
-    /** The status of a streamed request that missed this limit. */
-    private static final int TOO_LATE = 0x44;
-    /** Each round of reconnecting waits this much longer than the last. */
-    private static final long RECONNECT_STEP_MS = 100;
-
-    private static final int SOCKET_BUFFER_BYTES = 1 << 20;
-    private static final int WINDOW_BYTES_MIN = 32 << 10;
-    /** The largest congestion window. It fits a node's receive buffer at Linux's default limit. */
-    private static final int WINDOW_BYTES_MAX = 128 << 10;
-    /** About what the kernel charges a socket buffer per datagram, beyond the payload. */
-    private static final int DATAGRAM_OVERHEAD_BYTES = 1_024;
-    /** Unanswered datagrams of one engine. Course servers have short queues. */
-    private static final int FLIGHTS_MAX = 64;
-    /** Those that each kind of traffic may have even if others fill the window. */
-    private static final int FLIGHTS_RESERVED = 8;
-    /** Unanswered requests per kind of traffic while batches may be unknown. All may need a lone resend in time. */
-    private static final int FIRST_PENDING_MAX = 256;
-    private static final int PENDING_MAX = 1_024;
-    /** The lag in a session ID has 16 bits. */
-    private static final int LAG_MAX = 0xffff;
-    /** Datagrams that are read before overdue timers run, so that a flood cannot block them. */
-    private static final int DRAIN_MAX = 1_024;
-    /** Unanswered probes and hellos whose replies a socket still recognizes. */
-    private static final int INQUIRIES_MAX = 256;
-    /** Nodes that a socket remembers as needing no key. */
-    private static final int OPEN_NODES_MAX = 1_024;
-
-    private static final byte[] PIECES_KEY = utf8("pieces");
-    private static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
-    private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
-    private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
-    private static final int SEAL_BYTES = 49;
-    private static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
-    private static final int TAG_HEADER_BYTES = 17;
-    /** The key of a GetPlacement that asks for the cluster's tag. */
-    private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
-    private static final byte[] NO_BYTES = {};
-    /** The kind of a hello from a client that seals with the client key. */
-    private static final byte SEALING_KIND = 1;
-    private static final int COOKIE_BYTES = 16;
-    /** Half the time for which a node accepts a cookie. */
-    private static final long COOKIE_USED_FOR_MS = 60_000;
-    /** Immediate resends of one attempt: with a new cookie, or after a lone reply was omitted. */
-    private static final int CHALLENGES_MAX = 3;
-    private static final int CLIENT_KEY_BYTES_MIN = 16;
-    private static final int CLIENT_KEY_BYTES_MAX = 4_096;
-    private static final int SOURCE_UNVERIFIED = 0x30;
-    private static final int CLIENT_KEY_REQUIRED = 0x31;
-    private static final int READ_ONLY_KEY = 0x37;
-    private static final int ENCRYPTION_REQUIRED = 0x38;
-    private static final int CANNOT_ENCRYPT = 0x39;
-    /** The status codes of access control. */
-    private static final Map<Integer, String> REFUSALS = Map.of(
-        SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
-        CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
-        0x32, "the cluster key is required (admin-commands=key)",
-        0x33, "the source address is not in allow-clients",
-        0x34, "wrong client key",
-        0x35, "wrong cluster key",
-        0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
-        READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
-        ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
-        CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
 
     private static final SecureRandom RANDOM = new SecureRandom();
     private static final Cleaner CLEANER = Cleaner.create();
-    private static final long START = System.nanoTime();
 
     /** Not private, for tests. A lookup replaces the list, and never changes it in place. */
     volatile List<Server> servers;
@@ -278,7 +141,7 @@ public final class Violet implements AutoCloseable {
     /** When the next round of lookups may start; never while one is running. */
     private final AtomicLong refreshFromMs = new AtomicLong();
     /** When that round is due without a timeout. Tests lower it. */
-    volatile long namesExpireAtMs = nowMs() + NAMES_USED_FOR_MS;
+    volatile long namesExpireAtMs = Clock.nowMs() + NAMES_USED_FOR_MS;
     /** Not private, for tests. */
     final Timeouts timeouts;
     private final long deadlineMs;
@@ -368,12 +231,13 @@ public final class Violet implements AutoCloseable {
                 "encryption needs a client key; use Options.clientKeyFile or --client-key-file", null);
         }
         secret = options.isEncrypting ? new Secret(clientKey) : null;
-        hello = clientKey == null || secret != null ? null : new Secret(clientKey).hello(SEALING_KIND);
+        hello = clientKey == null || secret != null ? null : new Secret(clientKey).hello(Protocol.SEALING_KIND);
         if (secret != null) {
             // Loading the cipher takes longer than a first timeout, so it must not happen during a call.
             new Gcm(new byte[32]).encrypt(0, new byte[0], new byte[0]);
         }
-        protectionBytes = TAG_HEADER_BYTES + (options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : SEAL_BYTES);
+        protectionBytes = Protocol.TAG_HEADER_BYTES
+            + (options.isEncrypting ? Encryption.REQUEST_OVERHEAD_BYTES : Protocol.SEAL_BYTES);
     }
 
     /** The servers that have an address, as HOST:PORT. */
@@ -383,7 +247,7 @@ public final class Violet implements AutoCloseable {
 
     /** Returns the value of a key; empty when there is no such key. */
     public Optional<byte[]> get(String key) {
-        return get(utf8(key));
+        return get(Bytes.utf8(key));
     }
 
     /** Returns the value of a key; empty when there is no such key. */
@@ -393,12 +257,12 @@ public final class Violet implements AutoCloseable {
 
     /** Stores a value under a key, in place of what is there. */
     public void put(String key, String value) {
-        put(utf8(key), utf8(value));
+        put(Bytes.utf8(key), Bytes.utf8(value));
     }
 
     /** Stores a value under a key, in place of what is there. */
     public void put(String key, byte[] value) {
-        put(utf8(key), value);
+        put(Bytes.utf8(key), value);
     }
 
     /** Stores a value under a key, in place of what is there. */
@@ -408,7 +272,7 @@ public final class Violet implements AutoCloseable {
 
     /** Removes a key. Returns whether it was there. */
     public boolean remove(String key) {
-        return remove(utf8(key));
+        return remove(Bytes.utf8(key));
     }
 
     /** Removes a key. Returns whether it was there. */
@@ -425,12 +289,12 @@ public final class Violet implements AutoCloseable {
      * @throws SomeFailedException if some have no result
      */
     public List<Optional<byte[]>> getMany(String... keys) {
-        return getMany(utf8(keys));
+        return getMany(Bytes.utf8(keys));
     }
 
     /** As {@link #getMany(String...)}. */
     public List<Optional<byte[]>> getMany(byte[]... keys) {
-        return askMany(forKeys(keys, Operation::get));
+        return askMany(Arguments.forKeys(keys, Operation::get));
     }
 
     /** As {@link #getMany(String...)}. */
@@ -446,22 +310,22 @@ public final class Violet implements AutoCloseable {
      * @throws SomeFailedException if some were not stored
      */
     public void putMany(Map<String, ?> values) {
-        askMany(forEntries(values, Operation::put));
+        askMany(Arguments.forEntries(values, Operation::put));
     }
 
     /** Stores each value under the key in the same place. Of those with the same key the last one stays. */
     public void putMany(byte[][] keys, byte[][] values) {
-        askMany(forEntries(keys, values, Operation::put));
+        askMany(Arguments.forEntries(keys, values, Operation::put));
     }
 
     /** As {@link #putMany(Map)}, with a TTL or {@link #NO_EXPIRY}. Returns the tokens in the order of the entries. */
     public List<Long> setMany(Map<String, ?> values, Duration ttl) {
-        return askMany(forEntries(values, setter(ttl)));
+        return askMany(Arguments.forEntries(values, Arguments.setter(ttl)));
     }
 
     /** As {@link #setMany(Map, Duration)}. */
     public List<Long> setMany(byte[][] keys, byte[][] values, Duration ttl) {
-        return askMany(forEntries(keys, values, setter(ttl)));
+        return askMany(Arguments.forEntries(keys, values, Arguments.setter(ttl)));
     }
 
     /** Runs any mix of operations. Each succeeds or fails by itself, and those for one key run in the order given. */
@@ -480,7 +344,7 @@ public final class Violet implements AutoCloseable {
      * again after an exception.
      */
     public Iterable<byte[]> scan(String prefix) {
-        return scan(utf8(prefix));
+        return scan(Bytes.utf8(prefix));
     }
 
     /** As {@link #scan(String)}. */
@@ -491,7 +355,7 @@ public final class Violet implements AutoCloseable {
 
     /** The pages of {@link #scan(String)}, each with the unreachable members that could have further keys. */
     public Iterable<Page> scanPages(String prefix) {
-        return scanPages(utf8(prefix));
+        return scanPages(Bytes.utf8(prefix));
     }
 
     /** As {@link #scanPages(String)}. */
@@ -506,12 +370,12 @@ public final class Violet implements AutoCloseable {
      * @throws SomeFailedException if some have no result
      */
     public List<Boolean> removeMany(String... keys) {
-        return removeMany(utf8(keys));
+        return removeMany(Bytes.utf8(keys));
     }
 
     /** As {@link #removeMany(String...)}. */
     public List<Boolean> removeMany(byte[]... keys) {
-        return askMany(forKeys(keys, Operation::remove));
+        return askMany(Arguments.forKeys(keys, Operation::remove));
     }
 
     /** As {@link #removeMany(String...)}. */
@@ -521,7 +385,7 @@ public final class Violet implements AutoCloseable {
 
     /** Returns a value with its flags, token and remaining TTL; empty if the key does not exist. */
     public Optional<Item> getItem(String key) {
-        return getItem(utf8(key));
+        return getItem(Bytes.utf8(key));
     }
 
     /** As {@link #getItem(String)}. */
@@ -531,7 +395,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores an item, such as {@code Value.of("text").ttl(Duration.ofMinutes(5))}, and returns its token. */
     public long set(String key, Value value) {
-        return set(utf8(key), value);
+        return set(Bytes.utf8(key), value);
     }
 
     /** As {@link #set(String, Value)}. */
@@ -541,7 +405,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores an item unless the key exists. Returns its token; empty if nothing was stored. */
     public OptionalLong add(String key, Value value) {
-        return add(utf8(key), value);
+        return add(Bytes.utf8(key), value);
     }
 
     /** As {@link #add(String, Value)}. */
@@ -551,7 +415,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores an item if the key exists. Returns its token; empty if nothing was stored. */
     public OptionalLong replace(String key, Value value) {
-        return replace(utf8(key), value);
+        return replace(Bytes.utf8(key), value);
     }
 
     /** As {@link #replace(String, Value)}. */
@@ -561,7 +425,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores an item if the key still has this token. The result tells a changed key from a missing one. */
     public CasResult cas(String key, Value value, long token) {
-        return cas(utf8(key), value, token);
+        return cas(Bytes.utf8(key), value, token);
     }
 
     /** As {@link #cas(String, Value, long)}. */
@@ -571,7 +435,7 @@ public final class Violet implements AutoCloseable {
 
     /** Stores an item if the key still has this token. Returns the new token; empty if nothing was stored. */
     public OptionalLong compareAndSet(String key, Value value, long token) {
-        return compareAndSet(utf8(key), value, token);
+        return compareAndSet(Bytes.utf8(key), value, token);
     }
 
     /** As {@link #compareAndSet(String, Value, long)}. */
@@ -581,27 +445,27 @@ public final class Violet implements AutoCloseable {
 
     /** Removes an item. Returns whether it was there. */
     public boolean removeItem(String key) {
-        return removeItem(utf8(key));
+        return removeItem(Bytes.utf8(key));
     }
 
     /** As {@link #removeItem(String)}. */
     public boolean removeItem(byte[] key) {
-        return wasThere(ask(new ItemCommand(Verb.REMOVE).build(key)));
+        return Replies.wasThere(ask(new ItemCommand(Verb.REMOVE).build(key)));
     }
 
     /** Removes an item if it still has this token. Returns whether it was removed. */
     public boolean removeItem(String key, long token) {
-        return removeItem(utf8(key), token);
+        return removeItem(Bytes.utf8(key), token);
     }
 
     /** As {@link #removeItem(String, long)}. */
     public boolean removeItem(byte[] key, long token) {
-        return hasMatched(ask(new ItemCommand(Verb.REMOVE).token(token).build(key)));
+        return Replies.hasMatched(ask(new ItemCommand(Verb.REMOVE).token(token).build(key)));
     }
 
     /** Gives an item a new TTL, or {@link #NO_EXPIRY}, and keeps its token. Returns whether it exists. */
     public boolean touch(String key, Duration ttl) {
-        return touch(utf8(key), ttl);
+        return touch(Bytes.utf8(key), ttl);
     }
 
     /** As {@link #touch(String, Duration)}. */
@@ -617,7 +481,7 @@ public final class Violet implements AutoCloseable {
      * @throws NumberLostException if the counter was changed, but the result was lost
      */
     public OptionalLong increment(String key, long delta) {
-        return increment(utf8(key), delta);
+        return increment(Bytes.utf8(key), delta);
     }
 
     /** As {@link #increment(String, long)}. */
@@ -630,7 +494,7 @@ public final class Violet implements AutoCloseable {
      * {@link #NO_EXPIRY}), and the delta is not applied. An existing key keeps its expiry.
      */
     public long increment(String key, long delta, long initial, Duration ttl) {
-        return increment(utf8(key), delta, initial, ttl);
+        return increment(Bytes.utf8(key), delta, initial, ttl);
     }
 
     /** As {@link #increment(String, long, long, Duration)}. */
@@ -640,7 +504,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #increment(String, long)}, but subtracts, and stops at 0. */
     public OptionalLong decrement(String key, long delta) {
-        return decrement(utf8(key), delta);
+        return decrement(Bytes.utf8(key), delta);
     }
 
     /** As {@link #decrement(String, long)}. */
@@ -650,7 +514,7 @@ public final class Violet implements AutoCloseable {
 
     /** As {@link #increment(String, long, long, Duration)}, but subtracts, and stops at 0. */
     public long decrement(String key, long delta, long initial, Duration ttl) {
-        return decrement(utf8(key), delta, initial, ttl);
+        return decrement(Bytes.utf8(key), delta, initial, ttl);
     }
 
     /** As {@link #decrement(String, long, long, Duration)}. */
@@ -660,13 +524,13 @@ public final class Violet implements AutoCloseable {
 
     /** Returns the concurrent values of a key, which are none if it does not exist, and their context. */
     public Siblings getSiblings(String key) {
-        return getSiblings(utf8(key));
+        return getSiblings(Bytes.utf8(key));
     }
 
     /** As {@link #getSiblings(String)}. */
     public Siblings getSiblings(byte[] key) {
-        Reply reply = ask(Command.plain(GET_SIBLINGS, key, null));
-        return wasThere(reply) ? Siblings.of(reply) : new Siblings(List.of(), new byte[0]);
+        Reply reply = ask(Command.plain(Protocol.GET_SIBLINGS, key, null));
+        return Replies.wasThere(reply) ? Siblings.of(reply) : new Siblings(List.of(), new byte[0]);
     }
 
     /**
@@ -676,17 +540,17 @@ public final class Violet implements AutoCloseable {
      * @return a context for this write alone, which may be empty after a retry
      */
     public byte[] putWithContext(String key, byte[] value, byte[] context) {
-        return putWithContext(utf8(key), value, context);
+        return putWithContext(Bytes.utf8(key), value, context);
     }
 
     /** As {@link #putWithContext(String, byte[], byte[])}. */
     public byte[] putWithContext(byte[] key, byte[] value, byte[] context) {
-        checkLength("context", context, CONTEXT_BYTES_MAX);
-        checkLength("value", value, VALUE_BYTES_MAX - 2 - context.length);
-        ByteBuffer field = littleEndian(new byte[2 + context.length + value.length]);
+        Arguments.checkLength("context", context, Protocol.CONTEXT_BYTES_MAX);
+        Arguments.checkLength("value", value, VALUE_BYTES_MAX - 2 - context.length);
+        ByteBuffer field = Bytes.littleEndian(new byte[2 + context.length + value.length]);
         field.putShort((short) context.length).put(context).put(value);
-        Reply reply = ask(Command.plain(PUT_WITH_CONTEXT, key, field.array()));
-        succeed(reply);
+        Reply reply = ask(Command.plain(Protocol.PUT_WITH_CONTEXT, key, field.array()));
+        Replies.succeed(reply);
         return reply.value.length == 0 ? new byte[0] : Siblings.of(reply).context;
     }
 
@@ -866,12 +730,12 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#getMany(String...)}. */
         public CompletableFuture<List<Optional<byte[]>>> getMany(String... keys) {
-            return getMany(utf8(keys));
+            return getMany(Bytes.utf8(keys));
         }
 
         /** As {@link Violet#getMany(String...)}. */
         public CompletableFuture<List<Optional<byte[]>>> getMany(byte[]... keys) {
-            return askMany(forKeys(keys, Operation::get));
+            return askMany(Arguments.forKeys(keys, Operation::get));
         }
 
         /** As {@link Violet#getMany(String...)}. */
@@ -881,12 +745,12 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#removeMany(String...)}. */
         public CompletableFuture<List<Boolean>> removeMany(String... keys) {
-            return removeMany(utf8(keys));
+            return removeMany(Bytes.utf8(keys));
         }
 
         /** As {@link Violet#removeMany(String...)}. */
         public CompletableFuture<List<Boolean>> removeMany(byte[]... keys) {
-            return askMany(forKeys(keys, Operation::remove));
+            return askMany(Arguments.forKeys(keys, Operation::remove));
         }
 
         /** As {@link Violet#removeMany(String...)}. */
@@ -896,12 +760,12 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#setMany(Map, Duration)}. */
         public CompletableFuture<List<Long>> setMany(Map<String, ?> values, Duration ttl) {
-            return askMany(forEntries(values, setter(ttl)));
+            return askMany(Arguments.forEntries(values, Arguments.setter(ttl)));
         }
 
         /** As {@link Violet#setMany(Map, Duration)}. */
         public CompletableFuture<List<Long>> setMany(byte[][] keys, byte[][] values, Duration ttl) {
-            return askMany(forEntries(keys, values, setter(ttl)));
+            return askMany(Arguments.forEntries(keys, values, Arguments.setter(ttl)));
         }
 
         /** As {@link Violet#batch(List)}. */
@@ -916,7 +780,7 @@ public final class Violet implements AutoCloseable {
 
         /** Fetches the first page of {@link Violet#scan(String)}. */
         public CompletableFuture<Page> scan(String prefix) {
-            return scan(utf8(prefix));
+            return scan(Bytes.utf8(prefix));
         }
 
         /** As {@link #scan(String)}. */
@@ -947,7 +811,7 @@ public final class Violet implements AutoCloseable {
 
     /** An entry of a batch, whose result has type T. It is checked when it is created, and copies its arguments. */
     public static final class Operation<T> {
-        private static final Function<Reply, Optional<byte[]>> VALUE = Violet::value;
+        private static final Function<Reply, Optional<byte[]>> VALUE = Replies::value;
 
         private final Command command;
         private final Function<Reply, T> conclude;
@@ -959,29 +823,29 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#get(String)}. */
         public static Operation<Optional<byte[]>> get(String key) {
-            return get(utf8(key));
+            return get(Bytes.utf8(key));
         }
 
         /** As {@link Violet#get(String)}. */
         public static Operation<Optional<byte[]>> get(byte[] key) {
             boolean isPlain = isPlainKey(key);
-            Command command = isPlain ? Command.plain(GET, key, null) : new ItemCommand(Verb.GET).build(key);
+            Command command = isPlain ? Command.plain(Protocol.GET, key, null) : new ItemCommand(Verb.GET).build(key);
             return new Operation<>(command, VALUE);
         }
 
         /** As {@link Violet#getItem(String)}. */
         public static Operation<Optional<Item>> getItem(String key) {
-            return getItem(utf8(key));
+            return getItem(Bytes.utf8(key));
         }
 
         /** As {@link Violet#getItem(String)}. */
         public static Operation<Optional<Item>> getItem(byte[] key) {
-            return new Operation<>(new ItemCommand(Verb.GET).build(key), Violet::item);
+            return new Operation<>(new ItemCommand(Verb.GET).build(key), Replies::item);
         }
 
         /** As {@link Violet#set(String, Value)}. */
         public static Operation<Long> set(String key, Value value) {
-            return set(utf8(key), value);
+            return set(Bytes.utf8(key), value);
         }
 
         /** As {@link Violet#set(String, Value)}. */
@@ -991,29 +855,29 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#add(String, Value)}. */
         public static Operation<OptionalLong> add(String key, Value value) {
-            return add(utf8(key), value);
+            return add(Bytes.utf8(key), value);
         }
 
         /** As {@link Violet#add(String, Value)}. */
         public static Operation<OptionalLong> add(byte[] key, Value value) {
             Command command = new ItemCommand(Verb.ADD).value(value).build(key);
-            return new Operation<>(command, reply -> tokenUnless(Status.CONFLICT, reply));
+            return new Operation<>(command, reply -> Replies.tokenUnless(Status.CONFLICT, reply));
         }
 
         /** As {@link Violet#replace(String, Value)}. */
         public static Operation<OptionalLong> replace(String key, Value value) {
-            return replace(utf8(key), value);
+            return replace(Bytes.utf8(key), value);
         }
 
         /** As {@link Violet#replace(String, Value)}. */
         public static Operation<OptionalLong> replace(byte[] key, Value value) {
             Command command = new ItemCommand(Verb.REPLACE).value(value).build(key);
-            return new Operation<>(command, reply -> tokenUnless(Status.NO_SUCH_KEY, reply));
+            return new Operation<>(command, reply -> Replies.tokenUnless(Status.NO_SUCH_KEY, reply));
         }
 
         /** As {@link Violet#cas(String, Value, long)}. */
         public static Operation<CasResult> cas(String key, Value value, long token) {
-            return cas(utf8(key), value, token);
+            return cas(Bytes.utf8(key), value, token);
         }
 
         /** As {@link Violet#cas(String, Value, long)}. */
@@ -1023,85 +887,87 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#touch(String, Duration)}. */
         public static Operation<Boolean> touch(String key, Duration ttl) {
-            return touch(utf8(key), ttl);
+            return touch(Bytes.utf8(key), ttl);
         }
 
         /** As {@link Violet#touch(String, Duration)}. */
         public static Operation<Boolean> touch(byte[] key, Duration ttl) {
-            return new Operation<>(new ItemCommand(Verb.TOUCH).ttl(ttl).build(key), Violet::wasThere);
+            return new Operation<>(new ItemCommand(Verb.TOUCH).ttl(ttl).build(key), Replies::wasThere);
         }
 
         /** As {@link Violet#increment(String, long)}. */
         public static Operation<OptionalLong> increment(String key, long delta) {
-            return increment(utf8(key), delta);
+            return increment(Bytes.utf8(key), delta);
         }
 
         /** As {@link Violet#increment(String, long)}. */
         public static Operation<OptionalLong> increment(byte[] key, long delta) {
-            return new Operation<>(new ItemCommand(Verb.INCREMENT).delta(delta).build(key), Violet::numberIfThere);
+            return new Operation<>(new ItemCommand(Verb.INCREMENT).delta(delta).build(key), Replies::numberIfThere);
         }
 
         /** As {@link Violet#increment(String, long, long, Duration)}. */
         public static Operation<Long> increment(String key, long delta, long initial, Duration ttl) {
-            return increment(utf8(key), delta, initial, ttl);
+            return increment(Bytes.utf8(key), delta, initial, ttl);
         }
 
         /** As {@link Violet#increment(String, long, long, Duration)}. */
         public static Operation<Long> increment(byte[] key, long delta, long initial, Duration ttl) {
             Command command = new ItemCommand(Verb.INCREMENT).delta(delta).initial(initial).ttl(ttl).build(key);
-            return new Operation<>(command, Violet::number);
+            return new Operation<>(command, Replies::number);
         }
 
         /** As {@link Violet#decrement(String, long)}. */
         public static Operation<OptionalLong> decrement(String key, long delta) {
-            return decrement(utf8(key), delta);
+            return decrement(Bytes.utf8(key), delta);
         }
 
         /** As {@link Violet#decrement(String, long)}. */
         public static Operation<OptionalLong> decrement(byte[] key, long delta) {
-            return new Operation<>(new ItemCommand(Verb.DECREMENT).delta(delta).build(key), Violet::numberIfThere);
+            return new Operation<>(new ItemCommand(Verb.DECREMENT).delta(delta).build(key), Replies::numberIfThere);
         }
 
         /** As {@link Violet#decrement(String, long, long, Duration)}. */
         public static Operation<Long> decrement(String key, long delta, long initial, Duration ttl) {
-            return decrement(utf8(key), delta, initial, ttl);
+            return decrement(Bytes.utf8(key), delta, initial, ttl);
         }
 
         /** As {@link Violet#decrement(String, long, long, Duration)}. */
         public static Operation<Long> decrement(byte[] key, long delta, long initial, Duration ttl) {
             Command command = new ItemCommand(Verb.DECREMENT).delta(delta).initial(initial).ttl(ttl).build(key);
-            return new Operation<>(command, Violet::number);
+            return new Operation<>(command, Replies::number);
         }
 
         /** As {@link Violet#remove(String)}. */
         public static Operation<Boolean> remove(String key) {
-            return remove(utf8(key));
+            return remove(Bytes.utf8(key));
         }
 
         /** As {@link Violet#remove(String)}. */
         public static Operation<Boolean> remove(byte[] key) {
             boolean isPlain = isPlainKey(key);
-            Command command = isPlain ? Command.plain(REMOVE, key, null) : new ItemCommand(Verb.REMOVE).build(key);
-            return new Operation<>(command, Violet::wasThere);
+            Command command =
+                isPlain ? Command.plain(Protocol.REMOVE, key, null) : new ItemCommand(Verb.REMOVE).build(key);
+            return new Operation<>(command, Replies::wasThere);
         }
 
         /** As {@link Violet#put(String, byte[])}. */
         public static Operation<Void> put(String key, byte[] value) {
-            return put(utf8(key), value);
+            return put(Bytes.utf8(key), value);
         }
 
         /** As {@link Violet#put(String, byte[])}. */
         public static Operation<Void> put(byte[] key, byte[] value) {
-            Command command = value.length <= VALUE_BYTES_MAX && isPlainKey(key) ? Command.plain(PUT, key, value)
+            Command command = value.length <= VALUE_BYTES_MAX && isPlainKey(key)
+                ? Command.plain(Protocol.PUT, key, value)
                 : new ItemCommand(Verb.SET).value(Value.of(value)).build(key);
             return new Operation<>(command, reply -> {
-                succeed(reply);
+                Replies.succeed(reply);
                 return null;
             });
         }
 
         private static boolean isPlainKey(byte[] key) {
-            checkKey(key, ITEM_KEY_BYTES_MAX);
+            Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
             return key.length <= KEY_BYTES_MAX;
         }
     }
@@ -1187,7 +1053,7 @@ public final class Violet implements AutoCloseable {
 
         private CasResult(Reply reply) {
             outcome = reply.status == Status.CONFLICT ? Outcome.CHANGED
-                : wasThere(reply) ? Outcome.STORED : Outcome.MISSING;
+                : Replies.wasThere(reply) ? Outcome.STORED : Outcome.MISSING;
             token = outcome == Outcome.STORED ? OptionalLong.of(new Item(reply).token) : OptionalLong.empty();
         }
 
@@ -1209,28 +1075,28 @@ public final class Violet implements AutoCloseable {
         private final List<String> unreachable;
 
         private Page(byte[] prefix, Reply reply) {
-            succeed(reply);
+            Replies.succeed(reply);
             ByteBuffer field = ByteBuffer.wrap(reply.value);
             try {
-                byte[] cursor = take(field, field.get() & 0xff);
+                byte[] cursor = Bytes.take(field, field.get() & 0xff);
                 next = cursor.length == 0 ? null : operation(prefix, cursor);
                 while (field.hasRemaining() && field.get(field.position()) != 0) {
-                    keys.add(take(field, field.get() & 0xff));
+                    keys.add(Bytes.take(field, field.get() & 0xff));
                 }
                 unreachable = field.hasRemaining() ? readReport(reply, field) : null;
             } catch (BufferUnderflowException truncated) {
-                throw malformed(reply);
+                throw Replies.malformed(reply);
             }
         }
 
         private static List<String> readReport(Reply reply, ByteBuffer field) {
-            byte[] head = take(field, 3);
+            byte[] head = Bytes.take(field, 3);
             if (head[1] != 1) {
-                throw malformed(reply);
+                throw Replies.malformed(reply);
             }
             List<String> members = new ArrayList<>();
             while (field.hasRemaining()) {
-                members.add(new String(take(field, field.get() & 0xff), StandardCharsets.UTF_8));
+                members.add(new String(Bytes.take(field, field.get() & 0xff), StandardCharsets.UTF_8));
             }
             if (head[2] != 0) {
                 reply.status = Status.SCAN_INCOMPLETE;
@@ -1240,10 +1106,10 @@ public final class Violet implements AutoCloseable {
         }
 
         private static Operation<Page> operation(byte[] prefix, byte[] cursor) {
-            checkLength("prefix", prefix, ITEM_KEY_BYTES_MAX);
+            Arguments.checkLength("prefix", prefix, ITEM_KEY_BYTES_MAX);
             ByteBuffer field = ByteBuffer.allocate(1 + cursor.length + prefix.length);
             field.put((byte) cursor.length).put(cursor).put(prefix);
-            Command command = new Command(SCAN, new byte[0], field.array(), false);
+            Command command = new Command(Protocol.SCAN, new byte[0], field.array(), false);
             return new Operation<>(command, reply -> new Page(prefix, reply));
         }
 
@@ -1270,7 +1136,7 @@ public final class Violet implements AutoCloseable {
     public static final class Options {
         private long[] waitsMs = {};
         private boolean isRouting = true;
-        private long deadlineMs = NEVER;
+        private long deadlineMs = Clock.NEVER;
         private int datagramBytes;
         private byte[] clientKey;
         private boolean isEncrypting;
@@ -1306,9 +1172,10 @@ public final class Violet implements AutoCloseable {
          * is 8,192, and applies only to batches. Longer items use TCP if they can.
          */
         public Options datagramBytes(int bytes) {
-            if (bytes < BATCH_BYTES_MIN || BATCH_BYTES_MAX < bytes) {
+            if (bytes < Protocol.BATCH_BYTES_MIN || Protocol.BATCH_BYTES_MAX < bytes) {
                 throw new IllegalArgumentException(
-                    "datagramBytes is " + bytes + "; allowed: " + BATCH_BYTES_MIN + " to " + BATCH_BYTES_MAX);
+                    "datagramBytes is " + bytes + "; allowed: " + Protocol.BATCH_BYTES_MIN
+                        + " to " + Protocol.BATCH_BYTES_MAX);
             }
             datagramBytes = bytes;
             return this;
@@ -1321,9 +1188,9 @@ public final class Violet implements AutoCloseable {
          */
         public Options clientKeyFile(Path path) {
             try {
-                return clientKey(read(path.toString(), 2 * CLIENT_KEY_BYTES_MAX), path + ": ");
+                return clientKey(Input.read(path.toString(), 2 * Protocol.CLIENT_KEY_BYTES_MAX), path + ": ");
             } catch (IOException error) {
-                throw new ClientKeyException("cannot read client key " + path + ": " + reason(error), error);
+                throw new ClientKeyException("cannot read client key " + path + ": " + Input.reason(error), error);
             }
         }
 
@@ -1343,14 +1210,14 @@ public final class Violet implements AutoCloseable {
 
         /** A UTF-8 byte order mark and trailing whitespace are no part of a key. */
         private Options clientKey(byte[] contents, String place) {
-            int start = startsWith(contents, utf8("\ufeff")) ? 3 : 0;
+            int start = Bytes.startsWith(contents, Bytes.utf8("\ufeff")) ? 3 : 0;
             int end = contents.length;
             while (start < end && 0 <= " \t\n\f\r".indexOf(contents[end - 1])) {
                 end--;
             }
-            if (end - start < CLIENT_KEY_BYTES_MIN || CLIENT_KEY_BYTES_MAX < end - start) {
+            if (end - start < Protocol.CLIENT_KEY_BYTES_MIN || Protocol.CLIENT_KEY_BYTES_MAX < end - start) {
                 throw new ClientKeyException(place + "the client key has " + (end - start) + " bytes; allowed: "
-                    + CLIENT_KEY_BYTES_MIN + " to " + CLIENT_KEY_BYTES_MAX, null);
+                    + Protocol.CLIENT_KEY_BYTES_MIN + " to " + Protocol.CLIENT_KEY_BYTES_MAX, null);
             }
             clientKey = Arrays.copyOfRange(contents, start, end);
             return this;
@@ -1381,7 +1248,7 @@ public final class Violet implements AutoCloseable {
 
         /** This text as UTF-8. */
         public static Value of(String text) {
-            return of(utf8(text));
+            return of(Bytes.utf8(text));
         }
 
         /** The item expires this long after the write. */
@@ -1404,15 +1271,15 @@ public final class Violet implements AutoCloseable {
         private final byte[] value;
 
         private Item(Reply reply) {
-            succeed(reply);
+            Replies.succeed(reply);
             if (reply.value.length < HEAD_BYTES) {
-                throw malformed(reply);
+                throw Replies.malformed(reply);
             }
-            ByteBuffer field = littleEndian(reply.value);
+            ByteBuffer field = Bytes.littleEndian(reply.value);
             token = field.getLong();
             ttlMs = field.getLong();
             flags = field.getInt();
-            value = take(field, field.remaining());
+            value = Bytes.take(field, field.remaining());
         }
 
         /** The stored bytes. */
@@ -1448,19 +1315,19 @@ public final class Violet implements AutoCloseable {
         }
 
         private static Siblings of(Reply reply) {
-            ByteBuffer field = littleEndian(reply.value);
+            ByteBuffer field = Bytes.littleEndian(reply.value);
             try {
-                byte[] context = take(field, field.getShort() & 0xffff);
+                byte[] context = Bytes.take(field, field.getShort() & 0xffff);
                 List<byte[]> values = new ArrayList<>();
                 for (int count = field.get() & 0xff; 0 < count; count--) {
                     int length = field.getShort() & 0xffff;
                     // The version, which this client does not use.
                     field.getInt();
-                    values.add(take(field, length));
+                    values.add(Bytes.take(field, length));
                 }
                 return new Siblings(List.copyOf(values), context);
             } catch (BufferUnderflowException truncated) {
-                throw malformed(reply);
+                throw Replies.malformed(reply);
             }
         }
 
@@ -1489,7 +1356,7 @@ public final class Violet implements AutoCloseable {
         private static final long serialVersionUID = 1;
 
         ServersException(String message, Throwable cause) {
-            super(shown(message), cause);
+            super(Input.shown(message), cause);
         }
     }
 
@@ -1498,7 +1365,7 @@ public final class Violet implements AutoCloseable {
         private static final long serialVersionUID = 1;
 
         ClientKeyException(String message, Throwable cause) {
-            super(shown(message), cause);
+            super(Input.shown(message), cause);
         }
     }
 
@@ -1562,7 +1429,7 @@ public final class Violet implements AutoCloseable {
         private final int code;
 
         RefusedException(String server, int code) {
-            super(answered(server, code), null);
+            super(Replies.answered(server, code), null);
             this.code = code;
         }
 
@@ -1572,7 +1439,7 @@ public final class Violet implements AutoCloseable {
         }
 
         RefusedException(int code, String cause) {
-            super(REFUSALS.get(code) + "; " + cause, null);
+            super(Protocol.REFUSALS.get(code) + "; " + cause, null);
             this.code = code;
         }
 
@@ -1660,156 +1527,6 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
-    private static byte[] utf8(String text) {
-        for (int at = 0; at < text.length(); at++) {
-            if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
-                throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
-            }
-        }
-        return text.getBytes(StandardCharsets.UTF_8);
-    }
-
-    private static byte[][] utf8(String[] texts) {
-        return Arrays.stream(texts).map(Violet::utf8).toArray(byte[][]::new);
-    }
-
-    private static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
-        return Arrays.stream(keys).map(create).collect(Collectors.toList());
-    }
-
-    private static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
-        List<T> operations = new ArrayList<>();
-        values.forEach((key, value) -> {
-            if (!(value instanceof byte[] || value instanceof String)) {
-                throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
-            }
-            operations.add(create.apply(utf8(key), value instanceof String ? utf8((String) value) : (byte[]) value));
-        });
-        return operations;
-    }
-
-    private static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
-        if (keys.length != values.length) {
-            throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
-        }
-        List<T> operations = new ArrayList<>();
-        for (int place = 0; place < keys.length; place++) {
-            operations.add(create.apply(keys[place], values[place]));
-        }
-        return operations;
-    }
-
-    private static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
-        return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
-    }
-
-    private static boolean succeed(Reply reply) {
-        if (reply.status != Status.SUCCESS) {
-            throw new RefusedException(reply.server, reply.status);
-        }
-        return true;
-    }
-
-    private static boolean wasThere(Reply reply) {
-        return reply.status != Status.NO_SUCH_KEY && succeed(reply);
-    }
-
-    private static Optional<byte[]> value(Reply reply) {
-        return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
-    }
-
-    private static Optional<Item> item(Reply reply) {
-        return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
-    }
-
-    private static OptionalLong tokenUnless(int status, Reply reply) {
-        return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
-    }
-
-    private static OptionalLong numberIfThere(Reply reply) {
-        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
-    }
-
-    private static boolean hasMatched(Reply reply) {
-        return reply.status != Status.CONFLICT && wasThere(reply);
-    }
-
-    private static long number(Reply reply) {
-        succeed(reply);
-        byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
-        if (digits.length == 0) {
-            throw new NumberLostException(reply.server);
-        }
-        try {
-            return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
-        } catch (NumberFormatException notDecimal) {
-            throw malformed(reply);
-        }
-    }
-
-    private static String answered(String server, int code) {
-        return server + " answered: " + REFUSALS.getOrDefault(code, Status.name(code));
-    }
-
-    private static VioletException malformed(Reply reply) {
-        return new VioletException(reply.server + " sent a malformed reply", null);
-    }
-
-    private static void checkKey(byte[] key, int bytesMax) {
-        if (key.length < 1 || bytesMax < key.length) {
-            throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
-        }
-    }
-
-    private static void checkLength(String what, byte[] bytes, int bytesMax) {
-        if (bytesMax < bytes.length) {
-            String allowed = "at most " + bytesMax + " are allowed";
-            throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
-        }
-    }
-
-    private static ByteBuffer littleEndian(byte[] bytes) {
-        return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
-    }
-
-    private static byte[] take(ByteBuffer buffer, int length) {
-        byte[] bytes = new byte[length];
-        buffer.get(bytes);
-        return bytes;
-    }
-
-    private static byte[] randomBytes(int length) {
-        byte[] bytes = new byte[length];
-        RANDOM.nextBytes(bytes);
-        return bytes;
-    }
-
-    /** Whether an encrypting client believes this status in plaintext. */
-    private static boolean isPlaintextRefusal(int status) {
-        return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
-    }
-
-    private static <T> T first(Collection<T> ordered) {
-        return ordered.iterator().next();
-    }
-
-    /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
-    private static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
-        map.put(key, value);
-        if (entriesMax < map.size()) {
-            map.remove(first(map.keySet()));
-        }
-    }
-
-    private static void closeQuietly(Closeable resource) {
-        try {
-            resource.close();
-        } catch (IOException ignored) {
-            // No result depends on it.
-        }
-    }
-
     private Reply ask(Command command) {
         return ask(new Operation<>(command, reply -> reply));
     }
@@ -1825,7 +1542,7 @@ public final class Violet implements AutoCloseable {
     /** Starts a round of lookups, unless one is running or the last began too recently. Returns its thread, or null. */
     Thread refresh(long now) {
         long from = refreshFromMs.get();
-        if (now < from || !refreshFromMs.compareAndSet(from, NEVER)) {
+        if (now < from || !refreshFromMs.compareAndSet(from, Clock.NEVER)) {
             return null;
         }
         long next = now + Math.max(REFRESH_INTERVAL_MS, REFRESH_INTERVAL_PER_HOST_MS * hosts.size());
@@ -1858,14 +1575,14 @@ public final class Violet implements AutoCloseable {
             }
         }
         List<Server> found = Host.serversOf(hosts);
-        if (!addresses(found).equals(listedAddresses)) {
+        if (!Servers.addresses(found).equals(listedAddresses)) {
             list(found);
         }
     }
 
     private void list(List<Server> found) {
         isLoopback = found.stream().allMatch(Distances::isLoopback);
-        listedAddresses = addresses(found);
+        listedAddresses = Servers.addresses(found);
         servers = found;
     }
 
@@ -1878,10 +1595,6 @@ public final class Violet implements AutoCloseable {
         return hasBatchReply || hasItems;
     }
 
-    private static Set<SocketAddress> addresses(List<Server> servers) {
-        return servers.stream().map(server -> server.address).collect(Collectors.toSet());
-    }
-
     /** Runs a blocking call: on the I/O thread if it uses streams, and otherwise on the caller's. */
     private Results run(List<? extends Operation<?>> operations) {
         Call call = new Call(operations);
@@ -1889,7 +1602,7 @@ public final class Violet implements AutoCloseable {
             return new Results(operations, call);
         }
         checkRunning();
-        call.startMs = nowMs();
+        call.startMs = Clock.nowMs();
         if (transports.usesStreams(call)) {
             streamLoop.finish(call, call.startMs);
         } else {
@@ -1908,11 +1621,11 @@ public final class Violet implements AutoCloseable {
         Engine engine = borrowEngine();
         boolean isReusable = false;
         try {
-            call.startMs = nowMs();
+            call.startMs = Clock.nowMs();
             engine.begin(call);
             while (0 < call.unfinished) {
                 checkRunning();
-                engine.await(NEVER);
+                engine.await(Clock.NEVER);
                 engine.advance();
             }
             isReusable = true;
@@ -1977,44 +1690,8 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    private static boolean startsWith(byte[] bytes, byte[] prefix) {
-        return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
-    }
-
-    /** Reads a file of limited size; "-" is standard input. */
-    private static byte[] read(String path, int bytesMax) throws IOException {
-        try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
-            byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
-            if (bytesMax < bytes.length) {
-                throw new IOException("exceeds the size limit of " + (bytesMax >> 10) + " KiB");
-            }
-            return bytes;
-        }
-    }
-
-    /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
-    private static String reason(IOException error) {
-        return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
-    }
-
-    /** Escapes the characters that would control a terminal. */
-    private static String shown(String text) {
-        StringBuilder shown = new StringBuilder();
-        for (char one : text.toCharArray()) {
-            boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
-            boolean isControl = Character.isISOControl(one) || isBidirectional;
-            shown.append(isControl ? "\\u{" + Integer.toHexString(one) + "}" : String.valueOf(one));
-        }
-        return shown.toString();
-    }
-
     private static void warn(String text) {
         System.getLogger(Violet.class.getName()).log(System.Logger.Level.WARNING, text);
-    }
-
-    /** Time since the class was loaded. */
-    private static long nowMs() {
-        return (System.nanoTime() - START) / 1_000_000;
     }
 
     /** Fetches the pages of a scan as they are needed. */
@@ -2074,6 +1751,7 @@ public final class Violet implements AutoCloseable {
      * replaced, since a NAT or load balancer may have a stale entry for its port. It is read until its calls end.
      */
     static final class Sockets {
+        private static final int SOCKET_BUFFER_BYTES = 1 << 20;
         static final int RETIRED_MAX = 8;
         private static final int SILENT_ATTEMPTS_MAX = 3;
         /** Between replacements while the silence lasts. The retired sockets then cover a whole retry schedule. */
@@ -2102,7 +1780,7 @@ public final class Violet implements AutoCloseable {
                     return resize(socket, SOCKET_BUFFER_BYTES);
                 } catch (IOException refused) {
                     // Some systems refuse a size that Linux would cap.
-                    return resize(socket, DATAGRAM_BYTES_MAX);
+                    return resize(socket, Protocol.DATAGRAM_BYTES_MAX);
                 }
             } catch (IOException error) {
                 closeQuietly(socket);
@@ -2143,17 +1821,28 @@ public final class Violet implements AutoCloseable {
 
         /** Closes the sockets that were replaced before this time, and the oldest beyond the limit. */
         void closeRetired(long beforeMs) {
-            while (!retired.isEmpty() && (RETIRED_MAX < retired.size() || first(retired.values()) < beforeMs)) {
-                closeQuietly(first(retired.keySet()));
-                retired.remove(first(retired.keySet()));
+            while (!retired.isEmpty() && (RETIRED_MAX < retired.size() || Ordered.first(retired.values()) < beforeMs)) {
+                closeQuietly(Ordered.first(retired.keySet()));
+                retired.remove(Ordered.first(retired.keySet()));
+            }
+        }
+
+        private static void closeQuietly(Closeable resource) {
+            try {
+                resource.close();
+            } catch (IOException ignored) {
+                // No result depends on it.
             }
         }
     }
 
     /** An engine's sockets with their cookies, which hold for any port. One thread uses it at a time. */
     private static final class Channel {
+        /** The largest congestion window. It fits a node's receive buffer at Linux's default limit. */
+        private static final int WINDOW_BYTES_MAX = 128 << 10;
+
         final Sockets sockets;
-        final ByteBuffer buffer = ByteBuffer.allocate(DATAGRAM_BYTES_MAX);
+        final ByteBuffer buffer = ByteBuffer.allocate(Protocol.DATAGRAM_BYTES_MAX);
         final Map<SocketAddress, Grant> grants = new HashMap<>();
         /** Nodes that answered a hello without asking for a key, and have refused nothing since. */
         final Map<SocketAddress, Server> openNodes = new LinkedHashMap<>();
@@ -2190,13 +1879,13 @@ public final class Violet implements AutoCloseable {
 
         private Grant grant(Server server, long now) {
             Grant grant = grants.get(server.address);
-            return grant != null && now - grant.receivedAtMs < COOKIE_USED_FOR_MS ? grant : null;
+            return grant != null && now - grant.receivedAtMs < Protocol.COOKIE_USED_FOR_MS ? grant : null;
         }
 
         /** Makes the next request start with a hello. A read-only key keeps its cookie for reads. */
         void onRefused(Server server, int status) {
             openNodes.remove(server.address);
-            if (status != READ_ONLY_KEY) {
+            if (status != Protocol.READ_ONLY_KEY) {
                 grants.remove(server.address);
             }
         }
@@ -2226,12 +1915,13 @@ public final class Violet implements AutoCloseable {
             if (encryption != null) {
                 return encryption.accept(refusal, server.address, now);
             }
-            Mac key = refusal.status == CLIENT_KEY_REQUIRED ? clientKey : null;
-            if (refusal.value.length != COOKIE_BYTES || key == null && refusal.status != SOURCE_UNVERIFIED) {
+            Mac key = refusal.status == Protocol.CLIENT_KEY_REQUIRED ? clientKey : null;
+            if (refusal.value.length != Protocol.COOKIE_BYTES
+                    || key == null && refusal.status != Protocol.SOURCE_UNVERIFIED) {
                 return false;
             }
             openNodes.remove(server.address);
-            grants.values().removeIf(old -> COOKIE_USED_FOR_MS <= now - old.receivedAtMs);
+            grants.values().removeIf(old -> Protocol.COOKIE_USED_FOR_MS <= now - old.receivedAtMs);
             Grant old = grants.get(server.address);
             if (old == null || !Arrays.equals(old.cookie, refusal.value)) {
                 Grant grant = new Grant(refusal.value, key, now);
@@ -2264,17 +1954,17 @@ public final class Violet implements AutoCloseable {
         private final byte[] extracted;
 
         Secret(byte[] clientKey) {
-            extracted = Wire.mac(utf8("violet client encryption 1")).doFinal(clientKey);
+            extracted = Wire.mac(Bytes.utf8("violet client encryption 1")).doFinal(clientKey);
             keyId = Arrays.copyOf(derive("key id", new byte[0]), Long.BYTES);
         }
 
         byte[] hello(byte kind) {
-            return Wire.payload(HELLO, null, ByteBuffer.allocate(1 + Long.BYTES).put(kind).put(keyId).array());
+            return Wire.payload(Protocol.HELLO, null, ByteBuffer.allocate(1 + Long.BYTES).put(kind).put(keyId).array());
         }
 
         byte[] derive(String label, byte[] context) {
             Mac mac = Wire.mac(extracted);
-            mac.update(utf8(label));
+            mac.update(Bytes.utf8(label));
             mac.update(context);
             return mac.doFinal(new byte[] {1});
         }
@@ -2349,13 +2039,15 @@ public final class Violet implements AutoCloseable {
                 return current.get(node).encrypt(request, now);
             }
             // The ID follows the tag and length of the envelope's first field.
-            return Wire.envelope(Arrays.copyOfRange(request, 2, 2 + ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
+            return Wire.envelope(
+                Arrays.copyOfRange(request, 2, 2 + Protocol.ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
         }
 
         /** Also ends a session that is used up. */
         boolean hasSession(SocketAddress node, long now) {
             CipherSession session = current.get(node);
-            if (session != null && (COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
+            if (session != null
+                    && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
                 end(session);
             }
             return current.containsKey(node);
@@ -2363,13 +2055,13 @@ public final class Violet implements AutoCloseable {
 
         /** Opens a session with the cookie of a refusal, unless there is one. Returns whether to resend. */
         boolean accept(Reply refusal, SocketAddress node, long now) {
-            if (refusal.status != ENCRYPTION_REQUIRED || refusal.value.length != COOKIE_BYTES) {
+            if (refusal.status != Protocol.ENCRYPTION_REQUIRED || refusal.value.length != Protocol.COOKIE_BYTES) {
                 return false;
             }
             if (!hasSession(node, now)) {
-                known.values().removeIf(old -> 2 * COOKIE_USED_FOR_MS < now - old.openedAtMs);
+                known.values().removeIf(old -> 2 * Protocol.COOKIE_USED_FOR_MS < now - old.openedAtMs);
                 current.values().removeIf(old -> !known.containsKey(old.id));
-                CipherSession session = new CipherSession(secret, randomBytes(16), refusal.value, node, now);
+                CipherSession session = new CipherSession(secret, Bytes.randomBytes(16), refusal.value, node, now);
                 current.put(node, session);
                 known.put(session.id, session);
             }
@@ -2384,12 +2076,12 @@ public final class Violet implements AutoCloseable {
 
         /** Reads an authentic reply or a plaintext refusal; null for anything else. It also handles resets. */
         Reply receive(byte[] datagram, String server) {
-            if (datagram.length <= ID_BYTES || !startsWith(datagram, SEAL_MAGIC)) {
+            if (datagram.length <= Protocol.ID_BYTES || !Bytes.startsWith(datagram, Protocol.SEAL_MAGIC)) {
                 return refusal(datagram, server);
             }
-            int kind = datagram[SEAL_MAGIC.length];
-            int code = datagram[ID_BYTES];
-            CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(SEAL_MAGIC.length + 1));
+            int kind = datagram[Protocol.SEAL_MAGIC.length];
+            int code = datagram[Protocol.ID_BYTES];
+            CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(Protocol.SEAL_MAGIC.length + 1));
             if (session != null && kind == CipherSession.REPLY_KIND) {
                 byte[] plaintext = session.decrypt(datagram);
                 Reply reply = plaintext == null ? null : Wire.reply(plaintext, plaintext.length, server);
@@ -2403,17 +2095,17 @@ public final class Violet implements AutoCloseable {
                 return null;
             }
             end(session);
-            byte[] rest = Arrays.copyOfRange(datagram, ID_BYTES + 1, datagram.length);
-            return code == ENCRYPTION_REQUIRED ? refusal(rest, server) : null;
+            byte[] rest = Arrays.copyOfRange(datagram, Protocol.ID_BYTES + 1, datagram.length);
+            return code == Protocol.ENCRYPTION_REQUIRED ? refusal(rest, server) : null;
         }
 
         private static Reply refusal(byte[] plaintext, String server) {
             Reply reply = Wire.reply(plaintext, plaintext.length, server);
-            if (reply == null || isPlaintextRefusal(reply.status)) {
+            if (reply == null || Protocol.isPlaintextRefusal(reply.status)) {
                 return reply;
             }
-            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || REFUSALS.containsKey(reply.status);
-            reply.status = CANNOT_ENCRYPT;
+            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
+            reply.status = Protocol.CANNOT_ENCRYPT;
             return reply.isFromOldNode ? reply : null;
         }
     }
@@ -2425,7 +2117,7 @@ public final class Violet implements AutoCloseable {
         static final byte COMMAND = 0x2a;
         private static final int PREFIX_BYTES = 41;
         static final int REQUEST_HEAD_BYTES = PREFIX_BYTES + 2 * Integer.BYTES;
-        private static final int REPLY_HEAD_BYTES = ID_BYTES + 1 + Integer.BYTES;
+        private static final int REPLY_HEAD_BYTES = Protocol.ID_BYTES + 1 + Integer.BYTES;
         /** A reply that this many others have overtaken may be dropped. */
         private static final int REPLAY_WINDOW = 1_024;
 
@@ -2444,7 +2136,7 @@ public final class Violet implements AutoCloseable {
             this.node = node;
             this.openedAtMs = openedAtMs;
             id = ByteBuffer.wrap(random).getLong();
-            prefix = ByteBuffer.allocate(PREFIX_BYTES).put(SEAL_MAGIC).put(CLIENT_KIND).putLong(id).put(COMMAND)
+            prefix = ByteBuffer.allocate(PREFIX_BYTES).put(Protocol.SEAL_MAGIC).put(CLIENT_KIND).putLong(id).put(COMMAND)
                 .put(random, Long.BYTES, Long.BYTES).put(cookie).array();
             requests = new Gcm(secret.derive("request", prefix));
             replies = new Gcm(secret.derive("reply", prefix));
@@ -2468,8 +2160,8 @@ public final class Violet implements AutoCloseable {
             if (Integer.compareUnsigned(counter, received[slot]) <= 0) {
                 return null;
             }
-            byte[] head = take(input, REPLY_HEAD_BYTES);
-            byte[] reply = replies.decrypt(Integer.toUnsignedLong(counter), head, take(input, input.remaining()));
+            byte[] head = Bytes.take(input, REPLY_HEAD_BYTES);
+            byte[] reply = replies.decrypt(Integer.toUnsignedLong(counter), head, Bytes.take(input, input.remaining()));
             received[slot] = reply == null ? received[slot] : counter;
             return reply;
         }
@@ -2488,12 +2180,16 @@ public final class Violet implements AutoCloseable {
                 RANDOM.nextBytes(random);
             }
             short ownLag = (short) Math.min(lag, Integer.toUnsignedLong(sequence));
-            return ByteBuffer.allocate(ID_BYTES).put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
+            return ByteBuffer.allocate(Protocol.ID_BYTES)
+                .put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
         }
     }
 
     /** What to ask a server. It is immutable. */
     private static final class Command {
+        /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
+        private static final byte[] SCAN_REPORT_KEY = Bytes.utf8("unreachable");
+
         final int code;
         /** Empty for a scan. */
         final ByteBuffer key;
@@ -2506,18 +2202,19 @@ public final class Violet implements AutoCloseable {
         Command(int code, byte[] key, byte[] field, boolean isWrite) {
             this.code = code;
             this.key = ByteBuffer.wrap(key.clone());
-            checksum = (int) Wire.checksum(key, NO_BYTES);
+            checksum = (int) Wire.checksum(key, Bytes.NO_BYTES);
             this.field = field;
             this.isWrite = isWrite;
         }
 
         static Command plain(int code, byte[] key, byte[] value) {
-            checkKey(key, KEY_BYTES_MAX);
-            return new Command(code, key, value == null ? null : value.clone(), code != GET && code != GET_SIBLINGS);
+            Arguments.checkKey(key, KEY_BYTES_MAX);
+            return new Command(
+                code, key, value == null ? null : value.clone(), code != Protocol.GET && code != Protocol.GET_SIBLINGS);
         }
 
         boolean isBatchable() {
-            return code <= REMOVE || code == ITEM;
+            return code <= Protocol.REMOVE || code == Protocol.ITEM;
         }
 
         int bytes() {
@@ -2526,19 +2223,20 @@ public final class Violet implements AutoCloseable {
 
         /** The length of an item's value; 0 for other commands. */
         int valueBytes() {
-            return code == ITEM ? field.length - ItemCommand.HEAD_BYTES - key.capacity() : 0;
+            return code == Protocol.ITEM ? field.length - ItemCommand.HEAD_BYTES - key.capacity() : 0;
         }
 
         boolean has(Verb verb) {
-            return code == ITEM && field[0] == verb.ordinal();
+            return code == Protocol.ITEM && field[0] == verb.ordinal();
         }
 
         boolean isGet() {
-            return code == GET || has(Verb.GET);
+            return code == Protocol.GET || has(Verb.GET);
         }
 
         byte[] payload() {
-            return Wire.payload(code, code == ITEM ? null : code == SCAN ? SCAN_REPORT_KEY : key.array(), field);
+            return Wire.payload(
+                code, code == Protocol.ITEM ? null : code == Protocol.SCAN ? SCAN_REPORT_KEY : key.array(), field);
         }
     }
 
@@ -2571,7 +2269,7 @@ public final class Violet implements AutoCloseable {
         }
 
         ItemCommand value(Value value) {
-            checkLength("value", value.bytes, LARGE_VALUE_BYTES_MAX);
+            Arguments.checkLength("value", value.bytes, LARGE_VALUE_BYTES_MAX);
             bytes = value.bytes;
             flags = value.flags;
             return ttl(value.ttl);
@@ -2611,11 +2309,11 @@ public final class Violet implements AutoCloseable {
         }
 
         Command build(byte[] key) {
-            checkKey(key, ITEM_KEY_BYTES_MAX);
-            ByteBuffer field = littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
+            Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
+            ByteBuffer field = Bytes.littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
             field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
             field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
-            return new Command(ITEM, key, field.array(), verb != Verb.GET);
+            return new Command(Protocol.ITEM, key, field.array(), verb != Verb.GET);
         }
 
         /** The server would read a negative number as a very large one. */
@@ -2655,7 +2353,7 @@ public final class Violet implements AutoCloseable {
         /** Overload replies after which it went to the next server without a pause. */
         int skippedPauses;
         /** The last moment at which a write may be resent. */
-        long sendByMs = NEVER;
+        long sendByMs = Clock.NEVER;
 
         /** Built on first use. */
         private byte[] datagram;
@@ -2663,7 +2361,7 @@ public final class Violet implements AutoCloseable {
         Deque<Request> lane;
         Flight flight;
         /** When the retry schedule began. An overload pause restarts it. */
-        long scheduleStartMs = NEVER;
+        long scheduleStartMs = Clock.NEVER;
         int timeouts;
         boolean isAlone;
         /** It has been in a batch that timed out, so its duration says nothing about lone requests. */
@@ -2734,7 +2432,7 @@ public final class Violet implements AutoCloseable {
 
         /** Whether a credible refusal shows that no copy was executed. */
         boolean isSettledBy(int refusal) {
-            return refusal == READ_ONLY_KEY || !mayHaveExecuted && awaited == null;
+            return refusal == Protocol.READ_ONLY_KEY || !mayHaveExecuted && awaited == null;
         }
 
         /** Records a refusal. Returns the server's previous one, or 0. */
@@ -2747,8 +2445,10 @@ public final class Violet implements AutoCloseable {
             if (error != null) {
                 throw error;
             }
-            if (reply.status == Status.UNKNOWN_COMMAND && (command.code == ITEM || command.code == SCAN)) {
-                String feature = command.code == SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
+            if (reply.status == Status.UNKNOWN_COMMAND
+                    && (command.code == Protocol.ITEM || command.code == Protocol.SCAN)) {
+                String feature =
+                    command.code == Protocol.SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
                 throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
             }
             if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
@@ -2763,7 +2463,7 @@ public final class Violet implements AutoCloseable {
         final byte[] id;
         int status = Status.SUCCESS;
         /** Some servers leave an empty value out. */
-        byte[] value = NO_BYTES;
+        byte[] value = Bytes.NO_BYTES;
         /** Null when the server does not say. */
         Integer overloadWaitMs;
         final String server;
@@ -2817,7 +2517,7 @@ public final class Violet implements AutoCloseable {
         }
 
         boolean isBulk() {
-            return BATCH_REQUESTS_MAX < requests.size();
+            return Protocol.BATCH_REQUESTS_MAX < requests.size();
         }
 
         /** Moves the deferred requests to a new call, whose results then appear in this one. */
@@ -2900,11 +2600,11 @@ public final class Violet implements AutoCloseable {
                 // A node might refuse a longer value, and accept the others.
                 return number(next, ItemCommand.TOKEN_AT) == 0 && next.valueBytes() <= VALUE_BYTES_MAX;
             }
-            return head.code == PUT && next.code == PUT;
+            return head.code == Protocol.PUT && next.code == Protocol.PUT;
         }
 
         private static long number(Command command, int offset) {
-            return command.code == ITEM ? littleEndian(command.field).getLong(offset) : 0;
+            return command.code == Protocol.ITEM ? Bytes.littleEndian(command.field).getLong(offset) : 0;
         }
 
         /** The sum of the steps after the first, modulo 2^64. */
@@ -2913,19 +2613,19 @@ public final class Violet implements AutoCloseable {
         }
 
         private Command sum(Command head) {
-            ByteBuffer field = littleEndian(head.field.clone());
+            ByteBuffer field = Bytes.littleEndian(head.field.clone());
             field.putLong(ItemCommand.DELTA_AT, number(head, ItemCommand.DELTA_AT) + laterSteps());
             if ((head.field[ItemCommand.OPTIONS_AT] & ItemCommand.HAS_INITIAL) != 0) {
                 field.putLong(ItemCommand.INITIAL_AT, number(head, ItemCommand.INITIAL_AT) + laterSteps());
             }
-            return new Command(ITEM, head.key.array(), field.array(), true);
+            return new Command(Protocol.ITEM, head.key.array(), field.array(), true);
         }
 
         /** Gives each open request its reply or error. A read gets neither if it must run by itself. */
         void conclude() {
             Request merged = call.requests.get(0);
             try {
-                succeed(merged.result());
+                Replies.succeed(merged.result());
                 share(merged.reply, merged.command.has(Verb.INCREMENT));
             } catch (VioletException error) {
                 int status = merged.reply == null ? Status.INTERNAL_FAILURE : merged.reply.status;
@@ -2944,21 +2644,21 @@ public final class Violet implements AutoCloseable {
         }
 
         private void share(Reply whole, boolean isCounter) {
-            long count = isCounter ? Violet.number(whole) - laterSteps() : 0;
+            long count = isCounter ? Replies.number(whole) - laterSteps() : 0;
             long token = whole.isItem ? new Item(whole).token : 0;
             Command written = null;
             for (int place = 0; place < requests.size(); place++) {
                 Request request = requests.get(place);
                 written = request.command.isWrite ? request.command : written;
                 count += place == 0 ? 0 : number(request.command, ItemCommand.DELTA_AT);
-                byte[] value = isCounter ? utf8(Long.toUnsignedString(count)) : NO_BYTES;
+                byte[] value = isCounter ? Bytes.utf8(Long.toUnsignedString(count)) : Bytes.NO_BYTES;
                 if (request.command.isWrite) {
                     long own = token + (requests.size() - 1 - place) * TOKEN_STEP;
-                    value = littleEndian(new byte[Item.HEAD_BYTES + value.length]).putLong(own == 0 ? ~token : own)
+                    value = Bytes.littleEndian(new byte[Item.HEAD_BYTES + value.length]).putLong(own == 0 ? ~token : own)
                         .position(Item.HEAD_BYTES).put(value).array();
                 } else if (!isCounter) {
                     int end = written.field.length;
-                    int start = written.code == PUT ? 0 : end - written.valueBytes();
+                    int start = written.code == Protocol.PUT ? 0 : end - written.valueBytes();
                     value = Arrays.copyOfRange(written.field, start, end);
                 }
                 if (request.isOpen) {
@@ -3048,6 +2748,14 @@ public final class Violet implements AutoCloseable {
 
     /** Chooses between datagrams and streams for all engines of a client. */
     static final class Transports {
+        /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
+        private static final int NETWORK_DATAGRAM_BYTES = 1_232;
+        /** Below macOS's default limit of 9,216 bytes. */
+        private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
+        /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
+        private static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
+        /** The longest value of an item that uses pieces while there is no stream. */
+        private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
         /** After so many silent attempts, the path may be dropping long datagrams. */
         private static final int NARROW_AFTER_ATTEMPTS = 2;
         private static final long NARROW_FOR_MS = 30_000;
@@ -3089,22 +2797,23 @@ public final class Violet implements AutoCloseable {
 
         private int datagramBytesMax(long now) {
             int bytes =
-                0 < client.datagramBytes ? client.datagramBytes : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+                0 < client.datagramBytes ? client.datagramBytes
+                    : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
             return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
         }
 
         private boolean isOversized(Command command, long now) {
-            int bytes = command.code == ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
-            return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + ENVELOPE_BYTES_MAX + bytes;
+            int bytes = command.code == Protocol.ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
+            return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + Wire.ENVELOPE_BYTES_MAX + bytes;
         }
 
         private boolean isLongReply(int valueBytes, long now) {
-            return isLimited(now) && datagramBytesMax(now) < REPLY_OVERHEAD_BYTES + Item.HEAD_BYTES + valueBytes;
+            return isLimited(now) && datagramBytesMax(now) < Wire.REPLY_OVERHEAD_BYTES + Item.HEAD_BYTES + valueBytes;
         }
 
         /** Whether an item write fits neither a datagram nor pieces. */
         private boolean needsFragments(Command command, long now) {
-            return command.code == ITEM && isOversized(command, now)
+            return command.code == Protocol.ITEM && isOversized(command, now)
                 && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < client.piecesFromMs);
         }
 
@@ -3130,7 +2839,8 @@ public final class Violet implements AutoCloseable {
         /** Whether a stream is better for a request that datagrams could carry. */
         private boolean prefersStream(Request request, long now) {
             Command command = request.command;
-            boolean isItem = command.code == ITEM || command.code == GET && client.isViolet() && client.itemsFromMs <= now;
+            boolean isItem = command.code == Protocol.ITEM
+                || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
             if (!isItem || now < client.streamsFromMs) {
                 return false;
             }
@@ -3159,7 +2869,7 @@ public final class Violet implements AutoCloseable {
 
         /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
         private long openingWaitMs(boolean hasWorkingStream, long now) {
-            if (client.deadlineMs == NEVER && (hasWorkingStream || now < congestedUntilMs)) {
+            if (client.deadlineMs == Clock.NEVER && (hasWorkingStream || now < congestedUntilMs)) {
                 // A full link delays the opening, and datagrams would make that worse.
                 return client.timeouts.fallBackMs;
             }
@@ -3176,6 +2886,22 @@ public final class Violet implements AutoCloseable {
      * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
      */
     private static final class Engine {
+        /** The longest pause that an overloaded server can impose. */
+        private static final int OVERLOAD_WAIT_MS_MAX = 5_000;
+        /** How long to wait for one that does not say it, such as a node that starts with its data. */
+        private static final int UNNAMED_WAIT_MS = 500;
+        /** How often a request starts over after such a pause. */
+        private static final int OVERLOAD_ROUNDS_MAX = 10;
+        /** How often a call that waits for a silent server checks for new addresses. */
+        private static final long REFRESH_POLL_INTERVAL_MS = 50;
+        /** How often a read may leave datagrams that timed out for a stream. */
+        private static final int STREAM_MOVES_MAX = 3;
+        /** Unanswered requests per kind of traffic while batches may be unknown. All may need a lone resend in time. */
+        private static final int FIRST_PENDING_MAX = 256;
+        private static final int PENDING_MAX = 1_024;
+        /** The lag in a session ID has 16 bits. */
+        private static final int LAG_MAX = 0xffff;
+
         private final Violet client;
         final Selector selector = Selector.open();
         /** Also runs if an unclosed client is garbage collected. */
@@ -3217,7 +2943,7 @@ public final class Violet implements AutoCloseable {
         /** When a call last began after a gap in which nothing may have read the socket. */
         long resumedAtMs;
         /** Nothing is due before this. */
-        private long timerMs = NEVER;
+        private long timerMs = Clock.NEVER;
         private String overloadedServer;
         IOException sendError;
 
@@ -3259,7 +2985,8 @@ public final class Violet implements AutoCloseable {
         private boolean isRoutine(Call call) {
             Command command = call.requests.get(0).command;
             long now = call.startMs;
-            return call.requests.size() == 1 && command.isBatchable() && command.bytes() <= NETWORK_DATAGRAM_BYTES
+            return call.requests.size() == 1 && command.isBatchable()
+                && command.bytes() <= Transports.NETWORK_DATAGRAM_BYTES
                 && !client.transports.isOversized(command, now) && listed == client.servers && now < client.router.tickAtMs
                 && datagramBytesMax == client.transports.datagramBytesMax(now) && !isStalled;
         }
@@ -3300,7 +3027,7 @@ public final class Violet implements AutoCloseable {
                 overloadedServer = null;
                 sendError = null;
                 datagrams.resetWindow();
-                resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? nowMs() : resumedAtMs;
+                resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? Clock.nowMs() : resumedAtMs;
             }
             calls.add(call);
             wakeAt(call.startMs + Math.min(client.deadlineMs, client.timeouts.outageMs));
@@ -3335,7 +3062,7 @@ public final class Violet implements AutoCloseable {
 
         /** Runs the timers that are due, and sends what can be sent. */
         void advance() throws IOException {
-            long now = nowMs();
+            long now = Clock.nowMs();
             if (timerMs <= now) {
                 // Replies that have already arrived are read first, in case this process was paused.
                 await(now);
@@ -3346,14 +3073,14 @@ public final class Violet implements AutoCloseable {
             }
             isLimited = client.transports.isLimited(now);
             datagramBytesMax = client.transports.datagramBytesMax(now);
-            datagrams.channel.sockets.closeRetired(calls.isEmpty() ? NEVER : first(calls).startMs);
+            datagrams.channel.sockets.closeRetired(calls.isEmpty() ? Clock.NEVER : Ordered.first(calls).startMs);
             if (calls.isEmpty() && !isShared) {
                 return;
             }
             boolean isDiscovering = now < client.router.discoveryEndMs;
             if (isDiscovering ? isShared : !calls.isEmpty()) {
                 datagrams.sendInquiries(now);
-                wakeAt(isDiscovering ? now + Router.TICK_MS : NEVER);
+                wakeAt(isDiscovering ? now + Router.TICK_MS : Clock.NEVER);
             }
             if (isStalled && !calls.isEmpty()) {
                 client.refresh(now);
@@ -3370,7 +3097,7 @@ public final class Violet implements AutoCloseable {
 
         /** Waits for input, a timer, an interrupt or a wakeup, and handles the input. */
         void await(long untilMs) throws IOException {
-            long waitMs = Math.min(timerMs, untilMs) - nowMs();
+            long waitMs = Math.min(timerMs, untilMs) - Clock.nowMs();
             if (0 < (waitMs <= 0 ? selector.selectNow() : selector.select(waitMs))) {
                 for (SelectionKey key : selector.selectedKeys()) {
                     if (key.channel() instanceof DatagramChannel) {
@@ -3388,9 +3115,9 @@ public final class Violet implements AutoCloseable {
 
         /** Moves pending requests to the new list. */
         private void onNewServers() {
-            Set<SocketAddress> old = addresses(listed);
+            Set<SocketAddress> old = Servers.addresses(listed);
             listed = client.servers;
-            Set<SocketAddress> current = addresses(listed);
+            Set<SocketAddress> current = Servers.addresses(listed);
             boolean hasGained = !old.containsAll(current);
             List<Server> turns = client.router.turns();
             for (Request request : pending.values()) {
@@ -3414,7 +3141,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private int lag() {
-            return openWrites.isEmpty() ? 0 : (int) (writes - first(openWrites).writeNumber);
+            return openWrites.isEmpty() ? 0 : (int) (writes - Ordered.first(openWrites).writeNumber);
         }
 
         private int room(Traffic traffic) {
@@ -3431,10 +3158,10 @@ public final class Violet implements AutoCloseable {
                     continue;
                 }
                 hasStarted = true;
-                while (!queue.isEmpty() && BATCH_REQUESTS_MAX <= room(traffic)) {
+                while (!queue.isEmpty() && Protocol.BATCH_REQUESTS_MAX <= room(traffic)) {
                     List<Server> turns = client.router.turns();
-                    for (int count = 0; count < BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
-                        Request request = first(queue);
+                    for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
+                        Request request = Ordered.first(queue);
                         queue.remove(request);
                         if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
                             prepare(request, turns);
@@ -3482,7 +3209,7 @@ public final class Violet implements AutoCloseable {
 
         /** Gives a request its route and its ID. */
         private void prepare(Request request, List<Server> turns) {
-            if (request.command.code == GET && client.hasItems && request.call.requests.size() == 1
+            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1
                     && client.itemBatchesFromMs <= request.call.startMs) {
                 request.askForItem();
             }
@@ -3529,7 +3256,7 @@ public final class Violet implements AutoCloseable {
         /** Puts a request on a stream, or defers it together with those that must follow it. */
         private void stream(Request request, boolean isOptional) {
             if (isShared) {
-                if (request.command.code == GET) {
+                if (request.command.code == Protocol.GET) {
                     request.askForItem();
                 }
                 streams.add(request, isOptional);
@@ -3545,7 +3272,7 @@ public final class Violet implements AutoCloseable {
         }
 
         byte[] newId() {
-            return ByteBuffer.allocate(ID_BYTES).putLong(idPrefix).putLong(idSuffixes.nextLong()).array();
+            return ByteBuffer.allocate(Protocol.ID_BYTES).putLong(idPrefix).putLong(idSuffixes.nextLong()).array();
         }
 
         /** A copy of an ID that starts with a magic prefix and the datagram limit. */
@@ -3555,7 +3282,7 @@ public final class Violet implements AutoCloseable {
 
         /** The ID that a reply answers. A read has the limited form only when alone, because batches reject it. */
         ByteBuffer requestId(Reply reply) {
-            boolean isLimitedRead = reply.id.length == ID_BYTES && startsWith(reply.id, READ_MAGIC);
+            boolean isLimitedRead = reply.id.length == Protocol.ID_BYTES && Bytes.startsWith(reply.id, Protocol.READ_MAGIC);
             return isLimitedRead ? unlimitedId(reply.id) : ByteBuffer.wrap(reply.id);
         }
 
@@ -3580,7 +3307,7 @@ public final class Violet implements AutoCloseable {
 
         /** Learns from a reply. Returns true if it is the request's result, and otherwise repeats the request. */
         private boolean accept(Request request, Reply reply) {
-            progressAtMs = nowMs();
+            progressAtMs = Clock.nowMs();
             overloadedServer = null;
             isStalled = false;
             if (client.router.onAnswer() && (isShared || 1 < client.engines.size() || 1 < request.call.requests.size())) {
@@ -3592,15 +3319,15 @@ public final class Violet implements AutoCloseable {
                 client.router.distances.startProbing();
             }
             Command command = request.command;
-            if (command.code == ITEM && Status.lacksItems(reply.status)) {
+            if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
                 client.hasItems = false;
-                client.itemsFromMs = progressAtMs + FEATURE_RETRY_INTERVAL_MS;
+                client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
                 if (request.plainGet != null) {
                     restart(request, request.plainGet);
                     datagrams.requeue(List.of(request), true);
                     return false;
                 }
-            } else if (command.code == ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
+            } else if (command.code == Protocol.ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
                 client.hasItems = true;
             }
             if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
@@ -3608,7 +3335,7 @@ public final class Violet implements AutoCloseable {
                 escalate(request);
                 return false;
             }
-            reply.isItem = command.code == ITEM;
+            reply.isItem = command.code == Protocol.ITEM;
             if (command.isGet()) {
                 int valueBytes = Math.max(0, reply.value.length - (reply.isItem ? Item.HEAD_BYTES : 0));
                 client.transports.onRead(command, valueBytes, progressAtMs);
@@ -3621,7 +3348,7 @@ public final class Violet implements AutoCloseable {
 
         /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
         private void escalate(Request request) {
-            if (request.command.code == GET) {
+            if (request.command.code == Protocol.GET) {
                 restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
                 datagrams.requeue(List.of(request), true);
             } else {
@@ -3641,7 +3368,7 @@ public final class Violet implements AutoCloseable {
             request.turn = 0;
             request.sent = 0;
             request.timeouts = 0;
-            request.scheduleStartMs = NEVER;
+            request.scheduleStartMs = Clock.NEVER;
             identify(request, newId());
         }
 
@@ -3654,7 +3381,7 @@ public final class Violet implements AutoCloseable {
             int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
             // The server is starting, or its pause would use up the deadline. Another one may answer now.
             if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
-                    && request.skippedPauses < Math.min(request.servers.size(), DEADLINE_SERVERS) - 1) {
+                    && request.skippedPauses < Math.min(request.servers.size(), Timeouts.DEADLINE_SERVERS) - 1) {
                 client.router.suspect(request.server());
                 request.skippedPauses++;
                 resume(request);
@@ -3665,7 +3392,7 @@ public final class Violet implements AutoCloseable {
 
         /** Schedules a fresh start. Returns false if the request has had too many, or would be too old. */
         boolean pause(Request request, long waitMs) {
-            long until = nowMs() + waitMs;
+            long until = Clock.nowMs() + waitMs;
             if (request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
                 return false;
             }
@@ -3684,21 +3411,22 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             request.timeouts = 0;
-            request.scheduleStartMs = NEVER;
+            request.scheduleStartMs = Clock.NEVER;
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
             boolean keepsId = client.hasBatchReply || client.secret != null;
-            if (!keepsId && request.command.code <= REMOVE && !request.mayHaveExecuted && request.awaited == null) {
+            if (!keepsId && request.command.code <= Protocol.REMOVE
+                    && !request.mayHaveExecuted && request.awaited == null) {
                 identify(request, newId());
             }
             datagrams.requeue(List.of(request), true);
         }
 
         private void onTimer(long now) {
-            timerMs = NEVER;
+            timerMs = Clock.NEVER;
             expireCalls(now);
             for (Request request : new ArrayList<>(paused.keySet())) {
-                long until = paused.getOrDefault(request, NEVER);
+                long until = paused.getOrDefault(request, Clock.NEVER);
                 if (until <= now) {
                     resume(request);
                 } else {
@@ -3712,7 +3440,7 @@ public final class Violet implements AutoCloseable {
         private void expireCalls(long now) {
             Map<Call, VioletException> expired = new LinkedHashMap<>();
             for (Call call : calls) {
-                long endMs = client.deadlineMs == NEVER ? NEVER : call.startMs + client.deadlineMs;
+                long endMs = client.deadlineMs == Clock.NEVER ? Clock.NEVER : call.startMs + client.deadlineMs;
                 long outageAtMs = Math.max(call.startMs, progressAtMs) + client.timeouts.outageMs;
                 Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
                 if (endMs <= now) {
@@ -3829,8 +3557,8 @@ public final class Violet implements AutoCloseable {
             if (!unblock(queue, request)) {
                 queue.running--;
             }
-            while (!queue.blocked.isEmpty() && queue.tryStart(first(queue.blocked))) {
-                Request next = first(queue.blocked);
+            while (!queue.blocked.isEmpty() && queue.tryStart(Ordered.first(queue.blocked))) {
+                Request next = Ordered.first(queue.blocked);
                 unblock(queue, next);
                 makeReady(next);
             }
@@ -3857,9 +3585,9 @@ public final class Violet implements AutoCloseable {
         @Override
         public void run() {
             for (SelectionKey key : new ArrayList<>(selector.keys())) {
-                closeQuietly(key.channel());
+                Sockets.closeQuietly(key.channel());
             }
-            closeQuietly(selector);
+            Sockets.closeQuietly(selector);
         }
     }
 
@@ -3903,7 +3631,7 @@ public final class Violet implements AutoCloseable {
 
         Workload workload() {
             Command command = requests.get(0).command;
-            if (command.code == SCAN) {
+            if (command.code == Protocol.SCAN) {
                 return Workload.SCAN;
             }
             if (isBatch()) {
@@ -3947,6 +3675,29 @@ public final class Violet implements AutoCloseable {
      * in a flight, and returns to the front of a lane if that times out.
      */
     private static final class Datagrams {
+        /** Servers join no more pieces into one batch. */
+        private static final int PIECES_MAX = 64;
+        /** The longest batch in pieces. It fits the smallest congestion window. */
+        private static final int PIECED_BATCH_BYTES_MAX = 32 << 10;
+        /** How long to avoid pieces after a server rejected them. */
+        private static final long PIECES_RETRY_INTERVAL_MS = 30_000;
+        private static final int WINDOW_BYTES_MIN = 32 << 10;
+        /** About what the kernel charges a socket buffer per datagram, beyond the payload. */
+        private static final int DATAGRAM_OVERHEAD_BYTES = 1_024;
+        /** Unanswered datagrams of one engine. Course servers have short queues. */
+        private static final int FLIGHTS_MAX = 64;
+        /** Those that each kind of traffic may have even if others fill the window. */
+        private static final int FLIGHTS_RESERVED = 8;
+        /** Datagrams that are read before overdue timers run, so that a flood cannot block them. */
+        private static final int DRAIN_MAX = 1_024;
+        /** Unanswered probes and hellos whose replies a socket still recognizes. */
+        private static final int INQUIRIES_MAX = 256;
+        /** Nodes that a socket remembers as needing no key. */
+        private static final int OPEN_NODES_MAX = 1_024;
+        private static final byte[] PIECES_KEY = Bytes.utf8("pieces");
+        /** Immediate resends of one attempt: with a new cookie, or after a lone reply was omitted. */
+        private static final int CHALLENGES_MAX = 3;
+
         private final Violet client;
         private final Engine engine;
         private final Channel channel;
@@ -3965,7 +3716,8 @@ public final class Violet implements AutoCloseable {
         Datagrams(Violet client, Engine engine) throws IOException {
             this.client = client;
             this.engine = engine;
-            Encryption encryption = client.secret == null ? null : new Encryption(client.secret, client.sessionDatagramsMax);
+            Encryption encryption =
+                client.secret == null ? null : new Encryption(client.secret, client.sessionDatagramsMax);
             channel = new Channel(engine.selector, engine.mac, encryption);
         }
 
@@ -4040,7 +3792,7 @@ public final class Violet implements AutoCloseable {
         /** Sends from the lanes in turn while the window has room. */
         void transmit() {
             for (Deque<Request> lane = nextLane(); lane != null; lane = nextLane()) {
-                long now = nowMs();
+                long now = Clock.nowMs();
                 Request first = lane.peek();
                 if (isExhausted(first, now)) {
                     engine.timeOut(first);
@@ -4061,10 +3813,11 @@ public final class Violet implements AutoCloseable {
         private boolean needsPieces(Request request, long now) {
             Command command = request.command;
             if (!command.isBatchable() || !client.transports.isOversized(command, now) || now < client.piecesFromMs
-                    || Math.min(PIECES_MAX * room(), BATCH_BYTES_MAX) < 2 + request.datagram().length) {
+                    || Math.min(PIECES_MAX * room(), Protocol.BATCH_BYTES_MAX) < 2 + request.datagram().length) {
                 return false;
             }
-            return command.code == ITEM && command.valueBytes() <= PIECED_VALUE_BYTES_MAX || client.transports.isNarrow(now);
+            return command.code == Protocol.ITEM && command.valueBytes() <= Transports.PIECED_VALUE_BYTES_MAX
+                || client.transports.isNarrow(now);
         }
 
         private boolean isExhausted(Request request, long now) {
@@ -4074,12 +3827,13 @@ public final class Violet implements AutoCloseable {
         private boolean isBatchable(Request request, long now) {
             return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
                 && request.streamFailure == null
-                && client.batchesFromMs.get() <= now && (request.command.code != ITEM || client.itemBatchesFromMs <= now);
+                && client.batchesFromMs.get() <= now
+                && (request.command.code != Protocol.ITEM || client.itemBatchesFromMs <= now);
         }
 
         /** The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it. */
         private int room() {
-            return engine.datagramBytesMax - client.protectionBytes - ENVELOPE_BYTES_MAX - PIECE_HEAD_BYTES;
+            return engine.datagramBytesMax - client.protectionBytes - Wire.ENVELOPE_BYTES_MAX - Wire.PIECE_HEAD_BYTES;
         }
 
         /** The longest value of a batch. A lost piece delays all requests, so after a timeout it fits a datagram. */
@@ -4093,12 +3847,12 @@ public final class Violet implements AutoCloseable {
         private List<Request> select(Deque<Request> lane, long now) {
             List<Request> selected = new ArrayList<>();
             int room = batchBytesMax(lane.peek(), now);
-            int replyRoom = Math.min(BATCH_BYTES_MAX, windowBytes);
+            int replyRoom = Math.min(Protocol.BATCH_BYTES_MAX, windowBytes);
             boolean fits = true;
-            while (fits && !lane.isEmpty() && selected.size() < BATCH_REQUESTS_MAX) {
+            while (fits && !lane.isEmpty() && selected.size() < Protocol.BATCH_REQUESTS_MAX) {
                 Request request = lane.peek();
                 room -= 2 + request.datagram().length;
-                replyRoom -= request.command.isWrite ? REPLY_OVERHEAD_BYTES : replyBytes;
+                replyRoom -= request.command.isWrite ? Wire.REPLY_OVERHEAD_BYTES : replyBytes;
                 fits = 0 <= room && 0 <= replyRoom && isBatchable(request, now);
                 if (fits || selected.isEmpty()) {
                     detach(request);
@@ -4112,17 +3866,17 @@ public final class Violet implements AutoCloseable {
             int readBytes = replyBytes == 0 ? VALUE_BYTES_MAX : replyBytes;
             int expected = 0;
             for (Request request : requests) {
-                expected += request.command.isWrite ? REPLY_OVERHEAD_BYTES : readBytes;
+                expected += request.command.isWrite ? Wire.REPLY_OVERHEAD_BYTES : readBytes;
             }
-            return Math.max(datagrams.size() * datagrams.get(0).length, Math.min(expected, BATCH_BYTES_MAX))
+            return Math.max(datagrams.size() * datagrams.get(0).length, Math.min(expected, Protocol.BATCH_BYTES_MAX))
                 + datagrams.size() * DATAGRAM_OVERHEAD_BYTES;
         }
 
         /** Gives a flight the datagrams of a batch, under a new ID if that is null. */
         private void pack(Flight flight, byte[] value, ByteBuffer id) {
-            flight.id = id == null ? ByteBuffer.wrap(engine.limitedId(SPLIT_MAGIC, engine.newId())) : id;
+            flight.id = id == null ? ByteBuffer.wrap(engine.limitedId(Protocol.SPLIT_MAGIC, engine.newId())) : id;
             if (flight.isBatch() && value.length <= room()) {
-                byte[] payload = Wire.payload(BATCH, engine.isLimited ? PIECES_KEY : null, value);
+                byte[] payload = Wire.payload(Protocol.BATCH, engine.isLimited ? PIECES_KEY : null, value);
                 flight.datagrams = List.of(Wire.envelope(flight.id.array(), payload));
             } else {
                 flight.pieced = value;
@@ -4137,13 +3891,13 @@ public final class Violet implements AutoCloseable {
             if (flight.isBatch() || needsPieces(first, now)) {
                 pack(flight, Wire.batch(selected), first.batchId);
                 first.batchId = null;
-                if (!flight.isBatch() && first.command.code == PUT && !client.isViolet()) {
+                if (!flight.isBatch() && first.command.code == Protocol.PUT && !client.isViolet()) {
                     // A course server may ignore pieces.
                     flight.datagrams.add(first.datagram());
                 }
-            } else if (engine.isLimited && !first.command.isWrite && first.command.code != GET_SIBLINGS
+            } else if (engine.isLimited && !first.command.isWrite && first.command.code != Protocol.GET_SIBLINGS
                     && first.streamFailure == null) {
-                byte[] id = engine.limitedId(READ_MAGIC, first.id.array());
+                byte[] id = engine.limitedId(Protocol.READ_MAGIC, first.id.array());
                 flight.datagrams = List.of(Wire.envelope(id, first.command.payload()));
             } else {
                 flight.datagrams = List.of(first.datagram());
@@ -4170,7 +3924,7 @@ public final class Violet implements AutoCloseable {
             track(flight);
             if (first.sent == 1 && client.timeouts.takeProbe(now)) {
                 // Its reply comes before that of the request, so the call is still there to time it.
-                Inquiry probe = new Inquiry(flight.server, IS_ALIVE, null);
+                Inquiry probe = new Inquiry(flight.server, Protocol.IS_ALIVE, null);
                 probe.measuresFloor = true;
                 send(probe);
             }
@@ -4194,7 +3948,7 @@ public final class Violet implements AutoCloseable {
             if (flight.unanswered == 0) {
                 return;
             }
-            long now = nowMs();
+            long now = Clock.nowMs();
             flight.sentAtMs = now;
             flight.wasHeard = false;
             flight.dueMs = client.timeouts.dueMs(flight, now, client.router.distances.waitMsMin(flight.hasWrite()));
@@ -4243,9 +3997,9 @@ public final class Violet implements AutoCloseable {
             }
             // With an ID of its own, no answer to it can pass for the request's result.
             byte[] id = engine.newId();
-            Inquiry inquiry = new Inquiry(server, HELLO, null);
+            Inquiry inquiry = new Inquiry(server, Protocol.HELLO, null);
             inquiry.flightId = flight.id;
-            putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
+            Ordered.putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
             return Wire.envelope(id, client.hello);
         }
 
@@ -4256,13 +4010,14 @@ public final class Violet implements AutoCloseable {
         }
 
         private void send(Inquiry inquiry) {
-            byte[] header = client.router.header(inquiry.server, inquiry.code == IS_ALIVE);
+            byte[] header = client.router.header(inquiry.server, inquiry.code == Protocol.IS_ALIVE);
             if (header == null) {
                 return;
             }
-            byte[] id = inquiry.code == GET_PLACEMENT ? engine.limitedId(SPLIT_MAGIC, engine.newId()) : engine.newId();
-            inquiry.sentAtMs = nowMs();
-            putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
+            byte[] id = inquiry.code == Protocol.GET_PLACEMENT
+                ? engine.limitedId(Protocol.SPLIT_MAGIC, engine.newId()) : engine.newId();
+            inquiry.sentAtMs = Clock.nowMs();
+            Ordered.putBounded(inquiries, ByteBuffer.wrap(id), inquiry, INQUIRIES_MAX);
             try {
                 byte[] datagram = Wire.envelope(id, Wire.payload(inquiry.code, inquiry.key, null));
                 channel.send(header, datagram, inquiry.server, inquiry.sentAtMs);
@@ -4287,15 +4042,15 @@ public final class Violet implements AutoCloseable {
 
         /** Returns the reply in the channel's buffer, or null. It also handles the refusal of a header. */
         Reply decode(InetSocketAddress sender) {
-            channel.sockets.onHeard(nowMs());
+            channel.sockets.onHeard(Clock.nowMs());
             byte[] bytes = channel.buffer.array();
             int length = channel.buffer.position();
-            if (client.secret == null && length == ID_BYTES + 1 && startsWith(bytes, SEAL_MAGIC)) {
+            if (client.secret == null && length == Protocol.ID_BYTES + 1 && Bytes.startsWith(bytes, Protocol.SEAL_MAGIC)) {
                 // "Unknown command" from a node without access control.
                 channel.grants.remove(sender);
                 return null;
             }
-            if (TAG_HEADER_BYTES <= length && startsWith(bytes, TAG_MAGIC)) {
+            if (Protocol.TAG_HEADER_BYTES <= length && Bytes.startsWith(bytes, Protocol.TAG_MAGIC)) {
                 onTagRefusal(bytes, sender);
                 return null;
             }
@@ -4327,21 +4082,21 @@ public final class Violet implements AutoCloseable {
             Inquiry inquiry = inquiries.remove(id);
             Flight flight = flights.get(id);
             Request request = engine.pending.get(id);
-            if (inquiry != null && inquiry.code == HELLO) {
+            if (inquiry != null && inquiry.code == Protocol.HELLO) {
                 onHelloReply(flights.get(inquiry.flightId), reply, inquiry.server);
             } else if (inquiry != null) {
                 onInquiryReply(inquiry, reply);
-            } else if (REFUSALS.containsKey(reply.status)) {
+            } else if (Protocol.REFUSALS.containsKey(reply.status)) {
                 if (flight != null) {
                     onRefusal(flight, reply, sender);
                 }
             } else if (request != null) {
                 if (request.silentBatchServer != null && !client.hasBatchReply
                         && (request.turn == 0 || sender.equals(request.silentBatchServer))) {
-                    client.batchesFromMs.accumulateAndGet(nowMs() + FEATURE_RETRY_INTERVAL_MS, Math::max);
+                    client.batchesFromMs.accumulateAndGet(Clock.nowMs() + Transports.FEATURE_RETRY_INTERVAL_MS, Math::max);
                 }
                 onAnswer(request, reply);
-            } else if (reply.id.length == ID_BYTES && startsWith(reply.id, SPLIT_MAGIC)) {
+            } else if (reply.id.length == Protocol.ID_BYTES && Bytes.startsWith(reply.id, Protocol.SPLIT_MAGIC)) {
                 Request read = flight == null ? engine.pending.get(engine.unlimitedId(reply.id)) : null;
                 if (read == null) {
                     onBatchReply(flight, reply);
@@ -4355,7 +4110,7 @@ public final class Violet implements AutoCloseable {
             if (read.flight != null && !read.flight.wasHeard && read.command.isGet()) {
                 read.flight.wasHeard = true;
                 client.hasBatchReply = true;
-                client.transports.onRead(read.command, Pieces.entryBytes(piece.value), nowMs());
+                client.transports.onRead(read.command, Pieces.entryBytes(piece.value), Clock.nowMs());
             }
             for (byte[] entry : pieces.entries(piece.value, read.id).values()) {
                 onEntry(Wire.reply(entry, entry.length, piece.server));
@@ -4364,11 +4119,11 @@ public final class Violet implements AutoCloseable {
 
         /** The flight is null if it has ended. */
         private void onHelloReply(Flight flight, Reply reply, Server server) {
-            boolean isOpen = !REFUSALS.containsKey(reply.status) && reply.status != Status.OVERLOAD;
+            boolean isOpen = !Protocol.REFUSALS.containsKey(reply.status) && reply.status != Status.OVERLOAD;
             if (isOpen) {
-                putBounded(channel.openNodes, server.address, server, OPEN_NODES_MAX);
+                Ordered.putBounded(channel.openNodes, server.address, server, OPEN_NODES_MAX);
             }
-            boolean canSend = isOpen || channel.accept(reply, server, nowMs());
+            boolean canSend = isOpen || channel.accept(reply, server, Clock.nowMs());
             if (flight == null || flight.sentTo == server) {
                 return;
             }
@@ -4383,14 +4138,14 @@ public final class Violet implements AutoCloseable {
 
         private void onInquiryReply(Inquiry inquiry, Reply reply) {
             if (inquiry.measuresFloor && engine.resumedAtMs <= inquiry.sentAtMs) {
-                client.timeouts.onProbeReply(nowMs() - inquiry.sentAtMs);
+                client.timeouts.onProbeReply(Clock.nowMs() - inquiry.sentAtMs);
             }
-            if (inquiry.code == IS_ALIVE && inquiry.challenges == 0) {
-                client.router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, nowMs());
+            if (inquiry.code == Protocol.IS_ALIVE && inquiry.challenges == 0) {
+                client.router.distances.onProbeReply(inquiry.server, inquiry.sentAtMs, engine.resumedAtMs, Clock.nowMs());
             }
-            if (!REFUSALS.containsKey(reply.status)) {
+            if (!Protocol.REFUSALS.containsKey(reply.status)) {
                 client.router.onReply(inquiry, reply);
-            } else if (inquiry.challenges++ < CHALLENGES_MAX && channel.accept(reply, inquiry.server, nowMs())) {
+            } else if (inquiry.challenges++ < CHALLENGES_MAX && channel.accept(reply, inquiry.server, Clock.nowMs())) {
                 send(inquiry);
             }
         }
@@ -4402,11 +4157,11 @@ public final class Violet implements AutoCloseable {
             for (Server asked : first.servers) {
                 server = asked.address.equals(sender) ? asked : server;
             }
-            if (refusal.isFromOldNode && channel.encryption.hasSession(server.address, nowMs())) {
+            if (refusal.isFromOldNode && channel.encryption.hasSession(server.address, Clock.nowMs())) {
                 // No hello awaits this answer.
                 return;
             }
-            boolean isChallenge = channel.accept(refusal, server, nowMs());
+            boolean isChallenge = channel.accept(refusal, server, Clock.nowMs());
             // Each timeout sent up to two more copies, whose refusals may all arrive now.
             boolean canResend = flight.challenges < CHALLENGES_MAX + 2 * first.timeouts;
             if (client.secret == null ? canResend || !isChallenge : refusal.isAuthentic) {
@@ -4417,9 +4172,10 @@ public final class Violet implements AutoCloseable {
             if (isChallenge && canResend) {
                 flight.challenges++;
                 resend(flight, server);
-            } else if (isChallenge || client.secret != null && refusal.status == ENCRYPTION_REQUIRED) {
+            } else if (isChallenge || client.secret != null && refusal.status == Protocol.ENCRYPTION_REQUIRED) {
                 // These may be duplicates while the reply is on its way, so the retry schedule decides.
-                String why = server.name + " did not accept " + (client.secret == null ? "a cookie" : "an encryption session");
+                String why =
+                    server.name + " did not accept " + (client.secret == null ? "a cookie" : "an encryption session");
                 flight.remaining().forEach(request -> request.call.obstacle = why);
             } else {
                 onFinalRefusal(flight, refusal, server);
@@ -4431,9 +4187,10 @@ public final class Violet implements AutoCloseable {
          * no reply is authentic, so a write must be refused twice: if it executed, the resend gets its result.
          */
         private void onFinalRefusal(Flight flight, Reply refusal, Server server) {
-            if (!client.isListed(server) && refusal.status != READ_ONLY_KEY) {
+            if (!client.isListed(server) && refusal.status != Protocol.READ_ONLY_KEY) {
                 // The address may belong to another cluster by now.
-                flight.remaining().forEach(request -> request.call.obstacle = answered(server.name, refusal.status));
+                flight.remaining().forEach(
+                    request -> request.call.obstacle = Replies.answered(server.name, refusal.status));
                 channel.onRefused(server, refusal.status);
                 failOver(server.address);
                 return;
@@ -4445,7 +4202,7 @@ public final class Violet implements AutoCloseable {
                 if (client.clientKey == null || !request.hasLeft || isCredible && request.isSettledBy(refusal.status)) {
                     engine.onAnswer(request, refusal);
                 } else {
-                    request.call.obstacle = answered(server.name, refusal.status);
+                    request.call.obstacle = Replies.answered(server.name, refusal.status);
                     needsConfirmation |= client.secret == null && previous == 0;
                 }
             }
@@ -4505,19 +4262,19 @@ public final class Violet implements AutoCloseable {
         private void onBatchFailure(Flight flight, Reply whole) {
             List<Request> remaining = flight.remaining();
             if (flight.pieced != null && whole.status != Status.SUCCESS && whole.status != Status.OVERLOAD) {
-                client.piecesFromMs = nowMs() + PIECES_RETRY_INTERVAL_MS;
+                client.piecesFromMs = Clock.nowMs() + PIECES_RETRY_INTERVAL_MS;
                 for (Request request : remaining) {
                     if (request.sent == 1 && !flight.datagrams.contains(request.datagram())) {
                         // Its only attempt was not executed.
                         request.sent = 0;
-                        request.sendByMs = NEVER;
+                        request.sendByMs = Clock.NEVER;
                         request.awaited = null;
                     }
                 }
                 requeue(remaining, false);
             } else if (flight.isBatch()) {
                 if (whole.status == Status.UNKNOWN_COMMAND) {
-                    client.batchesFromMs.set(NEVER);
+                    client.batchesFromMs.set(Clock.NEVER);
                 }
                 remaining.forEach(request -> request.onRejected(flight.server));
                 requeue(remaining, true);
@@ -4539,8 +4296,8 @@ public final class Violet implements AutoCloseable {
             if (request == null) {
                 return false;
             }
-            if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == ITEM) {
-                client.itemBatchesFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+            if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == Protocol.ITEM) {
+                client.itemBatchesFromMs = Clock.nowMs() + Transports.FEATURE_RETRY_INTERVAL_MS;
                 return false;
             }
             onAnswer(request, reply);
@@ -4550,7 +4307,7 @@ public final class Violet implements AutoCloseable {
         private void onAnswer(Request request, Reply reply) {
             request.awaited = null;
             if (reply.status != Status.OVERLOAD && request.transfer == null) {
-                int bytes = REPLY_OVERHEAD_BYTES + reply.value.length;
+                int bytes = Wire.REPLY_OVERHEAD_BYTES + reply.value.length;
                 replyBytes = request.command.isWrite ? replyBytes : Math.max(replyBytes - replyBytes / 16, bytes);
                 windowBytes = Math.min(windowBytes + (request.datagram().length + bytes) / 4, channel.windowBytes);
                 if (request.flight != null && request.flight.unanswered == 1) {
@@ -4561,7 +4318,7 @@ public final class Violet implements AutoCloseable {
         }
 
         void measure(Flight flight, Request last) {
-            long now = nowMs();
+            long now = Clock.nowMs();
             RoundTrip roundTrip = client.timeouts.roundTrips.get(flight.workload());
             // The wait for a lost or filtered reply is no sign of distance.
             long sentAtMs = roundTrip.isPrompt(now - flight.sentAtMs) ? flight.sentAtMs : last.scheduleStartMs;
@@ -4606,7 +4363,8 @@ public final class Violet implements AutoCloseable {
             client.timeouts.needsProbe = true;
             if (!flight.wasHeard) {
                 channel.sockets.onSilence(flight.sentAtMs, now);
-                client.transports.onSilence(Math.max(channel.sockets.silentAttempts, flight.remaining().get(0).timeouts), now);
+                client.transports.onSilence(
+                    Math.max(channel.sockets.silentAttempts, flight.remaining().get(0).timeouts), now);
             }
         }
 
@@ -4712,11 +4470,11 @@ public final class Violet implements AutoCloseable {
          */
         Map<Integer, byte[]> entries(byte[] value, ByteBuffer readId) {
             Map<Integer, byte[]> entries = new LinkedHashMap<>();
-            ByteBuffer rest = littleEndian(value);
+            ByteBuffer rest = Bytes.littleEndian(value);
             while (3 <= rest.remaining() && value[rest.position()] != (byte) 0xff) {
                 int place = rest.get() & 0xff;
-                byte[] bytes = take(rest, Math.min(rest.getShort() & 0xffff, rest.remaining()));
-                byte[] whole = place < IS_PIECE ? bytes : add(littleEndian(bytes), readId);
+                byte[] bytes = Bytes.take(rest, Math.min(rest.getShort() & 0xffff, rest.remaining()));
+                byte[] whole = place < IS_PIECE ? bytes : add(Bytes.littleEndian(bytes), readId);
                 if (whole != null) {
                     entries.put(place % IS_PIECE, whole);
                 }
@@ -4727,7 +4485,7 @@ public final class Violet implements AutoCloseable {
         /** The length of the entry whose piece starts this value; 0 if it starts otherwise. */
         static int entryBytes(byte[] value) {
             boolean isPiece = 3 + HEAD_BYTES <= value.length && (value[0] & IS_PIECE) != 0;
-            return isPiece ? littleEndian(value).getChar(3 + Integer.BYTES) : 0;
+            return isPiece ? Bytes.littleEndian(value).getChar(3 + Integer.BYTES) : 0;
         }
 
         /** Returns the entry that this piece completes, or null. The entry's own checksum detects a wrong join. */
@@ -4743,7 +4501,7 @@ public final class Violet implements AutoCloseable {
             }
             List<?> key = List.of(length, readId == null ? checksum : readId);
             if (!partials.containsKey(key)) {
-                putBounded(partials, key, new Partial(length), PARTIALS_MAX);
+                Ordered.putBounded(partials, key, new Partial(length), PARTIALS_MAX);
             }
             Partial partial = partials.get(key);
             partial.received.set(offset, offset + piece.remaining());
@@ -4764,10 +4522,10 @@ public final class Violet implements AutoCloseable {
         /** Those of the tried servers that were sent the request. */
         final List<SocketAddress> asked = new ArrayList<>(1);
         Stream stream;
-        long firstSentAtMs = NEVER;
+        long firstSentAtMs = Clock.NEVER;
         long sentAtMs;
         /** When to use a datagram instead, if no stream has opened. */
-        long fallBackAtMs = NEVER;
+        long fallBackAtMs = Clock.NEVER;
         /** Attempts that a node refused as too late, and so did not execute. */
         int tooLate;
         /** The upload takes too long for retries, so it gets one attempt with a later limit. */
@@ -4790,6 +4548,19 @@ public final class Violet implements AutoCloseable {
      * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
      */
     private static final class Streams {
+        /** Half the time after which a node closes an idle stream. It may close one earlier. */
+        private static final long STREAM_IDLE_MS_MAX = 60_000;
+        /** A write reopens a stream that was idle for longer, because a firewall may have forgotten it. */
+        private static final long STREAM_TRUSTED_FOR_MS = 20_000;
+        /** A streamed write executes at most once if all its attempts must start within this time. */
+        private static final long START_WITHIN_MS = 5_000;
+        /** The same limit for a read, and for a write that is never retried. */
+        private static final long SLOW_START_WITHIN_MS = 120_000;
+        /** The status of a streamed request that missed this limit. */
+        private static final int TOO_LATE = 0x44;
+        /** Each round of reconnecting waits this much longer than the last. */
+        private static final long RECONNECT_STEP_MS = 100;
+
         private final Violet client;
         private final Engine engine;
         private final Map<Lane, Stream> open = new LinkedHashMap<>();
@@ -4810,13 +4581,13 @@ public final class Violet implements AutoCloseable {
             request.transfer = new Transfer(request, isOptional, isLarge);
             request.streamFailure = null;
             if (isOptional) {
-                long now = nowMs();
+                long now = Clock.nowMs();
                 request.transfer.fallBackAtMs = now + client.transports.openingWaitMs(now < workingUntilMs, now);
             } else if (request.command.isWrite ? request.command.valueBytes() <= ITEM_VALUE_BYTES_MAX
                     : engine.isLimited && !request.canReturnToStreams) {
                 // If TCP was blocked last time, it probably still is. A late greeting corrects that.
-                long waitMs = client.streamsFromMs == 0 ? NEVER : client.timeouts.streamWaitMs(false);
-                request.transfer.fallBackAtMs = nowMs() + Math.min(waitMs, client.timeouts.fallBackMs);
+                long waitMs = client.streamsFromMs == 0 ? Clock.NEVER : client.timeouts.streamWaitMs(false);
+                request.transfer.fallBackAtMs = Clock.nowMs() + Math.min(waitMs, client.timeouts.fallBackMs);
             }
             dispatch(request);
         }
@@ -4853,7 +4624,7 @@ public final class Violet implements AutoCloseable {
             }
             engine.isStalled = client.hasNames;
             Transfer transfer = request.transfer;
-            long leftMs = 0 < request.sent ? NEVER : transfer.fallBackAtMs - nowMs();
+            long leftMs = 0 < request.sent ? Clock.NEVER : transfer.fallBackAtMs - Clock.nowMs();
             if (transfer.isWorthRetrying && 0 < leftMs
                     && engine.pause(request, Math.min(leftMs, RECONNECT_STEP_MS * request.pauses))) {
                 return;
@@ -4901,7 +4672,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private boolean isStale(Stream idle, Request next) {
-            long now = nowMs();
+            long now = Clock.nowMs();
             return expiryMs(idle) <= now || next.command.isWrite && canLeave(next) && !idle.awaitsInput()
                 && idle.waitingSinceMs + STREAM_TRUSTED_FOR_MS <= now;
         }
@@ -4919,7 +4690,7 @@ public final class Violet implements AutoCloseable {
             request.transfer.stream = stream;
             stream.unsent.add(request);
             if (wasIdle) {
-                stream.waitingSinceMs = stream.awaitsInput() ? stream.waitingSinceMs : nowMs();
+                stream.waitingSinceMs = stream.awaitsInput() ? stream.waitingSinceMs : Clock.nowMs();
                 watch(stream);
             }
             if (stream.phase != Phase.READY) {
@@ -4930,8 +4701,9 @@ public final class Violet implements AutoCloseable {
         private void watch(Stream stream) {
             boolean isReady = stream.phase == Phase.READY;
             boolean isShort = isReady && !stream.isIdle()
-                && !first(stream.sent.isEmpty() ? stream.unsent : stream.sent).transfer.isLarge;
-            stream.dueMs = nowMs() + (isShort ? client.timeouts.stallMs(stream.workload()) : client.timeouts.streamWaitMs(isReady));
+                && !Ordered.first(stream.sent.isEmpty() ? stream.unsent : stream.sent).transfer.isLarge;
+            stream.dueMs = Clock.nowMs()
+                + (isShort ? client.timeouts.stallMs(stream.workload()) : client.timeouts.streamWaitMs(isReady));
             engine.wakeAt(stream.dueMs);
         }
 
@@ -4942,10 +4714,10 @@ public final class Violet implements AutoCloseable {
                 fallBackToFragments(request);
                 return;
             }
-            long now = nowMs();
+            long now = Clock.nowMs();
             Traffic traffic = request.transfer.traffic;
             if (workingUntilMs <= now || open.keySet().stream().noneMatch(lane -> lane.traffic == traffic)) {
-                client.streamsFromMs = now + FEATURE_RETRY_INTERVAL_MS;
+                client.streamsFromMs = now + Transports.FEATURE_RETRY_INTERVAL_MS;
             }
             request.transfer = null;
             request.turn = 0;
@@ -4956,7 +4728,7 @@ public final class Violet implements AutoCloseable {
         private void fallBackToFragments(Request request) {
             request.streamFailure = "no TCP stream could be opened (" + request.transfer.failure + ")";
             request.canReturnToStreams =
-                (request.transfer.isWorthRetrying || 0 < request.pauses) && request.transfer.fallBackAtMs != NEVER;
+                (request.transfer.isWorthRetrying || 0 < request.pauses) && request.transfer.fallBackAtMs != Clock.NEVER;
             request.transfer = null;
             int bytes = request.command.valueBytes();
             if (ITEM_VALUE_BYTES_MAX < bytes) {
@@ -4965,7 +4737,7 @@ public final class Violet implements AutoCloseable {
                 engine.fail(request, new VioletException(why, null));
                 return;
             }
-            client.streamsFromMs = nowMs() + FEATURE_RETRY_INTERVAL_MS;
+            client.streamsFromMs = Clock.nowMs() + Transports.FEATURE_RETRY_INTERVAL_MS;
             request.turn = 0;
             engine.datagrams.requeue(List.of(request), true);
         }
@@ -5000,7 +4772,7 @@ public final class Violet implements AutoCloseable {
             }
             do {
                 while (stream.canSend()) {
-                    begin(stream, first(stream.unsent));
+                    begin(stream, Ordered.first(stream.unsent));
                 }
                 // Room in the socket buffer says nothing about the server, unless the buffer was full before.
                 boolean wasBlocked = stream.isBlocked;
@@ -5011,7 +4783,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void begin(Stream stream, Request request) {
-            long now = nowMs();
+            long now = Clock.nowMs();
             if (stream.valueBytesMax < request.command.valueBytes() && canLeave(request)) {
                 fallBack(request);
             } else if (stream.valueBytesMax < request.command.valueBytes()) {
@@ -5021,7 +4793,8 @@ public final class Violet implements AutoCloseable {
                 engine.onSizeChecked(request.call);
             } else if (request.sendByMs < now) {
                 engine.timeOut(request);
-            } else if (0 < stream.unanswered && client.deadlineMs < now - request.call.startMs + client.timeouts.distanceMs()) {
+            } else if (0 < stream.unanswered
+                    && client.deadlineMs < now - request.call.startMs + client.timeouts.distanceMs()) {
                 // Its reply would be too late, and would delay the others. The deadline ends it.
                 detach(request);
             } else {
@@ -5064,9 +4837,9 @@ public final class Violet implements AutoCloseable {
                 if (message != null && stream.phase == Phase.GREETING) {
                     onGreeting(stream, stream.acceptGreeting(message));
                 } else if (message != null) {
-                    Reply reply = new Reply(take(message, ID_BYTES), stream.server.name);
+                    Reply reply = new Reply(Bytes.take(message, Protocol.ID_BYTES), stream.server.name);
                     reply.status = message.get() & 0xff;
-                    reply.value = take(message, message.remaining());
+                    reply.value = Bytes.take(message, message.remaining());
                     onReply(stream, reply);
                 }
             }
@@ -5075,13 +4848,13 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onProgress(Stream stream) {
-            stream.waitingSinceMs = nowMs();
+            stream.waitingSinceMs = Clock.nowMs();
             stream.isStalled = false;
             if (stream.phase == Phase.READY) {
                 engine.progressAtMs = stream.waitingSinceMs;
                 workingUntilMs = stream.waitingSinceMs + Timeouts.STREAM_WAIT_MS;
                 if (!stream.sent.isEmpty()) {
-                    lagsMs[stream.lane.traffic.ordinal()] = nowMs() - first(stream.sent).transfer.sentAtMs;
+                    lagsMs[stream.lane.traffic.ordinal()] = Clock.nowMs() - Ordered.first(stream.sent).transfer.sentAtMs;
                 }
                 if (client.streamsFromMs != 0 && client.streamsFromMs <= stream.waitingSinceMs) {
                     client.streamsFromMs = 0;
@@ -5098,11 +4871,11 @@ public final class Violet implements AutoCloseable {
                     client.router.expel(stream.server.address);
                 }
                 throw new ProtocolException("it is not known to be a member");
-            } else if (status == CLIENT_KEY_REQUIRED && client.secret != null) {
+            } else if (status == Protocol.CLIENT_KEY_REQUIRED && client.secret != null) {
                 stream.encrypt(client.secret);
             } else if (status == Status.SUCCESS && client.secret != null) {
-                onHandshakeEnd(stream, CANNOT_ENCRYPT);
-            } else if (status == CLIENT_KEY_REQUIRED && engine.mac != null) {
+                onHandshakeEnd(stream, Protocol.CANNOT_ENCRYPT);
+            } else if (status == Protocol.CLIENT_KEY_REQUIRED && engine.mac != null) {
                 stream.prove(engine.mac);
             } else {
                 onHandshakeEnd(stream, status);
@@ -5110,18 +4883,19 @@ public final class Violet implements AutoCloseable {
         }
 
         private void onHandshakeEnd(Stream stream, int status) throws ProtocolException {
-            if (client.secret != null && status != Status.SUCCESS && !isPlaintextRefusal(status)) {
+            if (client.secret != null && status != Status.SUCCESS && !Protocol.isPlaintextRefusal(status)) {
                 throw new ProtocolException("it sent a plaintext result");
             }
             if (status != Status.SUCCESS) {
                 client.router.suspect(stream.server);
                 for (Request request : stream.requests()) {
-                    if (client.isListed(stream.server) && !canLeave(request) && (client.clientKey == null || !request.hasLeft)) {
+                    if (client.isListed(stream.server) && !canLeave(request)
+                            && (client.clientKey == null || !request.hasLeft)) {
                         engine.fail(request, new RefusedException(stream.server.name, status));
                     }
                 }
                 // The other requests have an alternative, or may have executed on another stream.
-                throw new ProtocolException(answered("it", status));
+                throw new ProtocolException(Replies.answered("it", status));
             }
             if (stream.lane.traffic.isWrite() && client.transports.needsMtuProbe(stream.server)) {
                 stream.probeMtu();
@@ -5132,7 +4906,7 @@ public final class Violet implements AutoCloseable {
 
         private void onOpened(Stream stream) {
             stream.phase = Phase.READY;
-            client.transports.openingMs = nowMs() - stream.openedAtMs;
+            client.transports.openingMs = Clock.nowMs() - stream.openedAtMs;
             // The greeting takes two round trips.
             client.timeouts.onPathSample((stream.greetedAtMs - stream.openedAtMs) / 2);
             client.streamsFromMs = 0;
@@ -5161,7 +4935,7 @@ public final class Violet implements AutoCloseable {
                 return;
             } else if (reply.status == TOO_LATE) {
                 onTooLate(stream, request);
-            } else if (client.clientKey != null && request.hasLeft && REFUSALS.containsKey(reply.status)) {
+            } else if (client.clientKey != null && request.hasLeft && Protocol.REFUSALS.containsKey(reply.status)) {
                 onRefusedWrite(stream, request, reply);
             } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
                 if (!request.transfer.isLarge && request.transfer.asked.lastIndexOf(stream.server.address) == 0) {
@@ -5177,7 +4951,7 @@ public final class Violet implements AutoCloseable {
                 engine.onAnswer(request, refusal);
                 return;
             }
-            request.call.obstacle = answered(refusal.server, refusal.status);
+            request.call.obstacle = Replies.answered(refusal.server, refusal.status);
             if (request.transfer.stream == stream && !engine.pause(request, RECONNECT_STEP_MS * request.pauses)) {
                 engine.timeOut(request);
             }
@@ -5188,7 +4962,7 @@ public final class Violet implements AutoCloseable {
             Transfer transfer = request.transfer;
             if (++transfer.tooLate == request.sent && !transfer.isSlow) {
                 transfer.isSlow = true;
-                request.sendByMs = NEVER;
+                request.sendByMs = Clock.NEVER;
                 attach(request, stream);
             } else if (transfer.stream == stream) {
                 engine.fail(request, new TimedOutException("the request reached " + stream.server.name
@@ -5209,12 +4983,13 @@ public final class Violet implements AutoCloseable {
                 Transfer transfer = request.transfer;
                 transfer.failure = stream.server.name + ": " + (wasClosed ? Stream.CLOSED : error.getMessage());
                 request.call.obstacle = transfer.failure;
-                transfer.isWorthRetrying |= wasClosed || stream.isStalled || stream.greetedAtMs != NEVER;
+                transfer.isWorthRetrying |= wasClosed || stream.isStalled || stream.greetedAtMs != Clock.NEVER;
                 if (wasClosed && stream.phase == Phase.READY && !transfer.hasReconnected && !transfer.isSlow) {
                     transfer.hasReconnected = true;
                     transfer.tried.remove(stream.server.address);
-                } else if (wasClosed && transfer.fallBackAtMs != NEVER) {
-                    transfer.fallBackAtMs = Math.min(transfer.fallBackAtMs, nowMs() + client.timeouts.streamWaitMs(false));
+                } else if (wasClosed && transfer.fallBackAtMs != Clock.NEVER) {
+                    transfer.fallBackAtMs =
+                        Math.min(transfer.fallBackAtMs, Clock.nowMs() + client.timeouts.streamWaitMs(false));
                 }
                 dispatch(request);
             }
@@ -5235,7 +5010,7 @@ public final class Violet implements AutoCloseable {
                     onBroken(stream, new ProtocolException("the stream made no progress"));
                 } else if (stream.phase != Phase.READY) {
                     for (Request request : stream.requests()) {
-                        long fallBackAtMs = request.sent == 0 ? request.transfer.fallBackAtMs : NEVER;
+                        long fallBackAtMs = request.sent == 0 ? request.transfer.fallBackAtMs : Clock.NEVER;
                         if (fallBackAtMs <= now) {
                             request.transfer.isWorthRetrying |= stream.phase != Phase.CONNECTING;
                             fallBack(request);
@@ -5244,7 +5019,7 @@ public final class Violet implements AutoCloseable {
                         }
                     }
                 }
-                engine.wakeAt(stream.isIdle() ? NEVER : stream.dueMs);
+                engine.wakeAt(stream.isIdle() ? Clock.NEVER : stream.dueMs);
             }
         }
 
@@ -5272,7 +5047,7 @@ public final class Violet implements AutoCloseable {
 
         private void close(Stream stream) {
             open.remove(stream.lane, stream);
-            closeQuietly(stream.socket);
+            Sockets.closeQuietly(stream.socket);
         }
     }
 
@@ -5317,22 +5092,28 @@ public final class Violet implements AutoCloseable {
             if (reply == null) {
                 throw new ProtocolException("it sent a reply that does not decrypt");
             }
-            return littleEndian(reply);
+            return Bytes.littleEndian(reply);
         }
 
         private static byte[] lengthField(int length) {
-            return littleEndian(new byte[Integer.BYTES]).putInt(length).array();
+            return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(length).array();
         }
     }
 
     /** One TCP connection, with its framing and its signatures or encryption. */
     private static final class Stream {
+        /** Unanswered requests on one stream. They fill a long path with values of a few kilobytes. */
+        private static final int STREAM_REQUESTS_MAX = 512;
+        /** The same limit for a large value. */
+        private static final int STREAM_LARGE_REQUESTS_MAX = 64;
+        /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
+        private static final int STREAM_ABANDONED_MAX = 8;
         private static final byte[] MAGIC = {'V', 'l', 't', 'S'};
         private static final int NONCE_BYTES = 16;
         private static final int GREETING_BYTES = MAGIC.length + 1 + Integer.BYTES + NONCE_BYTES;
         private static final int MAC_BYTES = 16;
         private static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
-        private static final int REPLY_BYTES_MAX = ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
+        private static final int REPLY_BYTES_MAX = Protocol.ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
         /** The most that one system call reads or writes. */
         private static final int CHUNK_BYTES = 128 << 10;
         /** Fills a jumbo frame, and fits TCP's initial window. */
@@ -5345,15 +5126,15 @@ public final class Violet implements AutoCloseable {
         final Server server;
         final SocketChannel socket = SocketChannel.open();
         final Lane lane;
-        final long openedAtMs = nowMs();
+        final long openedAtMs = Clock.nowMs();
         final SelectionKey key;
         final Set<Request> unsent = new LinkedHashSet<>();
         final Set<Request> sent = new LinkedHashSet<>();
         Phase phase = Phase.CONNECTING;
         long valueBytesMax;
-        long greetedAtMs = NEVER;
+        long greetedAtMs = Clock.NEVER;
         /** Its last progress, or when it was reused after being idle. */
-        long waitingSinceMs = nowMs();
+        long waitingSinceMs = Clock.nowMs();
         /** Replies still to come, including those that no call awaits any more. */
         int unanswered;
         /** When it counts as stalled. */
@@ -5382,7 +5163,7 @@ public final class Violet implements AutoCloseable {
                 boolean isConnected = socket.connect(server.address);
                 key = socket.register(selector, isConnected ? SelectionKey.OP_WRITE : SelectionKey.OP_CONNECT);
             } catch (IOException | UnsupportedAddressTypeException error) {
-                closeQuietly(socket);
+                Sockets.closeQuietly(socket);
                 throw new IOException(Objects.toString(error.getMessage(), "unsupported address"), error);
             }
         }
@@ -5397,7 +5178,7 @@ public final class Violet implements AutoCloseable {
 
         boolean canSend() {
             return phase == Phase.READY && !unsent.isEmpty() && !isBlocked && outputBytes < CHUNK_BYTES
-                && unanswered < (first(unsent).transfer.isLarge ? STREAM_LARGE_REQUESTS_MAX : STREAM_REQUESTS_MAX)
+                && unanswered < (Ordered.first(unsent).transfer.isLarge ? STREAM_LARGE_REQUESTS_MAX : STREAM_REQUESTS_MAX)
                 && unanswered - sent.size() < STREAM_ABANDONED_MAX;
         }
 
@@ -5464,7 +5245,7 @@ public final class Violet implements AutoCloseable {
             ByteBuffer message = arrived.slice().limit(bytes).order(ByteOrder.LITTLE_ENDIAN);
             arrived.position(arrived.position() + bytes);
             if (bytes < inputBytes) {
-                input = input == null ? littleEndian(new byte[inputBytes]) : input;
+                input = input == null ? Bytes.littleEndian(new byte[inputBytes]) : input;
                 if (input.put(message).hasRemaining()) {
                     return null;
                 }
@@ -5475,10 +5256,10 @@ public final class Violet implements AutoCloseable {
             boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
             if (inputBytes != Integer.BYTES) {
                 inputBytes = Integer.BYTES;
-                return isEncrypted ? cipher.decrypt(take(message, message.remaining())) : message;
+                return isEncrypted ? cipher.decrypt(Bytes.take(message, message.remaining())) : message;
             }
             int length = message.getInt();
-            if (length <= ID_BYTES || REPLY_BYTES_MAX < length) {
+            if (length <= Protocol.ID_BYTES || REPLY_BYTES_MAX < length) {
                 throw new ProtocolException("it sent a malformed reply");
             }
             inputBytes = (isEncrypted ? Gcm.TAG_BYTES : 0) + length;
@@ -5487,13 +5268,13 @@ public final class Violet implements AutoCloseable {
 
         /** Returns the greeting's status. */
         int acceptGreeting(ByteBuffer message) throws IOException {
-            if (!Arrays.equals(take(message, MAGIC.length), MAGIC)) {
+            if (!Arrays.equals(Bytes.take(message, MAGIC.length), MAGIC)) {
                 throw new ProtocolException("another program has this TCP port");
             }
             int status = message.get() & 0xff;
             valueBytesMax = Integer.toUnsignedLong(message.getInt());
-            greeting = take(message.rewind(), GREETING_BYTES);
-            greetedAtMs = nowMs();
+            greeting = Bytes.take(message.rewind(), GREETING_BYTES);
+            greetedAtMs = Clock.nowMs();
             return status;
         }
 
@@ -5504,7 +5285,7 @@ public final class Violet implements AutoCloseable {
         }
 
         void encrypt(Secret secret) {
-            cipher = new StreamCipher(secret, greeting, randomBytes(NONCE_BYTES));
+            cipher = new StreamCipher(secret, greeting, Bytes.randomBytes(NONCE_BYTES));
             phase = Phase.PROVING;
             queue(ByteBuffer.wrap(cipher.opening));
         }
@@ -5517,7 +5298,7 @@ public final class Violet implements AutoCloseable {
             byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
             Arrays.fill(command, UNKNOWN_VERB);
             phase = Phase.PROBING_MTU;
-            queueRequest(new byte[ID_BYTES], greetedAtMs, command);
+            queueRequest(new byte[Protocol.ID_BYTES], greetedAtMs, command);
         }
 
         /** Appends a request to the output. */
@@ -5529,8 +5310,8 @@ public final class Violet implements AutoCloseable {
         }
 
         private void queueRequest(byte[] id, long startByMs, byte[] command) {
-            int length = ID_BYTES + Integer.BYTES + command.length;
-            ByteBuffer frame = littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
+            int length = Protocol.ID_BYTES + Integer.BYTES + command.length;
+            ByteBuffer frame = Bytes.littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
             frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
             queue(cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array()));
         }
@@ -5539,7 +5320,7 @@ public final class Violet implements AutoCloseable {
             if (mac != null) {
                 mac.update(MAGIC);
                 mac.update(greeting, GREETING_BYTES - NONCE_BYTES, NONCE_BYTES);
-                mac.update(littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
+                mac.update(Bytes.littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
                 mac.update(frame, HEAD_BYTES, frame.length - HEAD_BYTES);
                 System.arraycopy(mac.doFinal(), 0, frame, Integer.BYTES, MAC_BYTES);
             }
@@ -5601,7 +5382,8 @@ public final class Violet implements AutoCloseable {
             call.keys = new HashMap<>();
             try {
                 post(call).wakeup();
-                if (client.deadlineMs != NEVER && !done.await(client.deadlineMs - (nowMs() - startMs), TimeUnit.MILLISECONDS)) {
+                if (client.deadlineMs != Clock.NEVER
+                        && !done.await(client.deadlineMs - (Clock.nowMs() - startMs), TimeUnit.MILLISECONDS)) {
                     cancel(call);
                 }
                 done.await();
@@ -5642,7 +5424,7 @@ public final class Violet implements AutoCloseable {
             if (engine == null) {
                 start();
             }
-            call.startMs = nowMs();
+            call.startMs = Clock.nowMs();
             submitted.add(call);
             return engine.selector;
         }
@@ -5653,7 +5435,7 @@ public final class Violet implements AutoCloseable {
                 if (engine == null) {
                     start();
                 }
-                client.router.discoveryEndMs = nowMs() + Router.DISCOVERY_MS;
+                client.router.discoveryEndMs = Clock.nowMs() + Router.DISCOVERY_MS;
                 engine.selector.wakeup();
             } catch (VioletException noThread) {
                 // Later calls send the inquiries instead.
@@ -5695,11 +5477,11 @@ public final class Violet implements AutoCloseable {
         @Override
         public void run() {
             try {
-                long stopAtMs = NEVER;
+                long stopAtMs = Clock.NEVER;
                 while (takeCalls(stopAtMs)) {
-                    stopAtMs = engine.isIdle() ? stopAtMs : NEVER;
+                    stopAtMs = engine.isIdle() ? stopAtMs : Clock.NEVER;
                     engine.advance();
-                    stopAtMs = engine.isIdle() ? Math.min(stopAtMs, nowMs() + IDLE_MS_MAX) : NEVER;
+                    stopAtMs = engine.isIdle() ? Math.min(stopAtMs, Clock.nowMs() + IDLE_MS_MAX) : Clock.NEVER;
                     // The engine's own polling may have consumed a wakeup.
                     engine.await(hasWork() ? 0 : stopAtMs);
                 }
@@ -5718,7 +5500,7 @@ public final class Violet implements AutoCloseable {
                 failAll(client.isClosed ? closed() : new InterruptedCallException());
                 return false;
             }
-            if (submitted.isEmpty() && stopAtMs <= nowMs()) {
+            if (submitted.isEmpty() && stopAtMs <= Clock.nowMs()) {
                 stop();
                 return false;
             }
@@ -5796,6 +5578,8 @@ public final class Violet implements AutoCloseable {
 
     /** The retry schedule: the user's waits, or else one that follows the measured RTT and the deadline. */
     static final class Timeouts {
+        /** A request reaches this many servers within its deadline. */
+        private static final int DEADLINE_SERVERS = 3;
         /** The first wait before any RTT is known. */
         private static final long INITIAL_WAIT_MS = 150;
         /** Keeps a tiny deadline from causing a burst of retries. */
@@ -5822,8 +5606,8 @@ public final class Violet implements AutoCloseable {
         final long fallBackMs;
         final Map<Workload, RoundTrip> roundTrips = new EnumMap<>(Workload.class);
         /** The least RTT since the last probe. */
-        private volatile long pathMs = NEVER;
-        private volatile long leastMs = NEVER;
+        private volatile long pathMs = Clock.NEVER;
+        private volatile long leastMs = Clock.NEVER;
         /** An attempt has timed out. If the deadline forces a retry within each RTT, only a probe can measure that. */
         volatile boolean needsProbe;
         private volatile long probeFromMs;
@@ -5861,13 +5645,13 @@ public final class Violet implements AutoCloseable {
 
         /** The RTT without queues; 0 while it is unknown. */
         long distanceMs() {
-            return leastMs == NEVER ? 0 : leastMs;
+            return leastMs == Clock.NEVER ? 0 : leastMs;
         }
 
         /** No reply can arrive much sooner, so not even a deadline shortens a wait below this. */
         long floorMs() {
             long rttMs = pathMs;
-            return rttMs == NEVER ? 0 : Math.min(rttMs + rttMs / 4, WAIT_MS_MAX);
+            return rttMs == Clock.NEVER ? 0 : Math.min(rttMs + rttMs / 4, WAIT_MS_MAX);
         }
 
         /** Whether the caller is to probe the path now. */
@@ -6112,6 +5896,8 @@ public final class Violet implements AutoCloseable {
      * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
      */
     static final class Router {
+        /** The key of a GetPlacement that asks for the cluster's tag. */
+        private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
         /** A short-lived client would not recover the cost of fetching the placement. */
         private static final int ANSWERS_BEFORE_ROUTING = 64;
         private static final long TICK_MS = 100;
@@ -6140,7 +5926,7 @@ public final class Violet implements AutoCloseable {
         /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
         private volatile List<Server> learned = List.of();
         /** The header with the cluster's tag; empty without one. */
-        private volatile byte[] tagHeader = NO_BYTES;
+        private volatile byte[] tagHeader = Bytes.NO_BYTES;
         /** Tests lower it. */
         volatile long confirmedUntilMs;
         /** Until then only I/O threads send inquiries, and they do so even without calls. */
@@ -6188,11 +5974,11 @@ public final class Violet implements AutoCloseable {
         /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
         byte[] header(Server server, boolean isProbe) {
             if (client.isListed(server)) {
-                return NO_BYTES;
+                return Bytes.NO_BYTES;
             }
             // A new tag is published after the old routes are dropped, so it must be read before them.
             byte[] header = tagHeader;
-            boolean isSafe = 0 < header.length || isProbe || nowMs() < confirmedUntilMs
+            boolean isSafe = 0 < header.length || isProbe || Clock.nowMs() < confirmedUntilMs
                 || client.servers.stream().allMatch(this::isGone);
             return isSafe && usable.contains(server.address) ? header : null;
         }
@@ -6210,7 +5996,7 @@ public final class Violet implements AutoCloseable {
         boolean permits(Server server, byte[] greeting) {
             byte[] header = header(server, false);
             return header != null && (header.length == 0
-                || ByteBuffer.wrap(header, TAG_MAGIC.length, GREETING_TAG_BYTES)
+                || ByteBuffer.wrap(header, Protocol.TAG_MAGIC.length, GREETING_TAG_BYTES)
                     .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
         }
 
@@ -6226,14 +6012,14 @@ public final class Violet implements AutoCloseable {
 
         /** Whether a datagram has the current header with another last byte. */
         boolean isRefusedBy(byte[] datagram) {
-            return Arrays.mismatch(tagHeader, datagram) == TAG_HEADER_BYTES - 1;
+            return Arrays.mismatch(tagHeader, datagram) == Protocol.TAG_HEADER_BYTES - 1;
         }
 
         /** Stops using an address that refused the tag, until a new table names it and it answers a probe. */
         synchronized void expel(SocketAddress address) {
             usable = usable.stream().filter(one -> !one.equals(address)).collect(Collectors.toSet());
             learned = learned.stream().filter(one -> !one.address.equals(address)).collect(Collectors.toList());
-            fetchAtMs = Math.min(fetchAtMs, nowMs() + INTERVAL_MS_MIN);
+            fetchAtMs = Math.min(fetchAtMs, Clock.nowMs() + INTERVAL_MS_MIN);
         }
 
         /** Puts the key's best reachable replica in front. */
@@ -6280,7 +6066,7 @@ public final class Violet implements AutoCloseable {
         }
 
         synchronized void suspect(Server server) {
-            long now = nowMs();
+            long now = Clock.nowMs();
             Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
             if (suspect.timeouts == 0 && placement != null) {
                 fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
@@ -6319,7 +6105,7 @@ public final class Violet implements AutoCloseable {
                     boolean isCandidate = isListed || isLearned(suspect.server);
                     suspect.probeAtMs = now + backoffMs(isCandidate ? 0 : suspect.missedProbes);
                     suspect.missedProbes++;
-                    due.add(new Inquiry(suspect.server, IS_ALIVE, null));
+                    due.add(new Inquiry(suspect.server, Protocol.IS_ALIVE, null));
                 }
             }
             List<Server> known = new ArrayList<>(client.servers);
@@ -6328,15 +6114,15 @@ public final class Violet implements AutoCloseable {
             }
             for (Server server : distances.startRound(known, PROBES_PER_TICK_MAX, now)) {
                 if (!isSuspect(server)) {
-                    due.add(new Inquiry(server, IS_ALIVE, null));
+                    due.add(new Inquiry(server, Protocol.IS_ALIVE, null));
                 }
             }
             if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {
                 // After a lost page, another server may continue the download if it has the same tag.
                 source = missedFetches == 0 ? source : null;
                 fetchAtMs = now + backoffMs(missedFetches++);
-                due.add(source == null ? new Inquiry(authority(), GET_PLACEMENT, TAG_OFFSET)
-                    : new Inquiry(source.server, GET_PLACEMENT, download.nextOffset()));
+                due.add(source == null ? new Inquiry(authority(), Protocol.GET_PLACEMENT, TAG_OFFSET)
+                    : new Inquiry(source.server, Protocol.GET_PLACEMENT, download.nextOffset()));
             }
             return due;
         }
@@ -6358,7 +6144,7 @@ public final class Violet implements AutoCloseable {
         }
 
         synchronized void onReply(Inquiry inquiry, Reply reply) {
-            if (inquiry.code == IS_ALIVE) {
+            if (inquiry.code == Protocol.IS_ALIVE) {
                 if (reply.status != Status.OVERLOAD) {
                     learn(inquiry.server);
                     trust(inquiry.server);
@@ -6384,8 +6170,9 @@ public final class Violet implements AutoCloseable {
             if (!hasTag && reply.status != Status.MALFORMED) {
                 return;
             }
-            byte[] header = !hasTag ? NO_BYTES
-                : ByteBuffer.allocate(TAG_HEADER_BYTES).put(TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
+            byte[] header = !hasTag ? Bytes.NO_BYTES
+                : ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
+                    .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
             if (!Arrays.equals(header, tagHeader)) {
                 if (client.isListed(inquiry.server)) {
                     install(null);
@@ -6403,7 +6190,7 @@ public final class Violet implements AutoCloseable {
             // The replies may have waited in a socket, so the time of the question counts.
             confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
             boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
-            fetchAtMs = nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
+            fetchAtMs = Clock.nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
             source = null;
         }
 
@@ -6418,7 +6205,7 @@ public final class Violet implements AutoCloseable {
         private void install(Placement table) {
             Set<SocketAddress> listed = client.listedAddresses;
             // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
-            if (table == null || Collections.disjoint(addresses(turns()), table.addresses)) {
+            if (table == null || Collections.disjoint(Servers.addresses(turns()), table.addresses)) {
                 placement = null;
                 usable = Set.of();
                 learned = List.of();
@@ -6426,7 +6213,7 @@ public final class Violet implements AutoCloseable {
             }
             learned = learned.stream().filter(one -> table.addresses.contains(one.address))
                 .filter(one -> !listed.contains(one.address)).collect(Collectors.toList());
-            Set<SocketAddress> members = new HashSet<>(addresses(learned));
+            Set<SocketAddress> members = new HashSet<>(Servers.addresses(learned));
             for (Server member : table.liveMembers()) {
                 if (members.add(member.address) && !listed.contains(member.address)) {
                     // It must first answer a probe.
@@ -6461,7 +6248,7 @@ public final class Violet implements AutoCloseable {
             members = new Server[table.getChar()];
             require(format == FORMAT && partitionsLog2 <= PARTITIONS_LOG2_MAX && table.getShort() == 0);
             for (int index = 0; index < members.length; index++) {
-                InetAddress host = InetAddress.getByAddress(take(table, 16));
+                InetAddress host = InetAddress.getByAddress(Bytes.take(table, 16));
                 int port = table.getChar();
                 require(port != 0 && !host.isAnyLocalAddress() && !host.isMulticastAddress());
                 addresses.add(new InetSocketAddress(host, port));
@@ -6508,12 +6295,12 @@ public final class Violet implements AutoCloseable {
             private int tableBytes;
 
             byte[] nextOffset() {
-                return littleEndian(new byte[Integer.BYTES]).putInt(table.size()).array();
+                return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(table.size()).array();
             }
 
             /** Returns whether this was the next page. An error or another version restarts the download. */
             boolean add(byte[] value) {
-                ByteBuffer page = littleEndian(value);
+                ByteBuffer page = Bytes.littleEndian(value);
                 if (value.length <= HEAD_BYTES) {
                     table.reset();
                     return false;
@@ -6542,7 +6329,7 @@ public final class Violet implements AutoCloseable {
             /** Returns the table, or null if it is malformed. */
             Placement finish() {
                 try {
-                    return new Placement(littleEndian(table.toByteArray()));
+                    return new Placement(Bytes.littleEndian(table.toByteArray()));
                 } catch (IOException | BufferUnderflowException malformed) {
                     return null;
                 } finally {
@@ -6568,7 +6355,7 @@ public final class Violet implements AutoCloseable {
         private Xxh3() {}
 
         static long hash(byte[] key) {
-            ByteBuffer input = littleEndian(key);
+            ByteBuffer input = Bytes.littleEndian(key);
             int length = key.length;
             if (length <= 3) {
                 int combined = key[length / 2] << 24 | (key[0] & 0xff) << 16 | length << 8 | key[length - 1] & 0xff;
@@ -6625,10 +6412,10 @@ public final class Violet implements AutoCloseable {
                 int length = Math.min(BLOCK_BYTES, input.length - start);
                 int flags = (start == 0 ? CHUNK_START : 0) | (start + length == input.length ? CHUNK_END | ROOT : 0);
                 int[] block = new int[16];
-                littleEndian(Arrays.copyOfRange(input, start, start + BLOCK_BYTES)).asIntBuffer().get(block);
+                Bytes.littleEndian(Arrays.copyOfRange(input, start, start + BLOCK_BYTES)).asIntBuffer().get(block);
                 compress(chain, block, length, flags);
             }
-            ByteBuffer hash = littleEndian(new byte[chain.length * Integer.BYTES]);
+            ByteBuffer hash = Bytes.littleEndian(new byte[chain.length * Integer.BYTES]);
             hash.asIntBuffer().put(chain);
             return hash.array();
         }
@@ -6673,6 +6460,12 @@ public final class Violet implements AutoCloseable {
 
     /** Datagrams: ../proto/violet.proto describes them. */
     static final class Wire {
+        /** The most that a datagram without a key adds to its value field. */
+        private static final int ENVELOPE_BYTES_MAX = 37;
+        /** The most that an entry of a batch reply adds to its value. */
+        private static final int REPLY_OVERHEAD_BYTES = 49;
+        /** Checksum and length of the whole batch, index and count. The key of an uncut batch takes as much. */
+        private static final int PIECE_HEAD_BYTES = 8;
         /** What the key and version fields add to a payload, beyond the key itself. */
         static final int PUT_OVERHEAD_BYTES = 4;
         /** The highest field number that this client reads. */
@@ -6690,7 +6483,7 @@ public final class Violet implements AutoCloseable {
             if (value != null) {
                 bytes(out, 3, value);
             }
-            if (command == PUT) {
+            if (command == Protocol.PUT) {
                 // The version, which this client does not use.
                 out.put((byte) (4 << 3)).put((byte) 0);
             }
@@ -6698,7 +6491,7 @@ public final class Violet implements AutoCloseable {
         }
 
         static byte[] envelope(byte[] id, byte[] payload) {
-            ByteBuffer out = littleEndian(new byte[payload.length + ENVELOPE_BYTES_MAX]);
+            ByteBuffer out = Bytes.littleEndian(new byte[payload.length + ENVELOPE_BYTES_MAX]);
             bytes(out, 1, id);
             bytes(out, 2, payload);
             out.put((byte) (3 << 3 | 1)).putLong(checksum(id, payload));
@@ -6723,10 +6516,10 @@ public final class Violet implements AutoCloseable {
             int checksum = (int) checksum(new byte[0], value);
             List<byte[]> datagrams = new ArrayList<>(count);
             for (int index = 0; index < count; index++) {
-                ByteBuffer piece = littleEndian(new byte[PIECE_HEAD_BYTES + length]);
+                ByteBuffer piece = Bytes.littleEndian(new byte[PIECE_HEAD_BYTES + length]);
                 piece.putInt(checksum).putShort((short) value.length).put((byte) index).put((byte) count);
                 piece.put(value, index * length, Math.min(length, value.length - index * length));
-                datagrams.add(envelope(id, payload(BATCH_PIECE, null, piece.array())));
+                datagrams.add(envelope(id, payload(Protocol.BATCH_PIECE, null, piece.array())));
             }
             return datagrams;
         }
@@ -6743,13 +6536,13 @@ public final class Violet implements AutoCloseable {
 
         /** Prefixes a request with the header that proves its source address and, unless it is null, the client key. */
         static byte[] seal(Mac key, int counter, int ageMs, byte[] cookie, byte[] request) {
-            ByteBuffer out = ByteBuffer.allocate(SEAL_BYTES + request.length).put(SEAL_MAGIC);
+            ByteBuffer out = ByteBuffer.allocate(Protocol.SEAL_BYTES + request.length).put(Protocol.SEAL_MAGIC);
             out.put((byte) (key == null ? 0 : 1)).putInt(counter).putInt(ageMs).put((byte) 0x2a).put(cookie);
             if (key != null) {
                 key.update(out.array(), 0, out.position());
-                out.put(key.doFinal(request), 0, SEAL_BYTES - out.position());
+                out.put(key.doFinal(request), 0, Protocol.SEAL_BYTES - out.position());
             }
-            return out.position(SEAL_BYTES).put(request).array();
+            return out.position(Protocol.SEAL_BYTES).put(request).array();
         }
 
         private static long checksum(byte[] id, byte[] payload) {
@@ -6779,14 +6572,14 @@ public final class Violet implements AutoCloseable {
             try {
                 Object[] envelope = fields(ByteBuffer.wrap(datagram, 0, length));
                 byte[] id = (byte[]) envelope[1];
-                byte[] payload = (byte[]) Objects.requireNonNullElse(envelope[2], NO_BYTES);
+                byte[] payload = (byte[]) Objects.requireNonNullElse(envelope[2], Bytes.NO_BYTES);
                 if (id == null || checksum(id, payload) != (Long) Objects.requireNonNullElse(envelope[3], 0L)) {
                     return null;
                 }
                 Object[] fields = fields(ByteBuffer.wrap(payload));
                 Reply reply = new Reply(id, server);
                 reply.status = ((Long) Objects.requireNonNullElse(fields[1], 0L)).intValue();
-                reply.value = (byte[]) Objects.requireNonNullElse(fields[2], NO_BYTES);
+                reply.value = (byte[]) Objects.requireNonNullElse(fields[2], Bytes.NO_BYTES);
                 Long wait = (Long) fields[5];
                 reply.overloadWaitMs = wait == null ? null : wait.intValue();
                 return reply;
@@ -6896,7 +6689,7 @@ public final class Violet implements AutoCloseable {
         /** One server per address. A name yields only those that no IP address and no earlier name provides. */
         static List<Server> serversOf(List<Host> hosts) {
             Set<SocketAddress> listed = new HashSet<>();
-            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(addresses(host.servers)));
+            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(Servers.addresses(host.servers)));
             List<Server> servers = new ArrayList<>();
             for (Host host : hosts) {
                 for (Server server : host.servers) {
@@ -6969,8 +6762,8 @@ public final class Violet implements AutoCloseable {
 
         private static String text(String path) {
             try {
-                byte[] bytes = read(path, FILE_BYTES_MAX);
-                if (startsWith(bytes, new byte[] {-1, -2}) || startsWith(bytes, new byte[] {-2, -1})) {
+                byte[] bytes = Input.read(path, FILE_BYTES_MAX);
+                if (Bytes.startsWith(bytes, new byte[] {-1, -2}) || Bytes.startsWith(bytes, new byte[] {-2, -1})) {
                     ByteBuffer units = ByteBuffer.wrap(bytes, 0, bytes.length & ~1);
                     return StandardCharsets.UTF_16.newDecoder().decode(units).toString();
                 }
@@ -6978,7 +6771,7 @@ public final class Violet implements AutoCloseable {
                 return new String(bytes, StandardCharsets.UTF_8).replaceFirst("^\ufeff", "");
             } catch (IOException error) {
                 boolean isInvalid = error instanceof CharacterCodingException;
-                String why = isInvalid ? "invalid UTF-16; save the file as UTF-8" : reason(error);
+                String why = isInvalid ? "invalid UTF-16; save the file as UTF-8" : Input.reason(error);
                 throw new ServersException("cannot read server list " + path + ": " + why, error);
             }
         }
@@ -7018,7 +6811,7 @@ public final class Violet implements AutoCloseable {
 
         /** Drops the leading zeros of an IPv4 address, which a resolver reads as octal. Null for other numbers. */
         private static String canonicalHost(String host) {
-            if (!shown(host).equals(host)) {
+            if (!Input.shown(host).equals(host)) {
                 return null;
             }
             // An IPv6 address may end in an IPv4 one.
@@ -7042,7 +6835,7 @@ public final class Violet implements AutoCloseable {
             if (found.size() == unknown.size()) {
                 throw new ServersException(unknown.isEmpty() ? ifEmpty : unknown.get(0), null);
             }
-            unknown.forEach(text -> warn.accept("left out: " + shown(text)));
+            unknown.forEach(text -> warn.accept("left out: " + Input.shown(text)));
             return found;
         }
 
@@ -7053,6 +6846,10 @@ public final class Violet implements AutoCloseable {
         static String joined(InetAddress address, int port) {
             String host = address.getHostAddress();
             return (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
+        }
+
+        private static Set<SocketAddress> addresses(List<Server> servers) {
+            return servers.stream().map(server -> server.address).collect(Collectors.toSet());
         }
     }
 
@@ -7156,7 +6953,7 @@ public final class Violet implements AutoCloseable {
         /** The JVM replaces bytes that the locale cannot decode, which would change a key silently. */
         private static byte[] bytes(String argument) {
             require(argument.indexOf(0xfffd) < 0, "an argument is not valid text in this locale; set LC_ALL=C.UTF-8");
-            return utf8(argument);
+            return Bytes.utf8(argument);
         }
 
         private static void require(boolean condition, String message) {
@@ -7166,8 +6963,268 @@ public final class Violet implements AutoCloseable {
         }
 
         private static int complain(String message, int exitCode) {
-            System.err.println("Violet: " + shown(message));
+            System.err.println("Violet: " + Input.shown(message));
             return exitCode;
+        }
+    }
+
+    /** The command codes, markers, sizes and refusals that client and servers agree on. */
+    static final class Protocol {
+        static final int PUT = 1;
+        static final int GET = 2;
+        static final int REMOVE = 3;
+        static final int IS_ALIVE = 6;
+        static final int PUT_WITH_CONTEXT = 0x25;
+        static final int GET_SIBLINGS = 0x26;
+        static final int GET_PLACEMENT = 0x28;
+        static final int BATCH = 0x29;
+        static final int ITEM = 0x2b;
+        static final int SCAN = 0x2c;
+        static final int HELLO = 0x2d;
+        static final int BATCH_PIECE = 0x2e;
+
+        private static final int CONTEXT_BYTES_MAX = 1_000;
+        private static final int ID_BYTES = 16;
+        private static final int DATAGRAM_BYTES_MAX = 65_507;
+        /** Servers take no more requests in one batch. */
+        private static final int BATCH_REQUESTS_MAX = 64;
+        /** The limit of servers on a batch, and on all parts of its reply together. */
+        private static final int BATCH_BYTES_MAX = 59_000;
+        /** Servers do not split replies into smaller datagrams. */
+        private static final int BATCH_BYTES_MIN = 512;
+
+        private static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
+        private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
+        private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
+        private static final int SEAL_BYTES = 49;
+        private static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
+        private static final int TAG_HEADER_BYTES = 17;
+        /** The kind of a hello from a client that seals with the client key. */
+        private static final byte SEALING_KIND = 1;
+        private static final int COOKIE_BYTES = 16;
+        /** Half the time for which a node accepts a cookie. */
+        private static final long COOKIE_USED_FOR_MS = 60_000;
+        private static final int CLIENT_KEY_BYTES_MIN = 16;
+        private static final int CLIENT_KEY_BYTES_MAX = 4_096;
+
+        private static final int SOURCE_UNVERIFIED = 0x30;
+        private static final int CLIENT_KEY_REQUIRED = 0x31;
+        private static final int READ_ONLY_KEY = 0x37;
+        private static final int ENCRYPTION_REQUIRED = 0x38;
+        private static final int CANNOT_ENCRYPT = 0x39;
+        /** The status codes of access control. */
+        private static final Map<Integer, String> REFUSALS = Map.of(
+            SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
+            CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
+            0x32, "the cluster key is required (admin-commands=key)",
+            0x33, "the source address is not in allow-clients",
+            0x34, "wrong client key",
+            0x35, "wrong cluster key",
+            0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
+            READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
+            ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
+            CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
+
+        /** Whether an encrypting client believes this status in plaintext. */
+        private static boolean isPlaintextRefusal(int status) {
+            return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
+        }
+    }
+
+    /** Checks the arguments of calls, and turns those of multi-key calls into operations. */
+    private static final class Arguments {
+        private static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
+            return Arrays.stream(keys).map(create).collect(Collectors.toList());
+        }
+
+        private static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
+            List<T> operations = new ArrayList<>();
+            values.forEach((key, value) -> {
+                if (!(value instanceof byte[] || value instanceof String)) {
+                    throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
+                }
+                operations.add(create.apply(
+                    Bytes.utf8(key), value instanceof String ? Bytes.utf8((String) value) : (byte[]) value));
+            });
+            return operations;
+        }
+
+        private static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
+            if (keys.length != values.length) {
+                throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
+            }
+            List<T> operations = new ArrayList<>();
+            for (int place = 0; place < keys.length; place++) {
+                operations.add(create.apply(keys[place], values[place]));
+            }
+            return operations;
+        }
+
+        private static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
+            return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
+        }
+
+        private static void checkKey(byte[] key, int bytesMax) {
+            if (key.length < 1 || bytesMax < key.length) {
+                throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
+            }
+        }
+
+        private static void checkLength(String what, byte[] bytes, int bytesMax) {
+            if (bytesMax < bytes.length) {
+                String allowed = "at most " + bytesMax + " are allowed";
+                throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
+            }
+        }
+    }
+
+    /** Turns a reply into a call's result or exception. */
+    private static final class Replies {
+        private static boolean succeed(Reply reply) {
+            if (reply.status != Status.SUCCESS) {
+                throw new RefusedException(reply.server, reply.status);
+            }
+            return true;
+        }
+
+        private static boolean wasThere(Reply reply) {
+            return reply.status != Status.NO_SUCH_KEY && succeed(reply);
+        }
+
+        private static Optional<byte[]> value(Reply reply) {
+            return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
+        }
+
+        private static Optional<Item> item(Reply reply) {
+            return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+        }
+
+        private static OptionalLong tokenUnless(int status, Reply reply) {
+            return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+        }
+
+        private static OptionalLong numberIfThere(Reply reply) {
+            return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+        }
+
+        private static boolean hasMatched(Reply reply) {
+            return reply.status != Status.CONFLICT && wasThere(reply);
+        }
+
+        private static long number(Reply reply) {
+            succeed(reply);
+            byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
+            if (digits.length == 0) {
+                throw new NumberLostException(reply.server);
+            }
+            try {
+                return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
+            } catch (NumberFormatException notDecimal) {
+                throw malformed(reply);
+            }
+        }
+
+        private static String answered(String server, int code) {
+            return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
+        }
+
+        private static VioletException malformed(Reply reply) {
+            return new VioletException(reply.server + " sent a malformed reply", null);
+        }
+    }
+
+    /** Creates and reads byte arrays. */
+    private static final class Bytes {
+        private static final byte[] NO_BYTES = {};
+
+        /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
+        private static byte[] utf8(String text) {
+            for (int at = 0; at < text.length(); at++) {
+                if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
+                    throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
+                }
+            }
+            return text.getBytes(StandardCharsets.UTF_8);
+        }
+
+        private static byte[][] utf8(String[] texts) {
+            return Arrays.stream(texts).map(Bytes::utf8).toArray(byte[][]::new);
+        }
+
+        private static ByteBuffer littleEndian(byte[] bytes) {
+            return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
+        }
+
+        private static byte[] take(ByteBuffer buffer, int length) {
+            byte[] bytes = new byte[length];
+            buffer.get(bytes);
+            return bytes;
+        }
+
+        private static byte[] randomBytes(int length) {
+            byte[] bytes = new byte[length];
+            RANDOM.nextBytes(bytes);
+            return bytes;
+        }
+
+        private static boolean startsWith(byte[] bytes, byte[] prefix) {
+            return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
+        }
+    }
+
+    /** Uses insertion-ordered collections as queues. */
+    private static final class Ordered {
+        private static <T> T first(Collection<T> ordered) {
+            return ordered.iterator().next();
+        }
+
+        /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
+        private static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
+            map.put(key, value);
+            if (entriesMax < map.size()) {
+                map.remove(first(map.keySet()));
+            }
+        }
+    }
+
+    /** Reads the user's files, and quotes input in error messages. */
+    private static final class Input {
+        /** Reads a file of limited size; "-" is standard input. */
+        private static byte[] read(String path, int bytesMax) throws IOException {
+            try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
+                byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
+                if (bytesMax < bytes.length) {
+                    throw new IOException("exceeds the size limit of " + (bytesMax >> 10) + " KiB");
+                }
+                return bytes;
+            }
+        }
+
+        /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
+        private static String reason(IOException error) {
+            return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
+        }
+
+        /** Escapes the characters that would control a terminal. */
+        private static String shown(String text) {
+            StringBuilder shown = new StringBuilder();
+            for (char one : text.toCharArray()) {
+                boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
+                boolean isControl = Character.isISOControl(one) || isBidirectional;
+                shown.append(isControl ? "\\u{" + Integer.toHexString(one) + "}" : String.valueOf(one));
+            }
+            return shown.toString();
+        }
+    }
+
+    /** Monotonic time in milliseconds. */
+    private static final class Clock {
+        private static final long NEVER = Long.MAX_VALUE;
+        private static final long START = System.nanoTime();
+
+        /** Time since the class was loaded. */
+        private static long nowMs() {
+            return (System.nanoTime() - START) / 1_000_000;
         }
     }
 }

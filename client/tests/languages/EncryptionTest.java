@@ -51,7 +51,7 @@ final class EncryptionTest {
     private static final byte[] COOKIE = unhex("03".repeat(16));
     private static final byte[] GREETING = unhex("566c7453 31 00001000" + "03".repeat(16));
     private static final byte[] ID = bytes("sixteen ID bytes");
-    private static final byte[] REQUEST = Violet.Wire.envelope(ID, Violet.Wire.payload(Violet.GET, KEY, null));
+    private static final byte[] REQUEST = Violet.Wire.envelope(ID, Violet.Wire.payload(Violet.Protocol.GET, KEY, null));
     private static final SocketAddress NODE = InetSocketAddress.createUnresolved("node", 1);
     /** Every key and value that passes a relay contains this text. */
     private static final String PLANTED = "planted-secret";
@@ -260,7 +260,7 @@ final class EncryptionTest {
             relay.datagrams.forEach(datagram -> equal(Math.max(datagram.length, 1_232), 1_232));
             byte[] clientKey = clientKey();
             equal(relay.datagrams.stream().filter(EncryptionTest::isEncrypted)
-                .anyMatch(sent -> command(decrypt(clientKey, sent)) == Violet.GET_PLACEMENT), true);
+                .anyMatch(sent -> command(decrypt(clientKey, sent)) == Violet.Protocol.GET_PLACEMENT), true);
         }
     }
 
@@ -517,7 +517,8 @@ final class EncryptionTest {
             streams.forEach(stream -> equal(text(stream.toByteArray()).contains(PLANTED), false));
             Set<String> nonces = new HashSet<>();
             for (byte[] request : requests) {
-                equal(isEncrypted(request) ? nonces.add(nonce(request)) : command(request) == Violet.HELLO, true);
+                equal(isEncrypted(request) ? nonces.add(nonce(request)) : command(request) == Violet.Protocol.HELLO,
+                    true);
             }
             return sessions().size();
         }

@@ -228,7 +228,8 @@ final class VioletTest {
     }
 
     private static void requests(List<Map<String, String>> vectors) {
-        Map<String, Integer> commands = Map.of("put", Violet.PUT, "get", Violet.GET, "remove", Violet.REMOVE);
+        Map<String, Integer> commands =
+            Map.of("put", Violet.Protocol.PUT, "get", Violet.Protocol.GET, "remove", Violet.Protocol.REMOVE);
         int count = 0;
         for (Map<String, String> vector : vectors) {
             String means = vector.get("means");
@@ -310,7 +311,8 @@ final class VioletTest {
                     packet.setLength(65_507);
                     socket.receive(packet);
                     byte[] request = Arrays.copyOf(packet.getData(), packet.getLength());
-                    boolean isInquiry = Set.of(Violet.IS_ALIVE, Violet.GET_PLACEMENT).contains(command(unsealed(request)));
+                    boolean isInquiry = Set.of(Violet.Protocol.IS_ALIVE, Violet.Protocol.GET_PLACEMENT)
+                        .contains(command(unsealed(request)));
                     if (!isInquiry) {
                         senders.add(packet.getSocketAddress());
                         received.add(request);
@@ -373,7 +375,7 @@ final class VioletTest {
     /** The requests of a batch; empty when it is none. */
     private static List<byte[]> batched(byte[] request) {
         List<byte[]> requests = new ArrayList<>();
-        if (command(request) != Violet.BATCH) {
+        if (command(request) != Violet.Protocol.BATCH) {
             return requests;
         }
         int value = payloadStart(request) + 3;
@@ -534,7 +536,7 @@ final class VioletTest {
             try (Server server = new Server(request -> List.of(reply(unsealed(request), (int) one[0], cookie, null)));
                     Violet violet = new Violet(server.address(), options)) {
                 says(fails(Violet.RefusedException.class, () -> violet.put("key", "value")), (String) one[2]);
-                equal(commands(server), List.of((Boolean) one[1] ? Violet.HELLO : Violet.PUT));
+                equal(commands(server), List.of((Boolean) one[1] ? Violet.Protocol.HELLO : Violet.Protocol.PUT));
             }
         }
     }
@@ -547,10 +549,12 @@ final class VioletTest {
         for (int code : new int[] {0, 5, 0x21}) {
             Iterator<Integer> answers = List.of(3, code).iterator();
             try (Server server = new Server(one -> Collections.nCopies(3,
-                        command(one) == Violet.HELLO ? reply(one, answers.next(), null, 1) : reply(one, "value")));
+                        command(one) == Violet.Protocol.HELLO
+                            ? reply(one, answers.next(), null, 1) : reply(one, "value")));
                     Violet violet = new Violet(server.address(), keyed())) {
                 equal(text(violet.get("a")).get() + text(violet.get("b")).get(), "valuevalue");
-                equal(commands(server), List.of(Violet.HELLO, Violet.HELLO, Violet.GET, Violet.GET));
+                equal(commands(server),
+                    List.of(Violet.Protocol.HELLO, Violet.Protocol.HELLO, Violet.Protocol.GET, Violet.Protocol.GET));
                 equal(ByteBuffer.wrap(server.received.get(0), 24, 9), ByteBuffer.wrap(unhex("01 c6517bc1f846bb9b")));
             }
         }
@@ -571,7 +575,8 @@ final class VioletTest {
     private static void write(Violet.Options options, Integer... statuses) throws Exception {
         Iterator<Integer> answers = List.of(statuses).iterator();
         Function<byte[], List<byte[]>> script = one -> {
-            int status = unsealed(one) == one ? 0x31 : command(unsealed(one)) == Violet.GET ? 0 : answers.next();
+            int status =
+                unsealed(one) == one ? 0x31 : command(unsealed(one)) == Violet.Protocol.GET ? 0 : answers.next();
             byte[] reply = reply(unsealed(one), status, new byte[16], null);
             // The result of an unanswered copy arrives behind the last refusal.
             boolean isLast = statuses[0] < 0 && !answers.hasNext();
@@ -1111,7 +1116,7 @@ final class VioletTest {
                 Violet violet = new Violet(List.of(dead.address(), good.address()))) {
             AtomicBoolean isProbed = new AtomicBoolean();
             dead.onInquiry = one -> {
-                isProbed.compareAndSet(false, command(one) == Violet.IS_ALIVE);
+                isProbed.compareAndSet(false, command(one) == Violet.Protocol.IS_ALIVE);
                 return List.of(reply(one, ""));
             };
             eventually(() -> violet.remove("key") && isProbed.get());
@@ -1214,7 +1219,7 @@ final class VioletTest {
         Joiner joiner = new Joiner(VioletTest::storingBatches);
         AtomicInteger puts = new AtomicInteger();
         List<Function<byte[], List<byte[]>>> scripts = List.of(one -> 1_232 < one.length ? List.of() : joiner.apply(one),
-            one -> command(one) == Violet.PUT && puts.incrementAndGet() == 3 ? storing(one) : List.of());
+            one -> command(one) == Violet.Protocol.PUT && puts.incrementAndGet() == 3 ? storing(one) : List.of());
         for (Function<byte[], List<byte[]>> script : scripts) {
             try (Server server = new Server(script); Violet violet = new Violet(server.address(), SHORT, SHORT, PATIENT)) {
                 violet.put("key", new byte[3_000]);
@@ -1263,10 +1268,10 @@ final class VioletTest {
             };
             // One call is enough to learn the members.
             violet.removeMany(numbers(64));
-            eventually(() -> inquiries.contains(Violet.IS_ALIVE));
+            eventually(() -> inquiries.contains(Violet.Protocol.IS_ALIVE));
             eventually(() -> violet.remove("key") && !member.received.isEmpty());
             listed.socket.close();
-            eventually(() -> violet.scan("").iterator().hasNext() && inquiries.contains(Violet.GET_PLACEMENT));
+            eventually(() -> violet.scan("").iterator().hasNext() && inquiries.contains(Violet.Protocol.GET_PLACEMENT));
             numbers(20).forEach(prefix -> equal(violet.scan(prefix).iterator().hasNext(), true));
         }
     }
@@ -1411,7 +1416,7 @@ final class VioletTest {
                 server.received.clear();
                 violet.put("plain", new byte[3_000]);
                 violet.removeMany("a", "b");
-                equal(commands(server), List.of(Violet.PUT, Violet.BATCH));
+                equal(commands(server), List.of(Violet.Protocol.PUT, Violet.Protocol.BATCH));
             }
         }
     }
@@ -1829,7 +1834,8 @@ final class VioletTest {
     }
 
     private static void cancellation() throws Exception {
-        try (Server server = new Server(one -> command(one) == Violet.GET ? List.of(reply(one, "")) : List.of());
+        try (Server server = new Server(
+            one -> command(one) == Violet.Protocol.GET ? List.of(reply(one, "")) : List.of());
                 Violet violet = new Violet(server.address(), PATIENT)) {
             Violet.Async async = violet.async();
             Future<?> stuck = async.remove("key");
@@ -1846,7 +1852,7 @@ final class VioletTest {
             async.get("key").get(10, TimeUnit.SECONDS);
             gate.release();
             equal(server.received.stream().map(VioletTest::command).collect(Collectors.toList()),
-                List.of(Violet.REMOVE, Violet.GET, Violet.GET));
+                List.of(Violet.Protocol.REMOVE, Violet.Protocol.GET, Violet.Protocol.GET));
         }
     }
 
@@ -1902,7 +1908,7 @@ final class VioletTest {
     }
 
     private static void fullWindows() throws Exception {
-        try (Server server = new Server(one -> command(one) == Violet.GET ? storing(one) : List.of());
+        try (Server server = new Server(one -> command(one) == Violet.Protocol.GET ? storing(one) : List.of());
                 Violet violet = new Violet(server.address(), PATIENT)) {
             violet.async().getMany(numbers(2_000));
             numbers(2_000).forEach(key -> violet.async().remove("slow " + key));
@@ -1935,7 +1941,8 @@ final class VioletTest {
 
     private static void failedMerges() throws Exception {
         for (int status : new int[] {Violet.Status.OUT_OF_SPACE, Violet.Status.INTERNAL_FAILURE}) {
-            try (Server server = new Server(one -> command(one) == Violet.GET ? List.of(reply(one, "old")) : List.of());
+            try (Server server = new Server(
+                one -> command(one) == Violet.Protocol.GET ? List.of(reply(one, "old")) : List.of());
                     Violet violet = new Violet(server.address(), PATIENT)) {
                 Future<?> blocker = violet.async().remove("key");
                 Future<?> head = violet.async().put("key", bytes("one"));
