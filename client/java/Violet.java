@@ -128,63 +128,59 @@ public final class Violet implements AutoCloseable {
     /** Idle engines that are kept, each with a UDP socket. Each running call allows one more, which avoids churn. */
     private static final int IDLE_ENGINES_MAX = 8;
 
-    private static final SecureRandom RANDOM = new SecureRandom();
-    private static final Cleaner CLEANER = Cleaner.create();
+    static final SecureRandom RANDOM = new SecureRandom();
+    static final Cleaner CLEANER = Cleaner.create();
 
-    /** Not private, for tests. A lookup replaces the list, and never changes it in place. */
+    /** A lookup replaces the list, and never changes it in place. */
     volatile List<Server> servers;
-    private volatile Set<SocketAddress> listedAddresses;
-    private volatile boolean isLoopback;
+    volatile Set<SocketAddress> listedAddresses;
+    volatile boolean isLoopback;
     private final List<Host> hosts;
-    private final boolean hasNames;
+    final boolean hasNames;
     private final Resolver resolver;
     /** When the next round of lookups may start; never while one is running. */
     private final AtomicLong refreshFromMs = new AtomicLong();
     /** When that round is due without a timeout. Tests lower it. */
     volatile long namesExpireAtMs = Clock.nowMs() + NAMES_USED_FOR_MS;
-    /** Not private, for tests. */
     final Timeouts timeouts;
-    private final long deadlineMs;
-    private final int datagramBytes;
-    private final byte[] clientKey;
+    final long deadlineMs;
+    final int datagramBytes;
+    final byte[] clientKey;
     /** Null unless the client encrypts. */
-    private final Secret secret;
+    final Secret secret;
     /** What a cluster tag and a seal or encryption add to a request. */
-    private final int protectionBytes;
+    final int protectionBytes;
     /** The payload of a hello; null unless the client has a key and does not encrypt. */
-    private final byte[] hello;
-    /** Not private, for tests. */
+    final byte[] hello;
     final Router router;
-    /** Not private, for tests. */
     final Transports transports = new Transports(this);
-    private final Async async = new Async(new EventLoop(this));
+    final Async async = new Async(new EventLoop(this));
     /** Runs the blocking calls that use streams. */
-    private final EventLoop streamLoop = new EventLoop(this);
-    /** Not private, for tests. */
+    final EventLoop streamLoop = new EventLoop(this);
     final Set<Engine> engines = ConcurrentHashMap.newKeySet();
     /** Each blocking call takes an engine and puts it back, so threads do not wait for each other. */
     private final ConcurrentLinkedDeque<Engine> idle = new ConcurrentLinkedDeque<>();
     /** Idle engines minus borrowed ones. */
     private final AtomicInteger spareEngines = new AtomicInteger();
     /** A batch was answered, so the servers are Violet nodes. */
-    private volatile boolean hasBatchReply;
+    volatile boolean hasBatchReply;
     /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
-    private volatile boolean hasItems;
+    volatile boolean hasItems;
     /** When item commands may be batched again. */
-    private volatile long itemBatchesFromMs;
+    volatile long itemBatchesFromMs;
     /** When batches may be sent in pieces again. */
-    private volatile long piecesFromMs;
+    volatile long piecesFromMs;
     /** When a plain GET may try a stream again, which needs item commands. */
-    private volatile long itemsFromMs;
+    volatile long itemsFromMs;
     /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
-    private volatile long streamsFromMs;
+    volatile long streamsFromMs;
     /** When batches may be tried next; never if the servers reject them. */
-    private final AtomicLong batchesFromMs = new AtomicLong();
+    final AtomicLong batchesFromMs = new AtomicLong();
     /** Tests lower it. */
     long resendAgeMsMax = RESEND_AGE_MS_MAX;
     /** An encryption session ends after this many datagrams, so its counter never wraps. Tests lower it. */
     int sessionDatagramsMax = Integer.MAX_VALUE;
-    private volatile boolean isClosed;
+    volatile boolean isClosed;
 
     /**
      * A client of these servers: the path of a file with a HOST:PORT a line, as {@code violet cluster} writes it, or
@@ -216,7 +212,7 @@ public final class Violet implements AutoCloseable {
         this(options, Servers.find(servers, options.resolver, Violet::warn));
     }
 
-    private Violet(Options options, List<Host> hosts) {
+    Violet(Options options, List<Host> hosts) {
         this.hosts = hosts;
         list(Host.serversOf(hosts));
         hasNames = hosts.stream().anyMatch(Host::isName);
@@ -592,7 +588,7 @@ public final class Violet implements AutoCloseable {
         /** The same limit for the bytes of their requests. */
         public static final int QUEUED_BYTES_MAX = 64 << 20;
 
-        private final EventLoop loop;
+        final EventLoop loop;
 
         private Async(EventLoop loop) {
             this.loop = loop;
@@ -811,10 +807,10 @@ public final class Violet implements AutoCloseable {
 
     /** An entry of a batch, whose result has type T. It is checked when it is created, and copies its arguments. */
     public static final class Operation<T> {
-        private static final Function<Reply, Optional<byte[]>> VALUE = Replies::value;
+        static final Function<Reply, Optional<byte[]>> VALUE = Replies::value;
 
-        private final Command command;
-        private final Function<Reply, T> conclude;
+        final Command command;
+        final Function<Reply, T> conclude;
 
         private Operation(Command command, Function<Reply, T> conclude) {
             this.command = command;
@@ -979,7 +975,7 @@ public final class Violet implements AutoCloseable {
         /** Built on first use. */
         private Map<Operation<?>, Integer> places;
 
-        private Results(List<? extends Operation<?>> operations, Call call) {
+        Results(List<? extends Operation<?>> operations, Call call) {
             if (call.failure != null) {
                 throw call.failure;
             }
@@ -1070,8 +1066,8 @@ public final class Violet implements AutoCloseable {
 
     /** A part of a scan. */
     public static final class Page {
-        private final List<byte[]> keys = new ArrayList<>();
-        private final Operation<Page> next;
+        final List<byte[]> keys = new ArrayList<>();
+        final Operation<Page> next;
         private final List<String> unreachable;
 
         private Page(byte[] prefix, Reply reply) {
@@ -1231,9 +1227,9 @@ public final class Violet implements AutoCloseable {
 
     /** A value to store as an item. It has no expiry and flags 0 unless they are given; each method returns a copy. */
     public static final class Value {
-        private final byte[] bytes;
-        private final Duration ttl;
-        private final int flags;
+        final byte[] bytes;
+        final Duration ttl;
+        final int flags;
 
         private Value(byte[] bytes, Duration ttl, int flags) {
             this.bytes = Objects.requireNonNull(bytes);
@@ -1264,13 +1260,13 @@ public final class Violet implements AutoCloseable {
 
     /** A stored value and its metadata. */
     public static final class Item {
-        private static final int HEAD_BYTES = 20;
-        private final long token;
+        static final int HEAD_BYTES = 20;
+        final long token;
         private final long ttlMs;
         private final int flags;
-        private final byte[] value;
+        final byte[] value;
 
-        private Item(Reply reply) {
+        Item(Reply reply) {
             Replies.succeed(reply);
             if (reply.value.length < HEAD_BYTES) {
                 throw Replies.malformed(reply);
@@ -1531,7 +1527,7 @@ public final class Violet implements AutoCloseable {
         return ask(new Operation<>(command, reply -> reply));
     }
 
-    private <T> T ask(Operation<T> operation) {
+    <T> T ask(Operation<T> operation) {
         return run(List.of(operation)).conclude(operation, 0);
     }
 
@@ -1586,12 +1582,12 @@ public final class Violet implements AutoCloseable {
         servers = found;
     }
 
-    private boolean isListed(Server server) {
+    boolean isListed(Server server) {
         return listedAddresses.contains(server.address);
     }
 
     /** Whether the servers are known to be Violet nodes. */
-    private boolean isViolet() {
+    boolean isViolet() {
         return hasBatchReply || hasItems;
     }
 
@@ -1645,7 +1641,7 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    private static IllegalStateException closed() {
+    static IllegalStateException closed() {
         return new IllegalStateException("the client is closed");
     }
 
@@ -1680,7 +1676,7 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    private Engine openEngine(boolean isShared) {
+    Engine openEngine(boolean isShared) {
         try {
             Engine engine = new Engine(this, isShared);
             engines.add(engine);
@@ -1827,7 +1823,7 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private static void closeQuietly(Closeable resource) {
+        static void closeQuietly(Closeable resource) {
             try {
                 resource.close();
             } catch (IOException ignored) {
@@ -2245,12 +2241,12 @@ public final class Violet implements AutoCloseable {
 
     /** Checks the arguments of an item command and encodes it. */
     private static final class ItemCommand {
-        private static final int HEAD_BYTES = 39;
-        private static final int OPTIONS_AT = 1;
-        private static final int TOKEN_AT = 15;
-        private static final int DELTA_AT = 23;
-        private static final int INITIAL_AT = 31;
-        private static final int HAS_INITIAL = 1;
+        static final int HEAD_BYTES = 39;
+        static final int OPTIONS_AT = 1;
+        static final int TOKEN_AT = 15;
+        static final int DELTA_AT = 23;
+        static final int INITIAL_AT = 31;
+        static final int HAS_INITIAL = 1;
         private static final int HAS_TTL = 2;
         /** 1,000 years. */
         private static final Duration TTL_MAX = Duration.ofDays(365_000);
@@ -2356,7 +2352,7 @@ public final class Violet implements AutoCloseable {
         long sendByMs = Clock.NEVER;
 
         /** Built on first use. */
-        private byte[] datagram;
+        byte[] datagram;
         /** The queue in which it waits for room in the window. */
         Deque<Request> lane;
         Flight flight;
@@ -2497,7 +2493,7 @@ public final class Violet implements AutoCloseable {
         Runnable onDone;
         /** The queues that order its requests. Futures share them, but blocking calls do not wait for each other. */
         Map<ByteBuffer, KeyQueue> keys;
-        int longestValueBytes;
+        private int longestValueBytes;
         boolean hasDeferred;
         boolean hasFuture;
 
@@ -2555,7 +2551,7 @@ public final class Violet implements AutoCloseable {
      * executes at most once, and each request gets the result that it would have if the run were not interrupted.
      */
     private static final class Merge {
-        static final int REQUESTS_MAX = 1_024;
+        private static final int REQUESTS_MAX = 1_024;
         /** An odd number, which spreads the tokens of overwritten items. */
         private static final long TOKEN_STEP = 0x9e3779b97f4a7c15L;
 
@@ -2749,13 +2745,13 @@ public final class Violet implements AutoCloseable {
     /** Chooses between datagrams and streams for all engines of a client. */
     static final class Transports {
         /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
-        private static final int NETWORK_DATAGRAM_BYTES = 1_232;
+        static final int NETWORK_DATAGRAM_BYTES = 1_232;
         /** Below macOS's default limit of 9,216 bytes. */
         private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
         /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
-        private static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
+        static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
         /** The longest value of an item that uses pieces while there is no stream. */
-        private static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
+        static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
         /** After so many silent attempts, the path may be dropping long datagrams. */
         private static final int NARROW_AFTER_ATTEMPTS = 2;
         private static final long NARROW_FOR_MS = 30_000;
@@ -2770,39 +2766,39 @@ public final class Violet implements AutoCloseable {
         /** Whether streams probe the MTU even on loopback. Tests set it. */
         boolean probesLoopback;
         /** How long the last stream took to open. */
-        private volatile long openingMs;
+        volatile long openingMs;
         private volatile long narrowUntilMs;
         /** A long reply was lost shortly before. */
-        private volatile long congestedUntilMs;
-        private final Lengths lengths = new Lengths();
+        volatile long congestedUntilMs;
+        final Lengths lengths = new Lengths();
 
         Transports(Violet client) {
             this.client = client;
         }
 
-        private void onSilence(int attempts, long now) {
+        void onSilence(int attempts, long now) {
             if (NARROW_AFTER_ATTEMPTS <= attempts) {
                 narrowUntilMs = now + NARROW_FOR_MS;
             }
         }
 
-        private boolean isNarrow(long now) {
+        boolean isNarrow(long now) {
             return now < narrowUntilMs;
         }
 
         /** Whether datagrams must avoid IP fragments. */
-        private boolean isLimited(long now) {
+        boolean isLimited(long now) {
             return 0 < client.datagramBytes || !client.isLoopback || isNarrow(now);
         }
 
-        private int datagramBytesMax(long now) {
+        int datagramBytesMax(long now) {
             int bytes =
                 0 < client.datagramBytes ? client.datagramBytes
                     : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
             return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
         }
 
-        private boolean isOversized(Command command, long now) {
+        boolean isOversized(Command command, long now) {
             int bytes = command.code == Protocol.ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
             return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + Wire.ENVELOPE_BYTES_MAX + bytes;
         }
@@ -2812,32 +2808,32 @@ public final class Violet implements AutoCloseable {
         }
 
         /** Whether an item write fits neither a datagram nor pieces. */
-        private boolean needsFragments(Command command, long now) {
+        boolean needsFragments(Command command, long now) {
             return command.code == Protocol.ITEM && isOversized(command, now)
                 && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < client.piecesFromMs);
         }
 
-        private int valueBytes(Command command) {
+        int valueBytes(Command command) {
             return command.isGet() ? lengths.predict(command.checksum) : command.valueBytes();
         }
 
-        private void onRead(Command command, int valueBytes, long now) {
+        void onRead(Command command, int valueBytes, long now) {
             lengths.onRead(command.checksum, valueBytes, isLongReply(valueBytes, now));
         }
 
-        private Traffic traffic(Request request, long now) {
+        Traffic traffic(Request request, long now) {
             int bytes = valueBytes(request.command);
             boolean isLong = request.command.isWrite ? isOversized(request.command, now) : isLongReply(bytes, now);
             return Traffic.of(request, isLong, ITEM_VALUE_BYTES_MAX < bytes || needsFragments(request.command, now));
         }
 
-        private boolean needsStream(Request request, long now) {
+        boolean needsStream(Request request, long now) {
             return request.needsStream || ITEM_VALUE_BYTES_MAX < request.command.valueBytes()
                 || needsFragments(request.command, now) && client.streamsFromMs <= now;
         }
 
         /** Whether a stream is better for a request that datagrams could carry. */
-        private boolean prefersStream(Request request, long now) {
+        boolean prefersStream(Request request, long now) {
             Command command = request.command;
             boolean isItem = command.code == Protocol.ITEM
                 || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
@@ -2854,11 +2850,11 @@ public final class Violet implements AutoCloseable {
             return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
         }
 
-        private boolean needsMtuProbe(Server server) {
+        boolean needsMtuProbe(Server server) {
             return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
         }
 
-        private boolean usesStreams(Call call) {
+        boolean usesStreams(Call call) {
             for (Request request : call.requests) {
                 if (needsStream(request, call.startMs) || prefersStream(request, call.startMs)) {
                     return true;
@@ -2868,7 +2864,7 @@ public final class Violet implements AutoCloseable {
         }
 
         /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
-        private long openingWaitMs(boolean hasWorkingStream, long now) {
+        long openingWaitMs(boolean hasWorkingStream, long now) {
             if (client.deadlineMs == Clock.NEVER && (hasWorkingStream || now < congestedUntilMs)) {
                 // A full link delays the opening, and datagrams would make that worse.
                 return client.timeouts.fallBackMs;
@@ -3700,7 +3696,7 @@ public final class Violet implements AutoCloseable {
 
         private final Violet client;
         private final Engine engine;
-        private final Channel channel;
+        final Channel channel;
         private final Map<Lane, Deque<Request>> lanes = new LinkedHashMap<>();
         private final Map<ByteBuffer, Flight> flights = new LinkedHashMap<>();
         private final Map<ByteBuffer, Inquiry> inquiries = new LinkedHashMap<>();
@@ -4563,7 +4559,7 @@ public final class Violet implements AutoCloseable {
 
         private final Violet client;
         private final Engine engine;
-        private final Map<Lane, Stream> open = new LinkedHashMap<>();
+        final Map<Lane, Stream> open = new LinkedHashMap<>();
         /** All reads and writes pass through it. Null until the first stream opens. */
         private ByteBuffer scratch;
         /** A stream has made progress recently, so until then TCP is not thought to be blocked. */
@@ -5112,16 +5108,16 @@ public final class Violet implements AutoCloseable {
         private static final int NONCE_BYTES = 16;
         private static final int GREETING_BYTES = MAGIC.length + 1 + Integer.BYTES + NONCE_BYTES;
         private static final int MAC_BYTES = 16;
-        private static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
+        static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
         private static final int REPLY_BYTES_MAX = Protocol.ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
         /** The most that one system call reads or writes. */
-        private static final int CHUNK_BYTES = 128 << 10;
+        static final int CHUNK_BYTES = 128 << 10;
         /** Fills a jumbo frame, and fits TCP's initial window. */
         private static final int MTU_PROBE_BYTES = 9_000;
         private static final byte UNKNOWN_VERB = -1;
-        private static final String CLOSED = "the connection was closed";
+        static final String CLOSED = "the connection was closed";
         /** Far below the 49 days after which a request's start limit would overflow. */
-        private static final long AGE_MS_MAX = 86_400_000;
+        static final long AGE_MS_MAX = 86_400_000;
 
         final Server server;
         final SocketChannel socket = SocketChannel.open();
@@ -5148,7 +5144,7 @@ public final class Violet implements AutoCloseable {
         private int inputBytes = GREETING_BYTES;
         /** Collects it if it spans reads; otherwise null. */
         private ByteBuffer input;
-        private byte[] greeting;
+        byte[] greeting;
         private Mac mac;
         private long signed;
         /** Null unless the client encrypts. */
@@ -5341,7 +5337,7 @@ public final class Violet implements AutoCloseable {
         private final List<Call> submitted = new ArrayList<>();
         private final List<Call> cancelled = new ArrayList<>();
         /** Null while no thread runs. */
-        private volatile Engine engine;
+        volatile Engine engine;
         private int queuedOperations;
         private long queuedBytes;
 
@@ -5579,7 +5575,7 @@ public final class Violet implements AutoCloseable {
     /** The retry schedule: the user's waits, or else one that follows the measured RTT and the deadline. */
     static final class Timeouts {
         /** A request reaches this many servers within its deadline. */
-        private static final int DEADLINE_SERVERS = 3;
+        static final int DEADLINE_SERVERS = 3;
         /** The first wait before any RTT is known. */
         private static final long INITIAL_WAIT_MS = 150;
         /** Keeps a tiny deadline from causing a burst of retries. */
@@ -5587,9 +5583,9 @@ public final class Violet implements AutoCloseable {
         private static final long WAIT_MS_MAX = 2_000;
         private static final int BACKOFF_FACTOR = 3;
         /** The total length of the adaptive schedule. */
-        private static final long PATIENCE_MS = 6_450;
+        static final long PATIENCE_MS = 6_450;
         /** A node can take this long to replicate a large value, and a retry is expensive. */
-        private static final long STREAM_WAIT_MS = 2_000;
+        static final long STREAM_WAIT_MS = 2_000;
         /** Leaves time for TCP to resend a lost SYN. */
         private static final long FALL_BACK_MS_MAX = 2_000;
         /** Leaves time for TCP to resend a lost segment. */
@@ -5687,7 +5683,7 @@ public final class Violet implements AutoCloseable {
             return Math.max(Math.max(WAIT_MS_MIN, floorMs()), Math.min(waitMs, shareMs));
         }
 
-        private long dueMs(Flight flight, long now, long waitMsMin) {
+        long dueMs(Flight flight, long now, long waitMsMin) {
             Request first = flight.requests.get(0);
             long waitMs = waitMs(flight.workload(), first.timeouts);
             waitMs = isAdaptive() ? Math.max(waitMs, Math.min(waitMsMin, shareMs)) : waitMs;
@@ -5695,7 +5691,7 @@ public final class Violet implements AutoCloseable {
             return now + (isAdaptive() ? Math.min(waitMs, PATIENCE_MS - elapsedMs) : waitMs);
         }
 
-        private boolean isExhausted(Request request, long now) {
+        boolean isExhausted(Request request, long now) {
             return isAdaptive() ? request.scheduleStartMs <= now - PATIENCE_MS : waitsMs.length <= request.timeouts;
         }
     }
@@ -5827,7 +5823,7 @@ public final class Violet implements AutoCloseable {
             return links.computeIfAbsent(server.address, address -> new Link());
         }
 
-        private static boolean isLoopback(Server server) {
+        static boolean isLoopback(Server server) {
             return server.address.getAddress().isLoopbackAddress();
         }
 
@@ -5900,9 +5896,9 @@ public final class Violet implements AutoCloseable {
         private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
         /** A short-lived client would not recover the cost of fetching the placement. */
         private static final int ANSWERS_BEFORE_ROUTING = 64;
-        private static final long TICK_MS = 100;
+        static final long TICK_MS = 100;
         /** Enough to fetch the placement and probe its members, with one retry. */
-        private static final long DISCOVERY_MS = 3_000;
+        static final long DISCOVERY_MS = 3_000;
         private static final int PROBES_PER_TICK_MAX = 16;
         /** Between probes of a candidate, and before a lost placement request is repeated. */
         private static final long INTERVAL_MS_MIN = 1_000;
@@ -6238,7 +6234,7 @@ public final class Violet implements AutoCloseable {
         /** Null for those that are down. */
         private final Server[] members;
         /** Of all members. */
-        private final Set<SocketAddress> addresses = new HashSet<>();
+        final Set<SocketAddress> addresses = new HashSet<>();
         private final char[] indices;
 
         private Placement(ByteBuffer table) throws IOException {
@@ -6290,7 +6286,7 @@ public final class Violet implements AutoCloseable {
         /** Joins the pages of one version of the table. */
         static final class Download {
             private static final int HEAD_BYTES = 16;
-            private final ByteArrayOutputStream table = new ByteArrayOutputStream();
+            final ByteArrayOutputStream table = new ByteArrayOutputStream();
             private long version;
             private int tableBytes;
 
@@ -6461,11 +6457,11 @@ public final class Violet implements AutoCloseable {
     /** Datagrams: ../proto/violet.proto describes them. */
     static final class Wire {
         /** The most that a datagram without a key adds to its value field. */
-        private static final int ENVELOPE_BYTES_MAX = 37;
+        static final int ENVELOPE_BYTES_MAX = 37;
         /** The most that an entry of a batch reply adds to its value. */
-        private static final int REPLY_OVERHEAD_BYTES = 49;
+        static final int REPLY_OVERHEAD_BYTES = 49;
         /** Checksum and length of the whole batch, index and count. The key of an uncut batch takes as much. */
-        private static final int PIECE_HEAD_BYTES = 8;
+        static final int PIECE_HEAD_BYTES = 8;
         /** What the key and version fields add to a payload, beyond the key itself. */
         static final int PUT_OVERHEAD_BYTES = 4;
         /** The highest field number that this client reads. */
@@ -6545,7 +6541,7 @@ public final class Violet implements AutoCloseable {
             return out.position(Protocol.SEAL_BYTES).put(request).array();
         }
 
-        private static long checksum(byte[] id, byte[] payload) {
+        static long checksum(byte[] id, byte[] payload) {
             CRC32 checksum = new CRC32();
             checksum.update(id);
             checksum.update(payload);
@@ -6848,7 +6844,7 @@ public final class Violet implements AutoCloseable {
             return (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
         }
 
-        private static Set<SocketAddress> addresses(List<Server> servers) {
+        static Set<SocketAddress> addresses(List<Server> servers) {
             return servers.stream().map(server -> server.address).collect(Collectors.toSet());
         }
     }
@@ -6983,37 +6979,37 @@ public final class Violet implements AutoCloseable {
         static final int HELLO = 0x2d;
         static final int BATCH_PIECE = 0x2e;
 
-        private static final int CONTEXT_BYTES_MAX = 1_000;
-        private static final int ID_BYTES = 16;
-        private static final int DATAGRAM_BYTES_MAX = 65_507;
+        static final int CONTEXT_BYTES_MAX = 1_000;
+        static final int ID_BYTES = 16;
+        static final int DATAGRAM_BYTES_MAX = 65_507;
         /** Servers take no more requests in one batch. */
-        private static final int BATCH_REQUESTS_MAX = 64;
+        static final int BATCH_REQUESTS_MAX = 64;
         /** The limit of servers on a batch, and on all parts of its reply together. */
-        private static final int BATCH_BYTES_MAX = 59_000;
+        static final int BATCH_BYTES_MAX = 59_000;
         /** Servers do not split replies into smaller datagrams. */
-        private static final int BATCH_BYTES_MIN = 512;
+        static final int BATCH_BYTES_MIN = 512;
 
-        private static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
-        private static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
-        private static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
-        private static final int SEAL_BYTES = 49;
-        private static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
-        private static final int TAG_HEADER_BYTES = 17;
+        static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
+        static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
+        static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
+        static final int SEAL_BYTES = 49;
+        static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
+        static final int TAG_HEADER_BYTES = 17;
         /** The kind of a hello from a client that seals with the client key. */
-        private static final byte SEALING_KIND = 1;
-        private static final int COOKIE_BYTES = 16;
+        static final byte SEALING_KIND = 1;
+        static final int COOKIE_BYTES = 16;
         /** Half the time for which a node accepts a cookie. */
-        private static final long COOKIE_USED_FOR_MS = 60_000;
-        private static final int CLIENT_KEY_BYTES_MIN = 16;
-        private static final int CLIENT_KEY_BYTES_MAX = 4_096;
+        static final long COOKIE_USED_FOR_MS = 60_000;
+        static final int CLIENT_KEY_BYTES_MIN = 16;
+        static final int CLIENT_KEY_BYTES_MAX = 4_096;
 
-        private static final int SOURCE_UNVERIFIED = 0x30;
-        private static final int CLIENT_KEY_REQUIRED = 0x31;
-        private static final int READ_ONLY_KEY = 0x37;
-        private static final int ENCRYPTION_REQUIRED = 0x38;
-        private static final int CANNOT_ENCRYPT = 0x39;
+        static final int SOURCE_UNVERIFIED = 0x30;
+        static final int CLIENT_KEY_REQUIRED = 0x31;
+        static final int READ_ONLY_KEY = 0x37;
+        static final int ENCRYPTION_REQUIRED = 0x38;
+        static final int CANNOT_ENCRYPT = 0x39;
         /** The status codes of access control. */
-        private static final Map<Integer, String> REFUSALS = Map.of(
+        static final Map<Integer, String> REFUSALS = Map.of(
             SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
             CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
             0x32, "the cluster key is required (admin-commands=key)",
@@ -7026,18 +7022,18 @@ public final class Violet implements AutoCloseable {
             CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
 
         /** Whether an encrypting client believes this status in plaintext. */
-        private static boolean isPlaintextRefusal(int status) {
+        static boolean isPlaintextRefusal(int status) {
             return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
         }
     }
 
     /** Checks the arguments of calls, and turns those of multi-key calls into operations. */
     private static final class Arguments {
-        private static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
+        static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
             return Arrays.stream(keys).map(create).collect(Collectors.toList());
         }
 
-        private static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
+        static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
             List<T> operations = new ArrayList<>();
             values.forEach((key, value) -> {
                 if (!(value instanceof byte[] || value instanceof String)) {
@@ -7049,7 +7045,7 @@ public final class Violet implements AutoCloseable {
             return operations;
         }
 
-        private static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
+        static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
             if (keys.length != values.length) {
                 throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
             }
@@ -7060,17 +7056,17 @@ public final class Violet implements AutoCloseable {
             return operations;
         }
 
-        private static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
+        static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
             return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
         }
 
-        private static void checkKey(byte[] key, int bytesMax) {
+        static void checkKey(byte[] key, int bytesMax) {
             if (key.length < 1 || bytesMax < key.length) {
                 throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
             }
         }
 
-        private static void checkLength(String what, byte[] bytes, int bytesMax) {
+        static void checkLength(String what, byte[] bytes, int bytesMax) {
             if (bytesMax < bytes.length) {
                 String allowed = "at most " + bytesMax + " are allowed";
                 throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
@@ -7080,38 +7076,38 @@ public final class Violet implements AutoCloseable {
 
     /** Turns a reply into a call's result or exception. */
     private static final class Replies {
-        private static boolean succeed(Reply reply) {
+        static boolean succeed(Reply reply) {
             if (reply.status != Status.SUCCESS) {
                 throw new RefusedException(reply.server, reply.status);
             }
             return true;
         }
 
-        private static boolean wasThere(Reply reply) {
+        static boolean wasThere(Reply reply) {
             return reply.status != Status.NO_SUCH_KEY && succeed(reply);
         }
 
-        private static Optional<byte[]> value(Reply reply) {
+        static Optional<byte[]> value(Reply reply) {
             return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
         }
 
-        private static Optional<Item> item(Reply reply) {
+        static Optional<Item> item(Reply reply) {
             return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
         }
 
-        private static OptionalLong tokenUnless(int status, Reply reply) {
+        static OptionalLong tokenUnless(int status, Reply reply) {
             return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
         }
 
-        private static OptionalLong numberIfThere(Reply reply) {
+        static OptionalLong numberIfThere(Reply reply) {
             return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
         }
 
-        private static boolean hasMatched(Reply reply) {
+        static boolean hasMatched(Reply reply) {
             return reply.status != Status.CONFLICT && wasThere(reply);
         }
 
-        private static long number(Reply reply) {
+        static long number(Reply reply) {
             succeed(reply);
             byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
             if (digits.length == 0) {
@@ -7124,21 +7120,21 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private static String answered(String server, int code) {
+        static String answered(String server, int code) {
             return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
         }
 
-        private static VioletException malformed(Reply reply) {
+        static VioletException malformed(Reply reply) {
             return new VioletException(reply.server + " sent a malformed reply", null);
         }
     }
 
     /** Creates and reads byte arrays. */
     private static final class Bytes {
-        private static final byte[] NO_BYTES = {};
+        static final byte[] NO_BYTES = {};
 
         /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
-        private static byte[] utf8(String text) {
+        static byte[] utf8(String text) {
             for (int at = 0; at < text.length(); at++) {
                 if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
                     throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
@@ -7147,39 +7143,39 @@ public final class Violet implements AutoCloseable {
             return text.getBytes(StandardCharsets.UTF_8);
         }
 
-        private static byte[][] utf8(String[] texts) {
+        static byte[][] utf8(String[] texts) {
             return Arrays.stream(texts).map(Bytes::utf8).toArray(byte[][]::new);
         }
 
-        private static ByteBuffer littleEndian(byte[] bytes) {
+        static ByteBuffer littleEndian(byte[] bytes) {
             return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
         }
 
-        private static byte[] take(ByteBuffer buffer, int length) {
+        static byte[] take(ByteBuffer buffer, int length) {
             byte[] bytes = new byte[length];
             buffer.get(bytes);
             return bytes;
         }
 
-        private static byte[] randomBytes(int length) {
+        static byte[] randomBytes(int length) {
             byte[] bytes = new byte[length];
             RANDOM.nextBytes(bytes);
             return bytes;
         }
 
-        private static boolean startsWith(byte[] bytes, byte[] prefix) {
+        static boolean startsWith(byte[] bytes, byte[] prefix) {
             return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
         }
     }
 
     /** Uses insertion-ordered collections as queues. */
     private static final class Ordered {
-        private static <T> T first(Collection<T> ordered) {
+        static <T> T first(Collection<T> ordered) {
             return ordered.iterator().next();
         }
 
         /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
-        private static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
+        static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
             map.put(key, value);
             if (entriesMax < map.size()) {
                 map.remove(first(map.keySet()));
@@ -7190,7 +7186,7 @@ public final class Violet implements AutoCloseable {
     /** Reads the user's files, and quotes input in error messages. */
     private static final class Input {
         /** Reads a file of limited size; "-" is standard input. */
-        private static byte[] read(String path, int bytesMax) throws IOException {
+        static byte[] read(String path, int bytesMax) throws IOException {
             try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
                 byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
                 if (bytesMax < bytes.length) {
@@ -7201,12 +7197,12 @@ public final class Violet implements AutoCloseable {
         }
 
         /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
-        private static String reason(IOException error) {
+        static String reason(IOException error) {
             return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
         }
 
         /** Escapes the characters that would control a terminal. */
-        private static String shown(String text) {
+        static String shown(String text) {
             StringBuilder shown = new StringBuilder();
             for (char one : text.toCharArray()) {
                 boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
@@ -7219,11 +7215,11 @@ public final class Violet implements AutoCloseable {
 
     /** Monotonic time in milliseconds. */
     private static final class Clock {
-        private static final long NEVER = Long.MAX_VALUE;
+        static final long NEVER = Long.MAX_VALUE;
         private static final long START = System.nanoTime();
 
         /** Time since the class was loaded. */
-        private static long nowMs() {
+        static long nowMs() {
             return (System.nanoTime() - START) / 1_000_000;
         }
     }
