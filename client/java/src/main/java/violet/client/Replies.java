@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+package violet.client;
+
+import java.nio.charset.StandardCharsets;
+import java.util.Optional;
+import java.util.OptionalLong;
+import violet.client.Violet.Item;
+import violet.client.Violet.NumberLostException;
+import violet.client.Violet.RefusedException;
+import violet.client.Violet.Status;
+import violet.client.Violet.VioletException;
+
+/** Turns a reply into a call's result or exception. */
+final class Replies {
+    static boolean succeed(Reply reply) {
+        if (reply.status != Status.SUCCESS) {
+            throw new RefusedException(reply.server, reply.status);
+        }
+        return true;
+    }
+
+    static boolean wasThere(Reply reply) {
+        return reply.status != Status.NO_SUCH_KEY && succeed(reply);
+    }
+
+    static Optional<byte[]> value(Reply reply) {
+        return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
+    }
+
+    static Optional<Item> item(Reply reply) {
+        return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+    }
+
+    static OptionalLong tokenUnless(int status, Reply reply) {
+        return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+    }
+
+    static OptionalLong numberIfThere(Reply reply) {
+        return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+    }
+
+    static boolean hasMatched(Reply reply) {
+        return reply.status != Status.CONFLICT && wasThere(reply);
+    }
+
+    static long number(Reply reply) {
+        succeed(reply);
+        byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
+        if (digits.length == 0) {
+            throw new NumberLostException(reply.server);
+        }
+        try {
+            return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
+        } catch (NumberFormatException notDecimal) {
+            throw malformed(reply);
+        }
+    }
+
+    static String answered(String server, int code) {
+        return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
+    }
+
+    static VioletException malformed(Reply reply) {
+        return new VioletException(reply.server + " sent a malformed reply", null);
+    }
+}
