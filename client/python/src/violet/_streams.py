@@ -104,6 +104,9 @@ if TYPE_CHECKING:
     from ._datagrams import _Call
 
 
+# Streams
+
+
 def _resolve(future: Any) -> None:
     if not future.done():
         future.set_result(None)
@@ -189,9 +192,6 @@ class _Run:
             call.use_streams().want(time.monotonic())
         else:
             self.is_abandoned = True
-
-
-# Streams
 
 
 # The error of a stream while its state is being changed. After an interrupt it could otherwise repeat bytes or a nonce.

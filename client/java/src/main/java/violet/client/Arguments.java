@@ -16,6 +16,8 @@ import violet.client.Violet.Value;
 
 /** Checks the arguments of calls, and turns those of multi-key calls into operations. */
 final class Arguments {
+    private Arguments() {}
+
     static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
         return Arrays.stream(keys).map(create).collect(Collectors.toList());
     }

@@ -13,6 +13,8 @@ import java.util.Arrays;
 final class Bytes {
     static final byte[] NO_BYTES = {};
 
+    private Bytes() {}
+
     /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
     static byte[] utf8(String text) {
         for (int at = 0; at < text.length(); at++) {

@@ -8,6 +8,8 @@ import java.io.InputStream;
 
 /** Reads the user's files, and quotes input in error messages. */
 final class Input {
+    private Input() {}
+
     /** Reads a file of limited size; "-" is standard input. */
     static byte[] read(String path, int bytesMax) throws IOException {
         try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {

@@ -7,6 +7,8 @@ import java.util.Map;
 
 /** Uses insertion-ordered collections as queues. */
 final class Ordered {
+    private Ordered() {}
+
     static <T> T first(Collection<T> ordered) {
         return ordered.iterator().next();
     }

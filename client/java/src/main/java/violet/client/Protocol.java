@@ -61,6 +61,8 @@ final class Protocol {
         ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
         CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
 
+    private Protocol() {}
+
     /** Whether an encrypting client believes this status in plaintext. */
     static boolean isPlaintextRefusal(int status) {
         return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;

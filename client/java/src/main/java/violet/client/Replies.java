@@ -13,6 +13,8 @@ import violet.client.Violet.VioletException;
 
 /** Turns a reply into a call's result or exception. */
 final class Replies {
+    private Replies() {}
+
     static boolean succeed(Reply reply) {
         if (reply.status != Status.SUCCESS) {
             throw new RefusedException(reply.server, reply.status);

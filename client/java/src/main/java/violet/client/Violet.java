@@ -35,7 +35,7 @@ import java.util.function.Function;
 import java.util.stream.Collectors;
 
 /**
- * A client of Violet in one file. It needs Java 11 or later and nothing else.
+ * A client of Violet. It needs Java 11 or later and nothing else.
  *
  * <pre>{@code
  * try (Violet violet = new Violet("127.0.0.1:4410,127.0.0.1:4411")) {

@@ -16,7 +16,7 @@ import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
 import violet.client.Violet.ClientKeyException;
 
-/** Datagrams: ../proto/violet.proto describes them. */
+/** Datagrams: client/proto/violet.proto describes them. */
 final class Wire {
     /** The most that a datagram without a key adds to its value field. */
     static final int ENVELOPE_BYTES_MAX = 37;
