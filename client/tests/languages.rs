@@ -129,10 +129,26 @@ fn java_builds_as_a_jar_with_a_named_package_needs_java() {
     fs::remove_dir_all(folder).expect("it is there");
 }
 
+/// The other tests compile the single file, whose nesting hides a missing import or a private member.
 #[test]
-fn the_python_package_has_the_version_of_the_release() {
+#[ignore = "needs java"]
+fn java_builds_from_its_source_tree_needs_java() {
+    let folder = folder("java-sources");
+    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/java/src/main/java/violet/client");
+    let files = fs::read_dir(sources).expect("it is there").map(|entry| entry.expect("readable").path());
+    let mut compiler = Command::new("javac");
+    compiler.args([QUICK_JIT, "--release", "11", "-Xlint:all", "-Werror", "-d"]).arg(&folder);
+    run(compiler.args(files.filter(|path| path.extension().is_some_and(|extension| extension == "java"))));
+    run(Command::new("java").arg("-cp").arg(&folder).args(["violet.client.Violet", "--help"]));
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
+#[test]
+fn the_python_and_java_packages_have_the_version_of_the_release() {
     let line = format!("\nversion = \"{}\"\n", violet_cli_support::release::VERSION);
     assert!(include_str!("../python/pyproject.toml").contains(&line));
+    let line = format!("\n  <version>{}</version>\n", violet_cli_support::release::VERSION);
+    assert!(include_str!("../java/pom.xml").contains(&line));
 }
 
 /// The Python and Java test programs run the same table.
