@@ -234,16 +234,20 @@ pgo: build ## Build a faster, static node as target/pgo/violet, with profile-gui
 	$(call pgo_build,$(BIN))
 
 jar: ## Build the Java client as target/violet-client.jar, in the package violet.client
-	mkdir -p $(TARGET)/java && { echo 'package violet.client;'; cat client/java/Violet.java; } >$(TARGET)/java/Violet.java
-	javac --release 11 -d $(TARGET)/java $(TARGET)/java/Violet.java
-	jar --create --file $(TARGET)/violet-client.jar --main-class violet.client.Violet -C $(TARGET)/java violet
+	rm -rf $(TARGET)/java
+	javac --release 11 -d $(TARGET)/java client/java/src/main/java/violet/client/*.java
+	sed -n 's|^  <version>\(.*\)</version>|Implementation-Version: \1|p' client/java/pom.xml >$(TARGET)/java/manifest
+	jar --create --file $(TARGET)/violet-client.jar --manifest $(TARGET)/java/manifest --main-class violet.client.Violet -C $(TARGET)/java violet
 
 ##@ Changing Violet
-.PHONY: fmt lint lint-scripts test-build instructions instructions-debug flamegraph-check sim-check sim-scripts sim-compare swarm model-check \
+.PHONY: fmt single-files lint lint-scripts test-build instructions instructions-debug flamegraph-check sim-check sim-scripts sim-compare swarm model-check \
   fuzz-build fuzz docs-check pictures
 
 fmt: ## Format the code
 	$(CARGO) fmt --all
+
+single-files: ## Regenerate Violet.java and violet.py from client/java/src and client/python/src
+	python3 -B client/amalgamate.py
 
 lint: test-prerequisites ## Format check, clippy and lint-scripts; warnings are errors
 	@$(CHECKS) --only 'format clippy $(SCRIPT_LINTS)'

@@ -1,4 +1,6 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
+// Generated from client/java/src/main/java/violet/client in Violet's repository. DO NOT EDIT it there:
+// change those sources and run `make single-files`.
 
 import java.io.ByteArrayOutputStream;
 import java.io.Closeable;
@@ -75,7 +77,7 @@ import javax.crypto.spec.GCMParameterSpec;
 import javax.crypto.spec.SecretKeySpec;
 
 /**
- * A client of Violet in one file. It needs Java 11 or later and nothing else.
+ * A client of Violet. It needs Java 11 or later and nothing else.
  *
  * <pre>{@code
  * try (Violet violet = new Violet("127.0.0.1:4410,127.0.0.1:4411")) {
@@ -1690,145 +1692,213 @@ public final class Violet implements AutoCloseable {
         System.getLogger(Violet.class.getName()).log(System.Logger.Level.WARNING, text);
     }
 
-    /** Fetches the pages of a scan as they are needed. */
-    private static final class PageIterator implements Iterator<Page> {
-        private final Violet client;
-        private Operation<Page> nextPage;
+    /** Checks the arguments of calls, and turns those of multi-key calls into operations. */
+    private static final class Arguments {
+        private Arguments() {}
 
-        PageIterator(Violet client, Operation<Page> firstPage) {
-            this.client = client;
-            nextPage = firstPage;
+        static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
+            return Arrays.stream(keys).map(create).collect(Collectors.toList());
         }
 
-        @Override
-        public boolean hasNext() {
-            return nextPage != null;
-        }
-
-        @Override
-        public Page next() {
-            if (!hasNext()) {
-                throw new NoSuchElementException("the scan has ended");
-            }
-            Page page = client.ask(nextPage);
-            nextPage = page.next;
-            return page;
-        }
-    }
-
-    /** The keys of those pages. */
-    private static final class ScanIterator implements Iterator<byte[]> {
-        private final Iterator<Page> pages;
-        private Iterator<byte[]> keys = Collections.emptyIterator();
-
-        ScanIterator(Iterator<Page> pages) {
-            this.pages = pages;
-        }
-
-        @Override
-        public boolean hasNext() {
-            while (!keys.hasNext() && pages.hasNext()) {
-                keys = pages.next().keys.iterator();
-            }
-            return keys.hasNext();
-        }
-
-        @Override
-        public byte[] next() {
-            if (!hasNext()) {
-                throw new NoSuchElementException("the scan has ended");
-            }
-            return keys.next();
-        }
-    }
-
-    /**
-     * An engine's UDP sockets, which are not connected, because any member may reply. One that hears nothing is
-     * replaced, since a NAT or load balancer may have a stale entry for its port. It is read until its calls end.
-     */
-    static final class Sockets {
-        private static final int SOCKET_BUFFER_BYTES = 1 << 20;
-        static final int RETIRED_MAX = 8;
-        private static final int SILENT_ATTEMPTS_MAX = 3;
-        /** Between replacements while the silence lasts. The retired sockets then cover a whole retry schedule. */
-        private static final long REPLACE_INTERVAL_MS = 1_000;
-
-        DatagramChannel current;
-        /** When each was replaced, oldest first. */
-        final Map<DatagramChannel, Long> retired = new LinkedHashMap<>();
-        /** Consecutive attempts, of any calls, during which nothing arrived. */
-        int silentAttempts;
-        private final Selector selector;
-        /** An attempt that was sent earlier overlaps a reply or a counted attempt. */
-        private long countFromMs;
-        private long replaceFromMs;
-
-        Sockets(Selector selector) throws IOException {
-            this.selector = selector;
-            current = open();
-        }
-
-        private DatagramChannel open() throws IOException {
-            DatagramChannel socket = DatagramChannel.open();
-            try {
-                socket.bind(null).configureBlocking(false).register(selector, SelectionKey.OP_READ);
-                try {
-                    return resize(socket, SOCKET_BUFFER_BYTES);
-                } catch (IOException refused) {
-                    // Some systems refuse a size that Linux would cap.
-                    return resize(socket, Protocol.DATAGRAM_BYTES_MAX);
+        static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
+            List<T> operations = new ArrayList<>();
+            values.forEach((key, value) -> {
+                if (!(value instanceof byte[] || value instanceof String)) {
+                    throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
                 }
-            } catch (IOException error) {
-                closeQuietly(socket);
-                throw error;
+                operations.add(create.apply(
+                    Bytes.utf8(key), value instanceof String ? Bytes.utf8((String) value) : (byte[]) value));
+            });
+            return operations;
+        }
+
+        static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
+            if (keys.length != values.length) {
+                throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
+            }
+            List<T> operations = new ArrayList<>();
+            for (int place = 0; place < keys.length; place++) {
+                operations.add(create.apply(keys[place], values[place]));
+            }
+            return operations;
+        }
+
+        static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
+            return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
+        }
+
+        static void checkKey(byte[] key, int bytesMax) {
+            if (key.length < 1 || bytesMax < key.length) {
+                throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
             }
         }
 
-        private static DatagramChannel resize(DatagramChannel socket, int bytes) throws IOException {
-            socket.setOption(StandardSocketOptions.SO_RCVBUF, bytes);
-            return socket.setOption(StandardSocketOptions.SO_SNDBUF, bytes);
-        }
-
-        void onHeard(long now) {
-            silentAttempts = 0;
-            countFromMs = now;
-            replaceFromMs = 0;
-        }
-
-        void onSilence(long sentAtMs, long now) {
-            if (sentAtMs < countFromMs) {
-                return;
-            }
-            countFromMs = now;
-            if (++silentAttempts < SILENT_ATTEMPTS_MAX || now < replaceFromMs) {
-                return;
-            }
-            try {
-                DatagramChannel old = current;
-                current = open();
-                retired.put(old, now);
-                silentAttempts = 0;
-                replaceFromMs = now + REPLACE_INTERVAL_MS;
-                closeRetired(0);
-            } catch (IOException noSocket) {
-                // The next silent attempt tries again.
+        static void checkLength(String what, byte[] bytes, int bytesMax) {
+            if (bytesMax < bytes.length) {
+                String allowed = "at most " + bytesMax + " are allowed";
+                throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
             }
         }
+    }
 
-        /** Closes the sockets that were replaced before this time, and the oldest beyond the limit. */
-        void closeRetired(long beforeMs) {
-            while (!retired.isEmpty() && (RETIRED_MAX < retired.size() || Ordered.first(retired.values()) < beforeMs)) {
-                closeQuietly(Ordered.first(retired.keySet()));
-                retired.remove(Ordered.first(retired.keySet()));
+    /** BLAKE3 for one chunk of 1 to 1,024 bytes, which covers every key. */
+    static final class Blake3 {
+        private static final int BLOCK_BYTES = 64;
+        private static final int ROUNDS = 7;
+        private static final int CHUNK_START = 1;
+        private static final int CHUNK_END = 2;
+        private static final int ROOT = 8;
+        private static final int[] IV = {
+            0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19,
+        };
+        private static final int[] PERMUTATION = {2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8};
+
+        private Blake3() {}
+
+        static byte[] hash(byte[] input) {
+            int[] chain = IV.clone();
+            for (int start = 0; start < input.length; start += BLOCK_BYTES) {
+                int length = Math.min(BLOCK_BYTES, input.length - start);
+                int flags = (start == 0 ? CHUNK_START : 0) | (start + length == input.length ? CHUNK_END | ROOT : 0);
+                int[] block = new int[16];
+                Bytes.littleEndian(Arrays.copyOfRange(input, start, start + BLOCK_BYTES)).asIntBuffer().get(block);
+                compress(chain, block, length, flags);
+            }
+            ByteBuffer hash = Bytes.littleEndian(new byte[chain.length * Integer.BYTES]);
+            hash.asIntBuffer().put(chain);
+            return hash.array();
+        }
+
+        private static void compress(int[] chain, int[] block, int length, int flags) {
+            int[] state = Arrays.copyOf(chain, 16);
+            System.arraycopy(IV, 0, state, 8, 4);
+            state[14] = length;
+            state[15] = flags;
+            int[] previous = new int[block.length];
+            for (int round = 0; round < ROUNDS; round++) {
+                mix(state, 0, 4, 8, 12, block[0], block[1]);
+                mix(state, 1, 5, 9, 13, block[2], block[3]);
+                mix(state, 2, 6, 10, 14, block[4], block[5]);
+                mix(state, 3, 7, 11, 15, block[6], block[7]);
+                mix(state, 0, 5, 10, 15, block[8], block[9]);
+                mix(state, 1, 6, 11, 12, block[10], block[11]);
+                mix(state, 2, 7, 8, 13, block[12], block[13]);
+                mix(state, 3, 4, 9, 14, block[14], block[15]);
+                System.arraycopy(block, 0, previous, 0, block.length);
+                for (int word = 0; word < block.length; word++) {
+                    block[word] = previous[PERMUTATION[word]];
+                }
+            }
+            for (int word = 0; word < chain.length; word++) {
+                chain[word] = state[word] ^ state[word + 8];
             }
         }
 
-        static void closeQuietly(Closeable resource) {
-            try {
-                resource.close();
-            } catch (IOException ignored) {
-                // No result depends on it.
+        /** The specification's function G. */
+        private static void mix(int[] state, int a, int b, int c, int d, int first, int second) {
+            state[a] += state[b] + first;
+            state[d] = Integer.rotateRight(state[d] ^ state[a], 16);
+            state[c] += state[d];
+            state[b] = Integer.rotateRight(state[b] ^ state[c], 12);
+            state[a] += state[b] + second;
+            state[d] = Integer.rotateRight(state[d] ^ state[a], 8);
+            state[c] += state[d];
+            state[b] = Integer.rotateRight(state[b] ^ state[c], 7);
+        }
+    }
+
+    /** Creates and reads byte arrays. */
+    private static final class Bytes {
+        static final byte[] NO_BYTES = {};
+
+        private Bytes() {}
+
+        /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
+        static byte[] utf8(String text) {
+            for (int at = 0; at < text.length(); at++) {
+                if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
+                    throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
+                }
             }
+            return text.getBytes(StandardCharsets.UTF_8);
+        }
+
+        static byte[][] utf8(String[] texts) {
+            return Arrays.stream(texts).map(Bytes::utf8).toArray(byte[][]::new);
+        }
+
+        static ByteBuffer littleEndian(byte[] bytes) {
+            return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
+        }
+
+        static byte[] take(ByteBuffer buffer, int length) {
+            byte[] bytes = new byte[length];
+            buffer.get(bytes);
+            return bytes;
+        }
+
+        static byte[] randomBytes(int length) {
+            byte[] bytes = new byte[length];
+            RANDOM.nextBytes(bytes);
+            return bytes;
+        }
+
+        static boolean startsWith(byte[] bytes, byte[] prefix) {
+            return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
+        }
+    }
+
+    /** The requests of one method call, which share a deadline. */
+    private static final class Call {
+        final List<Request> requests = new ArrayList<>();
+        long startMs;
+        int unfinished;
+        /** Checks the longest value against a stream's greeting, and is never sent. Null once that has passed. */
+        Request sizeCheck;
+        /** Requests that wait for the size check. */
+        final List<Request> held = new ArrayList<>();
+        /** The last ignored refusal or broken stream, for the message of a timeout. */
+        String obstacle;
+        /** Set if the call failed as a whole. */
+        RuntimeException failure;
+        /** Runs on the I/O thread; null on the caller's own engine. */
+        Runnable onDone;
+        /** The queues that order its requests. Futures share them, but blocking calls do not wait for each other. */
+        Map<ByteBuffer, KeyQueue> keys;
+        private int longestValueBytes;
+        boolean hasDeferred;
+        boolean hasFuture;
+
+        Call(List<? extends Operation<?>> operations) {
+            for (Operation<?> operation : operations) {
+                add(operation.command).wantsOnlyValue = Operation.VALUE.equals(operation.conclude);
+            }
+        }
+
+        Request add(Command command) {
+            if (longestValueBytes < command.valueBytes()) {
+                longestValueBytes = command.valueBytes();
+                sizeCheck = ITEM_VALUE_BYTES_MAX < longestValueBytes ? new Request(this, command) : null;
+            }
+            requests.add(new Request(this, command));
+            return requests.get(unfinished++);
+        }
+
+        boolean isBulk() {
+            return Protocol.BATCH_REQUESTS_MAX < requests.size();
+        }
+
+        /** Moves the deferred requests to a new call, whose results then appear in this one. */
+        Call takeDeferred() {
+            Call rest = new Call(List.of());
+            for (int place = 0; place < requests.size(); place++) {
+                Request request = requests.get(place);
+                if (request.isDeferred) {
+                    requests.set(place, rest.add(request.plainGet == null ? request.command : request.plainGet));
+                    requests.get(place).needsStream = request.needsStream;
+                }
+            }
+            return rest;
         }
     }
 
@@ -1929,183 +1999,6 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** A node's cookie, and the key to seal with if the node asked for one. */
-    private static final class Grant {
-        final byte[] cookie;
-        final Mac key;
-        final long receivedAtMs;
-        int counter;
-
-        Grant(byte[] cookie, Mac key, long receivedAtMs) {
-            this.cookie = cookie;
-            this.key = key;
-            this.receivedAtMs = receivedAtMs;
-        }
-    }
-
-    /** The root of all encryption keys: HKDF-SHA-256 (RFC 5869) of the client key. It is immutable. */
-    static final class Secret {
-        /** Names the client key in a hello without revealing it. */
-        final byte[] keyId;
-        private final byte[] extracted;
-
-        Secret(byte[] clientKey) {
-            extracted = Wire.mac(Bytes.utf8("violet client encryption 1")).doFinal(clientKey);
-            keyId = Arrays.copyOf(derive("key id", new byte[0]), Long.BYTES);
-        }
-
-        byte[] hello(byte kind) {
-            return Wire.payload(Protocol.HELLO, null, ByteBuffer.allocate(1 + Long.BYTES).put(kind).put(keyId).array());
-        }
-
-        byte[] derive(String label, byte[] context) {
-            Mac mac = Wire.mac(extracted);
-            mac.update(Bytes.utf8(label));
-            mac.update(context);
-            return mac.doFinal(new byte[] {1});
-        }
-    }
-
-    /** AES-256-GCM under one key, for one thread at a time. The tag follows the ciphertext. */
-    static final class Gcm {
-        static final int TAG_BYTES = 16;
-        private static final int NONCE_BYTES = 12;
-
-        private final SecretKeySpec key;
-        private final Cipher cipher;
-
-        Gcm(byte[] key) {
-            this.key = new SecretKeySpec(key, "AES");
-            try {
-                cipher = Cipher.getInstance("AES/GCM/NoPadding");
-            } catch (GeneralSecurityException error) {
-                throw unusable(error);
-            }
-        }
-
-        /** The caller must never repeat a nonce. */
-        byte[] encrypt(long nonce, byte[] associated, byte[] plaintext) {
-            return apply(Cipher.ENCRYPT_MODE, nonce, associated, plaintext);
-        }
-
-        /** Returns null unless the message is authentic. */
-        byte[] decrypt(long nonce, byte[] associated, byte[] message) {
-            return apply(Cipher.DECRYPT_MODE, nonce, associated, message);
-        }
-
-        private byte[] apply(int mode, long nonce, byte[] associated, byte[] input) {
-            byte[] nonceBytes = ByteBuffer.allocate(NONCE_BYTES).putInt(0).putLong(nonce).array();
-            try {
-                cipher.init(mode, key, new GCMParameterSpec(Byte.SIZE * TAG_BYTES, nonceBytes));
-                cipher.updateAAD(associated);
-                return cipher.doFinal(input);
-            } catch (AEADBadTagException forged) {
-                return null;
-            } catch (GeneralSecurityException error) {
-                throw unusable(error);
-            }
-        }
-
-        private static VioletException unusable(GeneralSecurityException error) {
-            return new VioletException("cannot use AES-256-GCM: " + error.getMessage(), error);
-        }
-    }
-
-    /**
-     * The encryption sessions of one UDP socket, one per node. A key and nonce never repeat: each session has keys
-     * from new random bytes, even if its cookie is a replay, and only the socket's thread advances its counter.
-     */
-    static final class Encryption {
-        static final int REQUEST_OVERHEAD_BYTES = CipherSession.REQUEST_HEAD_BYTES + Gcm.TAG_BYTES;
-
-        private final Secret secret;
-        private final int datagramsMax;
-        private final Map<SocketAddress, CipherSession> current = new HashMap<>();
-        /** By ID: the current sessions, and for late replies the last one of each node that has ended. */
-        private final Map<Long, CipherSession> known = new HashMap<>();
-
-        Encryption(Secret secret, int datagramsMax) {
-            this.secret = secret;
-            this.datagramsMax = datagramsMax;
-        }
-
-        /** Returns the encrypted request. Without a session it returns a hello, which has only the request's ID. */
-        byte[] protect(byte[] request, SocketAddress node, long now) {
-            if (hasSession(node, now)) {
-                return current.get(node).encrypt(request, now);
-            }
-            // The ID follows the tag and length of the envelope's first field.
-            return Wire.envelope(
-                Arrays.copyOfRange(request, 2, 2 + Protocol.ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
-        }
-
-        /** Also ends a session that is used up. */
-        boolean hasSession(SocketAddress node, long now) {
-            CipherSession session = current.get(node);
-            if (session != null
-                    && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
-                end(session);
-            }
-            return current.containsKey(node);
-        }
-
-        /** Opens a session with the cookie of a refusal, unless there is one. Returns whether to resend. */
-        boolean accept(Reply refusal, SocketAddress node, long now) {
-            if (refusal.status != Protocol.ENCRYPTION_REQUIRED || refusal.value.length != Protocol.COOKIE_BYTES) {
-                return false;
-            }
-            if (!hasSession(node, now)) {
-                known.values().removeIf(old -> 2 * Protocol.COOKIE_USED_FOR_MS < now - old.openedAtMs);
-                current.values().removeIf(old -> !known.containsKey(old.id));
-                CipherSession session = new CipherSession(secret, Bytes.randomBytes(16), refusal.value, node, now);
-                current.put(node, session);
-                known.put(session.id, session);
-            }
-            return true;
-        }
-
-        private void end(CipherSession session) {
-            if (current.remove(session.node, session)) {
-                known.values().removeIf(old -> old != session && old.node.equals(session.node));
-            }
-        }
-
-        /** Reads an authentic reply or a plaintext refusal; null for anything else. It also handles resets. */
-        Reply receive(byte[] datagram, String server) {
-            if (datagram.length <= Protocol.ID_BYTES || !Bytes.startsWith(datagram, Protocol.SEAL_MAGIC)) {
-                return refusal(datagram, server);
-            }
-            int kind = datagram[Protocol.SEAL_MAGIC.length];
-            int code = datagram[Protocol.ID_BYTES];
-            CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(Protocol.SEAL_MAGIC.length + 1));
-            if (session != null && kind == CipherSession.REPLY_KIND) {
-                byte[] plaintext = session.decrypt(datagram);
-                Reply reply = plaintext == null ? null : Wire.reply(plaintext, plaintext.length, server);
-                if (reply != null) {
-                    reply.isAuthentic = true;
-                }
-                return reply;
-            }
-            // With the command of a request, it is no reset but a reflection.
-            if (session == null || kind != CipherSession.CLIENT_KIND || code == CipherSession.COMMAND) {
-                return null;
-            }
-            end(session);
-            byte[] rest = Arrays.copyOfRange(datagram, Protocol.ID_BYTES + 1, datagram.length);
-            return code == Protocol.ENCRYPTION_REQUIRED ? refusal(rest, server) : null;
-        }
-
-        private static Reply refusal(byte[] plaintext, String server) {
-            Reply reply = Wire.reply(plaintext, plaintext.length, server);
-            if (reply == null || Protocol.isPlaintextRefusal(reply.status)) {
-                return reply;
-            }
-            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
-            reply.status = Protocol.CANNOT_ENCRYPT;
-            return reply.isFromOldNode ? reply : null;
-        }
-    }
-
     /** The keys and counters for the datagrams between one socket and one node. */
     static final class CipherSession {
         static final byte CLIENT_KIND = 3;
@@ -2163,21 +2056,16 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records. */
-    static final class Session {
-        private static final byte[] MAGIC = {(byte) 0xf5, 'V', 'S'};
-        private final byte[] random = new byte[7];
-        /** Unsigned. A new session starts whenever it is 0. */
-        int sequence;
+    /** Monotonic time in milliseconds. */
+    private static final class Clock {
+        static final long NEVER = Long.MAX_VALUE;
+        private static final long START = System.nanoTime();
 
-        /** The next ID. The {@code lag} requests before it may still be retried. */
-        byte[] nextId(int lag) {
-            if (sequence == 0) {
-                RANDOM.nextBytes(random);
-            }
-            short ownLag = (short) Math.min(lag, Integer.toUnsignedLong(sequence));
-            return ByteBuffer.allocate(Protocol.ID_BYTES)
-                .put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
+        private Clock() {}
+
+        /** Time since the class was loaded. */
+        static long nowMs() {
+            return (System.nanoTime() - START) / 1_000_000;
         }
     }
 
@@ -2236,1434 +2124,126 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** What an item command does, in the order of the codes. */
-    private enum Verb { GET, SET, ADD, REPLACE, APPEND, PREPEND, REMOVE, TOUCH, INCREMENT, DECREMENT }
+    /** The command line, with the exit codes of violet-client. */
+    private static final class CommandLine {
+        private static final String USAGE = String.join("\n",
+            "Usage: java Violet.java [OPTIONS] get KEY | put KEY [VALUE] | remove KEY",
+            "  --servers LIST          a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]",
+            "  --client-key-file FILE  the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]",
+            "  --encrypt               encrypt requests and replies with that key [VIOLET_ENCRYPT]",
+            "  --deadline-ms N         hard time limit of the call, in milliseconds",
+            "Without a VALUE, put reads standard input.",
+            "Exit codes: 0 done, 1 no such key, 2 bad argument or file, 3 no answer, 4 refused.");
 
-    /** Checks the arguments of an item command and encodes it. */
-    private static final class ItemCommand {
-        static final int HEAD_BYTES = 39;
-        static final int OPTIONS_AT = 1;
-        static final int TOKEN_AT = 15;
-        static final int DELTA_AT = 23;
-        static final int INITIAL_AT = 31;
-        static final int HAS_INITIAL = 1;
-        private static final int HAS_TTL = 2;
-        /** 1,000 years. */
-        private static final Duration TTL_MAX = Duration.ofDays(365_000);
+        private final Map<String, String> flags = new HashMap<>(Map.of(
+            "--servers", System.getenv().getOrDefault("VIOLET_SERVERS", ""),
+            "--client-key-file", System.getenv().getOrDefault("VIOLET_CLIENT_KEY_FILE", "")));
+        private final List<String> words = new ArrayList<>();
+        private boolean isEncrypting =
+            !System.getenv().getOrDefault("VIOLET_ENCRYPT", "").matches("(?i)|0|f|false|n|no|off");
 
-        private final Verb verb;
-        private byte[] bytes = {};
-        private int options;
-        private int flags;
-        private long ttlMs;
-        private long token;
-        private long delta;
-        private long initial;
-
-        ItemCommand(Verb verb) {
-            this.verb = verb;
-        }
-
-        ItemCommand value(Value value) {
-            Arguments.checkLength("value", value.bytes, LARGE_VALUE_BYTES_MAX);
-            bytes = value.bytes;
-            flags = value.flags;
-            return ttl(value.ttl);
-        }
-
-        ItemCommand ttl(Duration ttl) {
-            if (ttl.equals(NO_EXPIRY)) {
-                return this;
-            }
-            if (ttl.isNegative() || ttl.isZero() || 0 < ttl.compareTo(TTL_MAX)) {
-                throw new IllegalArgumentException(
-                    "the TTL is " + ttl + "; it must be positive and at most 365000 days, or NO_EXPIRY");
-            }
-            options |= HAS_TTL;
-            ttlMs = Math.max(1, ttl.toMillis());
-            return this;
-        }
-
-        ItemCommand token(long token) {
-            // On the wire, 0 would make the write unconditional.
-            if (token == 0) {
-                throw new IllegalArgumentException("the token is 0, which no item has");
-            }
-            this.token = token;
-            return this;
-        }
-
-        ItemCommand delta(long delta) {
-            this.delta = notNegative("delta", delta);
-            return this;
-        }
-
-        ItemCommand initial(long initial) {
-            options |= HAS_INITIAL;
-            this.initial = notNegative("initial value", initial);
-            return this;
-        }
-
-        Command build(byte[] key) {
-            Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
-            ByteBuffer field = Bytes.littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
-            field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
-            field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
-            return new Command(Protocol.ITEM, key, field.array(), verb != Verb.GET);
-        }
-
-        /** The server would read a negative number as a very large one. */
-        private static long notNegative(String name, long number) {
-            if (number < 0) {
-                throw new IllegalArgumentException("the " + name + " is " + number + "; it must not be negative");
-            }
-            return number;
-        }
-    }
-
-    /** The progress of one operation. It keeps its ID in and out of batches, so that it is executed once. */
-    private static final class Request {
-        final Call call;
-        /** A plain GET becomes an item command if the value is too long for it. */
-        Command command;
-        /** The plain GET that an item command replaced from the start, or null. */
-        Command plainGet;
-        ByteBuffer id;
-        /** Its position among the writes of its session. */
-        long writeNumber;
-        Reply reply;
-        VioletException error;
-        boolean isOpen = true;
-        boolean isAdmitted;
-        /** Null until it is ready for admission. */
-        Traffic traffic;
-        /** It is a read whose caller wants no metadata. */
-        boolean wantsOnlyValue;
-        /** What is sent in its place, or null. */
-        Merge merge;
-        /** The servers in the order in which they are tried. */
-        List<Server> servers;
-        int turn;
-        int sent;
-        int pauses;
-        /** Overload replies after which it went to the next server without a pause. */
-        int skippedPauses;
-        /** The last moment at which a write may be resent. */
-        long sendByMs = Clock.NEVER;
-
-        /** Built on first use. */
-        byte[] datagram;
-        /** The queue in which it waits for room in the window. */
-        Deque<Request> lane;
-        Flight flight;
-        /** When the retry schedule began. An overload pause restarts it. */
-        long scheduleStartMs = Clock.NEVER;
-        int timeouts;
-        boolean isAlone;
-        /** It has been in a batch that timed out, so its duration says nothing about lone requests. */
-        boolean wasInLostBatch;
-        /** It is a write whose own bytes were sent, not only a hello. */
-        boolean hasLeft;
-        /** The server that has yet to answer the latest copy of such a write, or null. */
-        SocketAddress awaited;
-        /** It is a write with a copy that went unanswered. */
-        boolean mayHaveExecuted;
-        /** The last unauthenticated refusal from each server; null before the first. */
-        Map<SocketAddress, Integer> refusals;
-        /** The server that did not answer its batch. */
-        SocketAddress silentBatchServer;
-        /** It was resent early because the server list changed. */
-        boolean wasRedirected;
-        /** The ID of its own batch in pieces that has just timed out. The retry reuses it, so a late refusal counts. */
-        ByteBuffer batchId;
-
-        /** It is a read whose value was too long for datagrams. */
-        boolean needsStream;
-        int streamMoves;
-        /** The engine of its blocking call has left it to an I/O thread. No copy of it was executed. */
-        boolean isDeferred;
-        /** Null unless it travels over TCP. */
-        Transfer transfer;
-        /** Why it travels as a datagram although it exceeds the limit. */
-        String streamFailure;
-        /** It is a read that returns to the streams if the value does not fit that datagram. */
-        boolean canReturnToStreams;
-
-        Request(Call call, Command command) {
-            this.call = call;
-            this.command = command;
-        }
-
-        Server server() {
-            return servers.get(turn % servers.size());
-        }
-
-        boolean isInSession() {
-            return command.isWrite && this != call.sizeCheck;
-        }
-
-        byte[] datagram() {
-            datagram = datagram == null ? Wire.envelope(id.array(), command.payload()) : datagram;
-            return datagram;
-        }
-
-        /** Replaces a plain GET that was not sent under its current ID. */
-        void askForItem() {
-            plainGet = command;
-            command = new ItemCommand(Verb.GET).build(command.key.array());
-        }
-
-        void onSent(Server server) {
-            if (command.isWrite) {
-                hasLeft = true;
-                mayHaveExecuted |= awaited != null;
-                awaited = server.address;
-            }
-        }
-
-        /** Notes that a server did not execute its copy. */
-        void onRejected(Server server) {
-            awaited = server.address.equals(awaited) ? null : awaited;
-        }
-
-        /** Whether a credible refusal shows that no copy was executed. */
-        boolean isSettledBy(int refusal) {
-            return refusal == Protocol.READ_ONLY_KEY || !mayHaveExecuted && awaited == null;
-        }
-
-        /** Records a refusal. Returns the server's previous one, or 0. */
-        int swapRefusal(Server server, int refusal) {
-            refusals = refusals == null ? new HashMap<>() : refusals;
-            return Objects.requireNonNullElse(refusals.put(server.address, refusal), 0);
-        }
-
-        Reply result() {
-            if (error != null) {
-                throw error;
-            }
-            if (reply.status == Status.UNKNOWN_COMMAND
-                    && (command.code == Protocol.ITEM || command.code == Protocol.SCAN)) {
-                String feature =
-                    command.code == Protocol.SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
-                throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
-            }
-            if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
-                throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);
-            }
-            return reply;
-        }
-    }
-
-    /** A reply, and the server that sent it. */
-    static final class Reply {
-        final byte[] id;
-        int status = Status.SUCCESS;
-        /** Some servers leave an empty value out. */
-        byte[] value = Bytes.NO_BYTES;
-        /** Null when the server does not say. */
-        Integer overloadWaitMs;
-        final String server;
-        /** It answers an item command, so the value starts with metadata. */
-        boolean isItem;
-        /** It is the plaintext with which an older release answers a hello. */
-        boolean isFromOldNode;
-        /** It arrived in an encryption session. */
-        boolean isAuthentic;
-
-        Reply(byte[] id, String server) {
-            this.id = id;
-            this.server = server;
-        }
-    }
-
-    /** The requests of one method call, which share a deadline. */
-    private static final class Call {
-        final List<Request> requests = new ArrayList<>();
-        long startMs;
-        int unfinished;
-        /** Checks the longest value against a stream's greeting, and is never sent. Null once that has passed. */
-        Request sizeCheck;
-        /** Requests that wait for the size check. */
-        final List<Request> held = new ArrayList<>();
-        /** The last ignored refusal or broken stream, for the message of a timeout. */
-        String obstacle;
-        /** Set if the call failed as a whole. */
-        RuntimeException failure;
-        /** Runs on the I/O thread; null on the caller's own engine. */
-        Runnable onDone;
-        /** The queues that order its requests. Futures share them, but blocking calls do not wait for each other. */
-        Map<ByteBuffer, KeyQueue> keys;
-        private int longestValueBytes;
-        boolean hasDeferred;
-        boolean hasFuture;
-
-        Call(List<? extends Operation<?>> operations) {
-            for (Operation<?> operation : operations) {
-                add(operation.command).wantsOnlyValue = Operation.VALUE.equals(operation.conclude);
-            }
-        }
-
-        Request add(Command command) {
-            if (longestValueBytes < command.valueBytes()) {
-                longestValueBytes = command.valueBytes();
-                sizeCheck = ITEM_VALUE_BYTES_MAX < longestValueBytes ? new Request(this, command) : null;
-            }
-            requests.add(new Request(this, command));
-            return requests.get(unfinished++);
-        }
-
-        boolean isBulk() {
-            return Protocol.BATCH_REQUESTS_MAX < requests.size();
-        }
-
-        /** Moves the deferred requests to a new call, whose results then appear in this one. */
-        Call takeDeferred() {
-            Call rest = new Call(List.of());
-            for (int place = 0; place < requests.size(); place++) {
-                Request request = requests.get(place);
-                if (request.isDeferred) {
-                    requests.set(place, rest.add(request.plainGet == null ? request.command : request.plainGet));
-                    requests.get(place).needsStream = request.needsStream;
-                }
-            }
-            return rest;
-        }
-    }
-
-    /** Orders the requests for one key: a write waits for all earlier ones, and a read for earlier writes. */
-    private static final class KeyQueue {
-        final Set<Request> blocked = new LinkedHashSet<>();
-        int running;
-        private boolean isWriting;
-
-        boolean tryStart(Request request) {
-            if (0 < running && (isWriting || request.command.isWrite)) {
-                return false;
-            }
-            running++;
-            isWriting = request.command.isWrite;
-            return true;
-        }
-    }
-
-    /**
-     * A run of unsent sets or increments of one key, with the reads between them, that is sent as one write. That
-     * executes at most once, and each request gets the result that it would have if the run were not interrupted.
-     */
-    private static final class Merge {
-        private static final int REQUESTS_MAX = 1_024;
-        /** An odd number, which spreads the tokens of overwritten items. */
-        private static final long TOKEN_STEP = 0x9e3779b97f4a7c15L;
-
-        /** In call order. The first and the last are writes. */
-        final List<Request> requests;
-        /** It has the merged write, which thus outlives the deadline or cancellation of any one request. */
-        final Call call = new Call(List.of());
-        int unfinished;
-
-        private Merge(List<Request> requests) {
-            this.requests = requests;
-            unfinished = requests.size();
-            Command head = requests.get(0).command;
-            call.add(head.has(Verb.INCREMENT) ? sum(head) : requests.get(requests.size() - 1).command);
-            call.keys = new HashMap<>();
-        }
-
-        /** The longest run that starts with this write; null if it has no second one. */
-        static Merge of(Request head, Collection<Request> backlog) {
-            if (backlog.isEmpty() || !canMerge(head.command, head.command)) {
-                return null;
-            }
-            List<Request> run = new ArrayList<>(List.of(head));
-            int length = 1;
-            for (Request next : backlog) {
-                boolean fits = next.wantsOnlyValue || canMerge(head.command, next.command);
-                if (!fits || next.call.sizeCheck != null || run.size() == REQUESTS_MAX) {
-                    break;
-                }
-                run.add(next);
-                length = next.command.isWrite ? run.size() : length;
-            }
-            return length == 1 ? null : new Merge(run.subList(0, length));
-        }
-
-        private static boolean canMerge(Command head, Command next) {
-            if (head.has(Verb.INCREMENT) && next.has(Verb.INCREMENT)) {
-                // A missing counter must be created by the first or by none.
-                return head.field[ItemCommand.OPTIONS_AT] == next.field[ItemCommand.OPTIONS_AT];
-            }
-            if (head.has(Verb.SET) && next.has(Verb.SET)) {
-                // A node might refuse a longer value, and accept the others.
-                return number(next, ItemCommand.TOKEN_AT) == 0 && next.valueBytes() <= VALUE_BYTES_MAX;
-            }
-            return head.code == Protocol.PUT && next.code == Protocol.PUT;
-        }
-
-        private static long number(Command command, int offset) {
-            return command.code == Protocol.ITEM ? Bytes.littleEndian(command.field).getLong(offset) : 0;
-        }
-
-        /** The sum of the steps after the first, modulo 2^64. */
-        private long laterSteps() {
-            return requests.stream().skip(1).mapToLong(one -> number(one.command, ItemCommand.DELTA_AT)).sum();
-        }
-
-        private Command sum(Command head) {
-            ByteBuffer field = Bytes.littleEndian(head.field.clone());
-            field.putLong(ItemCommand.DELTA_AT, number(head, ItemCommand.DELTA_AT) + laterSteps());
-            if ((head.field[ItemCommand.OPTIONS_AT] & ItemCommand.HAS_INITIAL) != 0) {
-                field.putLong(ItemCommand.INITIAL_AT, number(head, ItemCommand.INITIAL_AT) + laterSteps());
-            }
-            return new Command(Protocol.ITEM, head.key.array(), field.array(), true);
-        }
-
-        /** Gives each open request its reply or error. A read gets neither if it must run by itself. */
-        void conclude() {
-            Request merged = call.requests.get(0);
+        static int run(String[] arguments) {
             try {
-                Replies.succeed(merged.result());
-                share(merged.reply, merged.command.has(Verb.INCREMENT));
+                return new CommandLine().execute(new ArrayDeque<>(Arrays.asList(arguments)));
+            } catch (IllegalArgumentException | IOException | ServersException | ClientKeyException
+                    | LengthException error) {
+                return complain(error.getMessage(), 2);
             } catch (VioletException error) {
-                int status = merged.reply == null ? Status.INTERNAL_FAILURE : merged.reply.status;
-                boolean wasRejected = status == Status.NO_SUCH_KEY || status == Status.CONFLICT
-                    || status != Status.SUCCESS && status != Status.INTERNAL_FAILURE && !merged.mayHaveExecuted;
-                for (Request request : requests) {
-                    if (request.isOpen && request.command.isWrite) {
-                        request.reply = merged.reply;
-                        request.error = merged.error;
-                    } else if (request.isOpen && !wasRejected) {
-                        // If it ran now, it could see the writes that were called after it.
-                        request.error = new TimedOutException("an earlier write of the key has no result", error);
-                    }
+                return complain(error.getMessage(), error instanceof RefusedException ? 4 : 3);
+            }
+        }
+
+        private int execute(Deque<String> arguments) throws IOException {
+            if (!parse(arguments)) {
+                System.out.println(USAGE);
+                return 0;
+            }
+            String command = words.isEmpty() ? "" : words.get(0);
+            boolean isPut = command.equals("put");
+            require(command.matches("get|put|remove") && (words.size() == 2 || isPut && words.size() == 3),
+                "write get KEY, put KEY [VALUE] or remove KEY; see --help");
+            require(!flags.get("--servers").isEmpty(), "name the servers with --servers or in VIOLET_SERVERS");
+            int inputs = Collections.frequency(flags.values(), "-") + (isPut && words.size() == 2 ? 1 : 0);
+            require(inputs <= 1, "standard input can be read only once");
+            byte[] key = bytes(words.get(1));
+            List<Host> hosts =
+                Servers.find(flags.get("--servers"), InetAddress::getAllByName, text -> complain(text, 0));
+            try (Violet client = new Violet(options(), hosts)) {
+                if (isPut) {
+                    client.put(key, words.size() == 3 ? bytes(words.get(2)) : System.in.readAllBytes());
+                    return 0;
                 }
-            }
-        }
-
-        private void share(Reply whole, boolean isCounter) {
-            long count = isCounter ? Replies.number(whole) - laterSteps() : 0;
-            long token = whole.isItem ? new Item(whole).token : 0;
-            Command written = null;
-            for (int place = 0; place < requests.size(); place++) {
-                Request request = requests.get(place);
-                written = request.command.isWrite ? request.command : written;
-                count += place == 0 ? 0 : number(request.command, ItemCommand.DELTA_AT);
-                byte[] value = isCounter ? Bytes.utf8(Long.toUnsignedString(count)) : Bytes.NO_BYTES;
-                if (request.command.isWrite) {
-                    long own = token + (requests.size() - 1 - place) * TOKEN_STEP;
-                    value = Bytes.littleEndian(new byte[Item.HEAD_BYTES + value.length]).putLong(own == 0 ? ~token : own)
-                        .position(Item.HEAD_BYTES).put(value).array();
-                } else if (!isCounter) {
-                    int end = written.field.length;
-                    int start = written.code == Protocol.PUT ? 0 : end - written.valueBytes();
-                    value = Arrays.copyOfRange(written.field, start, end);
+                Optional<byte[]> value = command.equals("get") ? client.get(key)
+                    : Optional.ofNullable(client.remove(key) ? new byte[0] : null);
+                if (value.isEmpty()) {
+                    return complain("no such key", 1);
                 }
-                if (request.isOpen) {
-                    request.reply = new Reply(whole.id, whole.server);
-                    request.reply.value = value;
-                }
-            }
-        }
-    }
-
-    /** Kinds of requests that never wait for each other. Each has its own admission, batches and streams. */
-    private enum Traffic {
-        SHORT_READ, SHORT_WRITE, LONG_READ, LONG_WRITE, BULK_READ, BULK_WRITE;
-
-        static final int COUNT = values().length;
-
-        static Traffic of(Request request, boolean isLong, boolean isLarge) {
-            boolean isWrite = request.command.isWrite;
-            if (isLarge || request.call.isBulk() || isLong && 1 < request.call.requests.size()) {
-                return isWrite ? BULK_WRITE : BULK_READ;
-            }
-            return isLong ? (isWrite ? LONG_WRITE : LONG_READ) : isWrite ? SHORT_WRITE : SHORT_READ;
-        }
-
-        boolean isWrite() {
-            return this == SHORT_WRITE || this == LONG_WRITE || this == BULK_WRITE;
-        }
-    }
-
-    /** Names the queue or stream for one kind of traffic to one server. */
-    private static final class Lane {
-        private final SocketAddress address;
-        final Traffic traffic;
-
-        Lane(Server server, Traffic traffic) {
-            address = server.address;
-            this.traffic = traffic;
-        }
-
-        @Override
-        public boolean equals(Object other) {
-            return other instanceof Lane && traffic == ((Lane) other).traffic && address.equals(((Lane) other).address);
-        }
-
-        @Override
-        public int hashCode() {
-            return address.hashCode() * Traffic.COUNT + traffic.ordinal();
-        }
-    }
-
-    /**
-     * Predicts the length of a value: the last one of its key, or else that of other unfamiliar keys if most were
-     * long. Threads share it without a lock, because a wrong prediction costs only time.
-     */
-    static final class Lengths {
-        static final int KEYS_MAX = 8_192;
-        /** A slot has the length, capped at this mask, below the upper half of the key's checksum. */
-        private static final int LENGTH_MASK = 0xffff;
-        /** A long value raises the score by one, and a short one lowers it by this. From here on, it predicts. */
-        private static final int SCORE_MIN = 2;
-
-        private final int[] slots = new int[KEYS_MAX];
-        private int score;
-        private int longBytes;
-
-        int predict(int checksum) {
-            return knows(checksum) ? slots[checksum & KEYS_MAX - 1] & LENGTH_MASK : score < SCORE_MIN ? 0 : longBytes;
-        }
-
-        void onRead(int checksum, int bytes, boolean isLong) {
-            // The datagram that finds a large value is cheap, so those need no guess.
-            if (!knows(checksum) && bytes <= ITEM_VALUE_BYTES_MAX) {
-                score = isLong ? Math.min(score + 1, 2 * SCORE_MIN) : Math.max(0, score - SCORE_MIN);
-                longBytes = isLong ? bytes : longBytes;
-            }
-            record(checksum, bytes);
-        }
-
-        void record(int checksum, int bytes) {
-            slots[checksum & KEYS_MAX - 1] = checksum & ~LENGTH_MASK | Math.min(bytes, LENGTH_MASK);
-        }
-
-        private boolean knows(int checksum) {
-            return ((slots[checksum & KEYS_MAX - 1] ^ checksum) & ~LENGTH_MASK) == 0;
-        }
-    }
-
-    /** Chooses between datagrams and streams for all engines of a client. */
-    static final class Transports {
-        /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
-        static final int NETWORK_DATAGRAM_BYTES = 1_232;
-        /** Below macOS's default limit of 9,216 bytes. */
-        private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
-        /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
-        static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
-        /** The longest value of an item that uses pieces while there is no stream. */
-        static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
-        /** After so many silent attempts, the path may be dropping long datagrams. */
-        private static final int NARROW_AFTER_ATTEMPTS = 2;
-        private static final long NARROW_FOR_MS = 30_000;
-        /** About what TCP sends in its first round trip, also after a pause. */
-        private static final int INITIAL_WINDOW_BYTES = 12_000;
-        /** What slow start needs for a value that fits datagrams, with one to spare. */
-        private static final int SLOW_START_ROUND_TRIPS = 4;
-
-        private final Violet client;
-        /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
-        long openingMsMax = 100;
-        /** Whether streams probe the MTU even on loopback. Tests set it. */
-        boolean probesLoopback;
-        /** How long the last stream took to open. */
-        volatile long openingMs;
-        private volatile long narrowUntilMs;
-        /** A long reply was lost shortly before. */
-        volatile long congestedUntilMs;
-        final Lengths lengths = new Lengths();
-
-        Transports(Violet client) {
-            this.client = client;
-        }
-
-        void onSilence(int attempts, long now) {
-            if (NARROW_AFTER_ATTEMPTS <= attempts) {
-                narrowUntilMs = now + NARROW_FOR_MS;
+                System.out.write(value.get());
+                return System.out.checkError() ? complain("cannot write to standard output", 2) : 0;
             }
         }
 
-        boolean isNarrow(long now) {
-            return now < narrowUntilMs;
-        }
-
-        /** Whether datagrams must avoid IP fragments. */
-        boolean isLimited(long now) {
-            return 0 < client.datagramBytes || !client.isLoopback || isNarrow(now);
-        }
-
-        int datagramBytesMax(long now) {
-            int bytes =
-                0 < client.datagramBytes ? client.datagramBytes
-                    : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
-            return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
-        }
-
-        boolean isOversized(Command command, long now) {
-            int bytes = command.code == Protocol.ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
-            return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + Wire.ENVELOPE_BYTES_MAX + bytes;
-        }
-
-        private boolean isLongReply(int valueBytes, long now) {
-            return isLimited(now) && datagramBytesMax(now) < Wire.REPLY_OVERHEAD_BYTES + Item.HEAD_BYTES + valueBytes;
-        }
-
-        /** Whether an item write fits neither a datagram nor pieces. */
-        boolean needsFragments(Command command, long now) {
-            return command.code == Protocol.ITEM && isOversized(command, now)
-                && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < client.piecesFromMs);
-        }
-
-        int valueBytes(Command command) {
-            return command.isGet() ? lengths.predict(command.checksum) : command.valueBytes();
-        }
-
-        void onRead(Command command, int valueBytes, long now) {
-            lengths.onRead(command.checksum, valueBytes, isLongReply(valueBytes, now));
-        }
-
-        Traffic traffic(Request request, long now) {
-            int bytes = valueBytes(request.command);
-            boolean isLong = request.command.isWrite ? isOversized(request.command, now) : isLongReply(bytes, now);
-            return Traffic.of(request, isLong, ITEM_VALUE_BYTES_MAX < bytes || needsFragments(request.command, now));
-        }
-
-        boolean needsStream(Request request, long now) {
-            return request.needsStream || ITEM_VALUE_BYTES_MAX < request.command.valueBytes()
-                || needsFragments(request.command, now) && client.streamsFromMs <= now;
-        }
-
-        /** Whether a stream is better for a request that datagrams could carry. */
-        boolean prefersStream(Request request, long now) {
-            Command command = request.command;
-            boolean isItem = command.code == Protocol.ITEM
-                || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
-            if (!isItem || now < client.streamsFromMs) {
-                return false;
-            }
-            int bytes = valueBytes(command);
-            if (ITEM_VALUE_BYTES_MAX < bytes || request.call.isBulk() && isLimited(now)) {
-                return true;
-            }
-            // Futures share one window for datagrams, which would cost them more on a long path.
-            boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * client.timeouts.distanceMs() < client.deadlineMs
-                || request.call.hasFuture && bytes <= INITIAL_WINDOW_BYTES;
-            return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
-        }
-
-        boolean needsMtuProbe(Server server) {
-            return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
-        }
-
-        boolean usesStreams(Call call) {
-            for (Request request : call.requests) {
-                if (needsStream(request, call.startMs) || prefersStream(request, call.startMs)) {
-                    return true;
-                }
-            }
-            return false;
-        }
-
-        /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
-        long openingWaitMs(boolean hasWorkingStream, long now) {
-            if (client.deadlineMs == Clock.NEVER && (hasWorkingStream || now < congestedUntilMs)) {
-                // A full link delays the opening, and datagrams would make that worse.
-                return client.timeouts.fallBackMs;
-            }
-            long waitMs = Math.min(openingMsMax, Math.min(client.timeouts.shareMs, client.timeouts.outageMs) / 2);
-            return client.streamsFromMs == 0 && Math.max(openingMs, 2 * client.timeouts.floorMs()) <= waitMs ? waitMs : 0;
-        }
-    }
-
-    /**
-     * Runs calls on non-blocking sockets. One thread drives it at a time, by alternating {@link #advance} and
-     * {@link #await}: the caller of a blocking method, or an {@link EventLoop}.
-     *
-     * <p>A request waits for earlier ones on its key, then for admission, and then belongs to {@link Datagrams} or
-     * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
-     */
-    private static final class Engine {
-        /** The longest pause that an overloaded server can impose. */
-        private static final int OVERLOAD_WAIT_MS_MAX = 5_000;
-        /** How long to wait for one that does not say it, such as a node that starts with its data. */
-        private static final int UNNAMED_WAIT_MS = 500;
-        /** How often a request starts over after such a pause. */
-        private static final int OVERLOAD_ROUNDS_MAX = 10;
-        /** How often a call that waits for a silent server checks for new addresses. */
-        private static final long REFRESH_POLL_INTERVAL_MS = 50;
-        /** How often a read may leave datagrams that timed out for a stream. */
-        private static final int STREAM_MOVES_MAX = 3;
-        /** Unanswered requests per kind of traffic while batches may be unknown. All may need a lone resend in time. */
-        private static final int FIRST_PENDING_MAX = 256;
-        private static final int PENDING_MAX = 1_024;
-        /** The lag in a session ID has 16 bits. */
-        private static final int LAG_MAX = 0xffff;
-
-        private final Violet client;
-        final Selector selector = Selector.open();
-        /** Also runs if an unclosed client is garbage collected. */
-        private final Cleaner.Cleanable sockets = CLEANER.register(this, new SocketCloser(selector));
-        final Mac mac;
-        final Datagrams datagrams;
-        final Streams streams;
-        /** An I/O thread drives it. Only such an engine opens streams, because they need attention between calls. */
-        private final boolean isShared;
-        /** Oldest first, which is also the order of their deadlines. */
-        final Set<Call> calls = new LinkedHashSet<>();
-        /** Requests with an ID and no answer. */
-        final Map<ByteBuffer, Request> pending = new HashMap<>();
-        /** The callers of futures read it too. */
-        final Map<ByteBuffer, KeyQueue> keys = new ConcurrentHashMap<>();
-        /** The requests that wait for earlier ones on their keys, and their bytes. */
-        volatile int blocked;
-        volatile long blockedBytes;
-        /** Requests that wait for admission. */
-        private final Map<Traffic, Set<Request>> ready = new EnumMap<>(Traffic.class);
-        /** Requests that wait for an overloaded server, and until when. */
-        private final Map<Request, Long> paused = new LinkedHashMap<>();
-        private final Session session = new Session();
-        /** Writes with an ID and no answer, oldest first. */
-        private final Set<Request> openWrites = new LinkedHashSet<>();
-        private long writes;
-        /** By kind of traffic. */
-        private final int[] admitted = new int[Traffic.COUNT];
-        private final long idPrefix = RANDOM.nextLong();
-        private final SplittableRandom idSuffixes = new SplittableRandom(RANDOM.nextLong());
-        /** The client's list as this engine last saw it. */
-        private List<Server> listed = List.of();
-        /** The datagram limit of the current pass. Another thread may change the client's at any time. */
-        boolean isLimited;
-        int datagramBytesMax;
-        /** The list has names, and nothing was answered since the last timeout. */
-        boolean isStalled;
-        long progressAtMs;
-        /** When a call last began after a gap in which nothing may have read the socket. */
-        long resumedAtMs;
-        /** Nothing is due before this. */
-        private long timerMs = Clock.NEVER;
-        private String overloadedServer;
-        IOException sendError;
-
-        Engine(Violet client, boolean isShared) throws IOException {
-            this.client = client;
-            this.isShared = isShared;
-            mac = client.clientKey == null ? null : Wire.mac(client.clientKey);
-            streams = new Streams(client, this);
-            try {
-                datagrams = new Datagrams(client, this);
-            } catch (IOException error) {
-                sockets.clean();
-                throw error;
-            }
-            onNewServers();
-        }
-
-        void close() {
-            client.engines.remove(this);
-            sockets.clean();
-        }
-
-        boolean isIdle() {
-            return calls.isEmpty() && streams.open.isEmpty();
-        }
-
-        /** Starts the call of this engine's own thread, and may finish it. */
-        void begin(Call call) throws IOException {
-            if (!isRoutine(call)) {
-                submit(call);
-            } else if (tryAtOnce(call.requests.get(0), call.startMs)) {
-                call.unfinished = 0;
-                return;
-            }
-            advance();
-        }
-
-        /** Whether a call is one short request, and neither the router nor the path needs attention. */
-        private boolean isRoutine(Call call) {
-            Command command = call.requests.get(0).command;
-            long now = call.startMs;
-            return call.requests.size() == 1 && command.isBatchable()
-                && command.bytes() <= Transports.NETWORK_DATAGRAM_BYTES
-                && !client.transports.isOversized(command, now) && listed == client.servers && now < client.router.tickAtMs
-                && datagramBytesMax == client.transports.datagramBytesMax(now) && !isStalled;
-        }
-
-        /**
-         * Makes a first attempt without entering the request in any queue or table. Returns true if the next datagram
-         * is its result. Otherwise the call is submitted with that attempt in flight.
-         */
-        private boolean tryAtOnce(Request request, long now) throws IOException {
-            sendError = null;
-            prepare(request, client.router.turns());
-            client.router.skipForbidden(request);
-            Flight flight = datagrams.frame(List.of(request), now);
-            datagrams.send(flight, flight.server);
-            selector.select(key -> { }, Math.max(1, Math.min(flight.dueMs - now, client.deadlineMs)));
-            InetSocketAddress sender = datagrams.channel.receive(datagrams.channel.sockets.current);
-            Reply reply = sender == null ? null : datagrams.decode(sender);
-            if (reply != null && (reply.status == Status.SUCCESS || reply.status == Status.NO_SUCH_KEY)
-                    && requestId(reply).equals(request.id)) {
-                datagrams.measure(flight, request);
-                return accept(request, reply);
-            }
-            IOException error = sendError;
-            submit(request.call);
-            sendError = error;
-            ready.get(request.traffic).remove(request);
-            register(request);
-            datagrams.track(flight);
-            if (reply != null) {
-                datagrams.onReply(reply, sender);
-            }
-            return false;
-        }
-
-        void submit(Call call) {
-            call.keys = call.keys == null ? keys : call.keys;
-            if (calls.isEmpty()) {
-                overloadedServer = null;
-                sendError = null;
-                datagrams.resetWindow();
-                resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? Clock.nowMs() : resumedAtMs;
-            }
-            calls.add(call);
-            wakeAt(call.startMs + Math.min(client.deadlineMs, client.timeouts.outageMs));
-            if (call.sizeCheck != null) {
-                makeReady(call.sizeCheck);
-            }
-            for (Request request : call.requests) {
-                KeyQueue queue = call.keys.get(request.command.key);
-                if (queue == null) {
-                    queue = new KeyQueue();
-                    call.keys.put(request.command.key, queue);
-                }
-                if (queue.blocked.isEmpty() && queue.tryStart(request)) {
-                    makeReady(request);
-                } else {
-                    queue.blocked.add(request);
-                    blocked++;
-                    blockedBytes += request.command.bytes();
-                }
-            }
-        }
-
-        private void makeReady(Request request) {
-            if (request.call.sizeCheck != null && request.call.sizeCheck != request) {
-                request.call.held.add(request);
-                return;
-            }
-            // A caller's own engine has one call, whose requests may all share batches.
-            request.traffic = isShared ? client.transports.traffic(request, request.call.startMs) : Traffic.BULK_WRITE;
-            ready.computeIfAbsent(request.traffic, traffic -> new LinkedHashSet<>()).add(request);
-        }
-
-        /** Runs the timers that are due, and sends what can be sent. */
-        void advance() throws IOException {
-            long now = Clock.nowMs();
-            if (timerMs <= now) {
-                // Replies that have already arrived are read first, in case this process was paused.
-                await(now);
-                onTimer(now);
-            }
-            if (listed != client.servers) {
-                onNewServers();
-            }
-            isLimited = client.transports.isLimited(now);
-            datagramBytesMax = client.transports.datagramBytesMax(now);
-            datagrams.channel.sockets.closeRetired(calls.isEmpty() ? Clock.NEVER : Ordered.first(calls).startMs);
-            if (calls.isEmpty() && !isShared) {
-                return;
-            }
-            boolean isDiscovering = now < client.router.discoveryEndMs;
-            if (isDiscovering ? isShared : !calls.isEmpty()) {
-                datagrams.sendInquiries(now);
-                wakeAt(isDiscovering ? now + Router.TICK_MS : Clock.NEVER);
-            }
-            if (isStalled && !calls.isEmpty()) {
-                client.refresh(now);
-                wakeAt(now + REFRESH_POLL_INTERVAL_MS);
-            } else if (client.hasNames && client.namesExpireAtMs <= now) {
-                client.refresh(now);
-            }
-            admit(now);
-            do {
-                streams.transmit();
-                datagrams.transmit();
-            } while (admit(now));
-        }
-
-        /** Waits for input, a timer, an interrupt or a wakeup, and handles the input. */
-        void await(long untilMs) throws IOException {
-            long waitMs = Math.min(timerMs, untilMs) - Clock.nowMs();
-            if (0 < (waitMs <= 0 ? selector.selectNow() : selector.select(waitMs))) {
-                for (SelectionKey key : selector.selectedKeys()) {
-                    if (key.channel() instanceof DatagramChannel) {
-                        datagrams.receive((DatagramChannel) key.channel());
-                    }
-                }
-                streams.receive(selector.selectedKeys());
-                selector.selectedKeys().clear();
-            }
-        }
-
-        void wakeAt(long dueMs) {
-            timerMs = Math.min(timerMs, dueMs);
-        }
-
-        /** Moves pending requests to the new list. */
-        private void onNewServers() {
-            Set<SocketAddress> old = Servers.addresses(listed);
-            listed = client.servers;
-            Set<SocketAddress> current = Servers.addresses(listed);
-            boolean hasGained = !old.containsAll(current);
-            List<Server> turns = client.router.turns();
-            for (Request request : pending.values()) {
-                request.servers = turns;
-                request.turn = 0;
-                request.silentBatchServer = null;
-                Flight flight = request.flight;
-                // Resending restarts the timer, so a list that keeps changing could prevent the timeout.
-                if (flight != null && !request.wasRedirected && hasGained
-                        && (!current.contains(flight.server.address) || 0 < request.timeouts)) {
-                    request.wasRedirected = true;
-                    datagrams.requeue(List.of(request), request.isAlone);
-                } else if (request.lane != null) {
-                    datagrams.requeue(List.of(request), request.isAlone);
-                }
-            }
-        }
-
-        private int pendingMax() {
-            return client.isViolet() ? PENDING_MAX : FIRST_PENDING_MAX;
-        }
-
-        private int lag() {
-            return openWrites.isEmpty() ? 0 : (int) (writes - Ordered.first(openWrites).writeNumber);
-        }
-
-        private int room(Traffic traffic) {
-            return Math.min(pendingMax() - admitted[traffic.ordinal()], LAG_MAX - (traffic.isWrite() ? lag() : 0));
-        }
-
-        /** Starts the ready requests that have room. Returns whether there were any. */
-        private boolean admit(long now) {
-            boolean hasStarted = false;
-            for (Traffic traffic : ready.keySet()) {
-                Set<Request> queue = ready.get(traffic);
-                // Admitting a few requests at a time would shrink the batches.
-                if (queue.isEmpty() || room(traffic) < pendingMax() / 4) {
-                    continue;
-                }
-                hasStarted = true;
-                while (!queue.isEmpty() && Protocol.BATCH_REQUESTS_MAX <= room(traffic)) {
-                    List<Server> turns = client.router.turns();
-                    for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
-                        Request request = Ordered.first(queue);
-                        queue.remove(request);
-                        if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
-                            prepare(request, turns);
-                            register(request);
-                            chooseTransport(request, now);
-                        }
-                    }
-                }
-            }
-            return hasStarted;
-        }
-
-        /** Submits one write in place of this one and its key's backlog, if that is possible. */
-        private boolean tryMerge(Request head, long now) {
-            KeyQueue queue = head.call.keys.get(head.command.key);
-            Merge merge = Merge.of(head, queue.blocked);
-            if (merge == null) {
-                return false;
-            }
-            for (Request request : merge.requests) {
-                queue.running += unblock(queue, request) ? 1 : 0;
-                request.merge = merge;
-            }
-            merge.call.startMs = now;
-            merge.call.onDone = () -> onMergeDone(merge);
-            submit(merge.call);
-            return true;
-        }
-
-        private void onMergeDone(Merge merge) {
-            if (merge.call.failure != null) {
-                // The I/O thread has stopped, and fails all calls itself.
-                return;
-            }
-            merge.conclude();
-            for (Request request : merge.requests) {
-                request.merge = null;
-                if (request.isOpen && request.reply == null && request.error == null) {
-                    makeReady(request);
-                } else if (request.isOpen) {
-                    release(request);
-                }
-            }
-        }
-
-        /** Gives a request its route and its ID. */
-        private void prepare(Request request, List<Server> turns) {
-            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1
-                    && client.itemBatchesFromMs <= request.call.startMs) {
-                request.askForItem();
-            }
-            request.servers = client.router.route(request.command, turns);
-            request.id = ByteBuffer.wrap(request.isInSession() ? session.nextId(lag()) : newId());
-        }
-
-        private void register(Request request) {
-            request.isAdmitted = true;
-            admitted[request.traffic.ordinal()]++;
-            pending.put(request.id, request);
-            if (request.isInSession()) {
-                request.writeNumber = writes++;
-                openWrites.add(request);
-            }
-        }
-
-        /** Hands a request that cannot have executed to the datagrams or the streams. */
-        void chooseTransport(Request request, long now) {
-            if (client.transports.needsStream(request, now)) {
-                stream(request, false);
-            } else if (client.transports.prefersStream(request, now)) {
-                stream(request, true);
-            } else {
-                boolean needsFragments = client.transports.needsFragments(request.command, now);
-                request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
-                datagrams.add(request);
-            }
-        }
-
-        /** Moves a read that timed out to a stream if its value is long, since a retry would repeat all pieces. */
-        boolean tryStream(Request request, long now) {
-            if (!request.command.isGet() || request.needsStream || request.streamMoves == STREAM_MOVES_MAX
-                    || client.streamsFromMs != 0 || !client.transports.prefersStream(request, now)) {
-                return false;
-            }
-            request.streamMoves++;
-            client.transports.congestedUntilMs = now + client.timeouts.fallBackMs;
-            restart(request, request.plainGet == null ? request.command : request.plainGet);
-            stream(request, true);
-            return true;
-        }
-
-        /** Puts a request on a stream, or defers it together with those that must follow it. */
-        private void stream(Request request, boolean isOptional) {
-            if (isShared) {
-                if (request.command.code == Protocol.GET) {
-                    request.askForItem();
-                }
-                streams.add(request, isOptional);
-                return;
-            }
-            List<Request> deferred = new ArrayList<>(keys.get(request.command.key).blocked);
-            deferred.add(request);
-            request.call.hasDeferred = true;
-            for (Request one : deferred) {
-                one.isDeferred = true;
-                release(one);
-            }
-        }
-
-        byte[] newId() {
-            return ByteBuffer.allocate(Protocol.ID_BYTES).putLong(idPrefix).putLong(idSuffixes.nextLong()).array();
-        }
-
-        /** A copy of an ID that starts with a magic prefix and the datagram limit. */
-        byte[] limitedId(byte[] magic, byte[] id) {
-            return ByteBuffer.wrap(id.clone()).put(magic).putShort((short) datagramBytesMax).array();
-        }
-
-        /** The ID that a reply answers. A read has the limited form only when alone, because batches reject it. */
-        ByteBuffer requestId(Reply reply) {
-            boolean isLimitedRead = reply.id.length == Protocol.ID_BYTES && Bytes.startsWith(reply.id, Protocol.READ_MAGIC);
-            return isLimitedRead ? unlimitedId(reply.id) : ByteBuffer.wrap(reply.id);
-        }
-
-        ByteBuffer unlimitedId(byte[] id) {
-            return ByteBuffer.wrap(id.clone()).putLong(0, idPrefix);
-        }
-
-        private void identify(Request request, byte[] id) {
-            pending.remove(request.id);
-            request.id = ByteBuffer.wrap(id);
-            request.datagram = null;
-            pending.put(request.id, request);
-        }
-
-        void onAnswer(Request request, Reply reply) {
-            if (reply.status == Status.OVERLOAD) {
-                onOverload(request, reply);
-            } else if (accept(request, reply)) {
-                release(request);
-            }
-        }
-
-        /** Learns from a reply. Returns true if it is the request's result, and otherwise repeats the request. */
-        private boolean accept(Request request, Reply reply) {
-            progressAtMs = Clock.nowMs();
-            overloadedServer = null;
-            isStalled = false;
-            if (client.router.onAnswer() && (isShared || 1 < client.engines.size() || 1 < request.call.requests.size())) {
-                // A burst may end before the members are known, and no later call may read its sockets in time.
-                (client.async.loop.engine == this ? client.async.loop : client.streamLoop).discover();
-            }
-            if (request.transfer != null) {
-                // The duration of a transfer does not show whether its server is near.
-                client.router.distances.startProbing();
-            }
-            Command command = request.command;
-            if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
-                client.hasItems = false;
-                client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
-                if (request.plainGet != null) {
-                    restart(request, request.plainGet);
-                    datagrams.requeue(List.of(request), true);
+        /** Returns false for --help. */
+        private boolean parse(Deque<String> arguments) {
+            while (!arguments.isEmpty()) {
+                String argument = arguments.poll();
+                String[] flag = argument.split("=", 2);
+                if (argument.equals("--help") || argument.equals("-h")) {
                     return false;
-                }
-            } else if (command.code == Protocol.ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
-                client.hasItems = true;
-            }
-            if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
-                    && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
-                escalate(request);
-                return false;
-            }
-            reply.isItem = command.code == Protocol.ITEM;
-            if (command.isGet()) {
-                int valueBytes = Math.max(0, reply.value.length - (reply.isItem ? Item.HEAD_BYTES : 0));
-                client.transports.onRead(command, valueBytes, progressAtMs);
-            } else if (0 < command.valueBytes() && reply.status == Status.SUCCESS) {
-                client.transports.lengths.record(command.checksum, command.valueBytes());
-            }
-            request.reply = reply;
-            return true;
-        }
-
-        /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
-        private void escalate(Request request) {
-            if (request.command.code == Protocol.GET) {
-                restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
-                datagrams.requeue(List.of(request), true);
-            } else {
-                restart(request, request.command);
-                request.needsStream = true;
-                stream(request, false);
-            }
-        }
-
-        /** Gives a read this command, a new ID and a new retry schedule. */
-        private void restart(Request request, Command command) {
-            withdraw(request);
-            request.command = command;
-            request.plainGet = null;
-            request.transfer = null;
-            request.servers = client.router.route(request.command, client.router.turns());
-            request.turn = 0;
-            request.sent = 0;
-            request.timeouts = 0;
-            request.scheduleStartMs = Clock.NEVER;
-            identify(request, newId());
-        }
-
-        private void onOverload(Request request, Reply reply) {
-            if (request.lane != null || paused.containsKey(request)) {
-                // A retry is already scheduled.
-                return;
-            }
-            overloadedServer = reply.server;
-            int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-            // The server is starting, or its pause would use up the deadline. Another one may answer now.
-            if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
-                    && request.skippedPauses < Math.min(request.servers.size(), Timeouts.DEADLINE_SERVERS) - 1) {
-                client.router.suspect(request.server());
-                request.skippedPauses++;
-                resume(request);
-            } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
-                fail(request, new OverloadedException(reply.server + " is overloaded"));
-            }
-        }
-
-        /** Schedules a fresh start. Returns false if the request has had too many, or would be too old. */
-        boolean pause(Request request, long waitMs) {
-            long until = Clock.nowMs() + waitMs;
-            if (request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
-                return false;
-            }
-            withdraw(request);
-            request.pauses++;
-            paused.put(request, until);
-            wakeAt(until);
-            return true;
-        }
-
-        private void resume(Request request) {
-            withdraw(request);
-            request.turn++;
-            if (request.transfer != null) {
-                streams.restart(request);
-                return;
-            }
-            request.timeouts = 0;
-            request.scheduleStartMs = Clock.NEVER;
-            // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
-            // ID, because a new one could execute it twice. So does a write that another server may have executed.
-            boolean keepsId = client.hasBatchReply || client.secret != null;
-            if (!keepsId && request.command.code <= Protocol.REMOVE
-                    && !request.mayHaveExecuted && request.awaited == null) {
-                identify(request, newId());
-            }
-            datagrams.requeue(List.of(request), true);
-        }
-
-        private void onTimer(long now) {
-            timerMs = Clock.NEVER;
-            expireCalls(now);
-            for (Request request : new ArrayList<>(paused.keySet())) {
-                long until = paused.getOrDefault(request, Clock.NEVER);
-                if (until <= now) {
-                    resume(request);
+                } else if (argument.equals("--")) {
+                    words.addAll(arguments);
+                    arguments.clear();
+                } else if (flag[0].equals("--encrypt")) {
+                    require(flag.length == 1, "--encrypt takes no value");
+                    isEncrypting = true;
+                } else if (argument.startsWith("--")) {
+                    require(flag[0].matches("--(servers|client-key-file|deadline-ms)"), "unknown option " + flag[0]);
+                    require(flag.length == 2 || !arguments.isEmpty(), flag[0] + " needs a value");
+                    flags.put(flag[0], flag.length == 2 ? flag[1] : arguments.poll());
                 } else {
-                    wakeAt(until);
+                    words.add(argument);
                 }
             }
-            datagrams.onTimer(now);
-            streams.onTimer(now);
-        }
-
-        private void expireCalls(long now) {
-            Map<Call, VioletException> expired = new LinkedHashMap<>();
-            for (Call call : calls) {
-                long endMs = client.deadlineMs == Clock.NEVER ? Clock.NEVER : call.startMs + client.deadlineMs;
-                long outageAtMs = Math.max(call.startMs, progressAtMs) + client.timeouts.outageMs;
-                Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
-                if (endMs <= now) {
-                    datagrams.onDeadline(call, now);
-                    expired.put(call, missedDeadline(call));
-                } else if (now < outageAtMs) {
-                    wakeAt(Math.min(endMs, outageAtMs));
-                    break;
-                } else if (lone != null && 0 < lone.sent && lone.transfer == null) {
-                    // Its retry schedule ends it.
-                    wakeAt(endMs);
-                } else if (overloadedServer == null) {
-                    expired.put(call, timedOut("no server replied for " + client.timeouts.outageMs + " ms", call));
-                } else {
-                    expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
-                }
-            }
-            for (Map.Entry<Call, VioletException> entry : expired.entrySet()) {
-                end(entry.getKey(), entry.getValue());
-            }
-        }
-
-        void timeOut(Request request) {
-            String asked =
-                request.servers.stream().limit(request.turn + 1).map(one -> one.name).collect(Collectors.joining(", "));
-            String times = request.sent == 1 ? "1 attempt" : request.sent + " attempts";
-            String size = request.streamFailure == null ? "" : "; it needs IP fragments, as " + request.streamFailure;
-            fail(request, timedOut("no reply from " + asked + " after " + times + size, request.call));
-        }
-
-        private TimedOutException missedDeadline(Call call) {
-            return timedOut("no reply within the deadline of " + client.deadlineMs + " ms", call);
-        }
-
-        private TimedOutException timedOut(String what, Call call) {
-            String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
-            String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
-            String obstacle = call.obstacle == null ? "" : "; " + call.obstacle;
-            return new TimedOutException(what + why + stream + obstacle, sendError);
-        }
-
-        void onSizeChecked(Call call) {
-            forget(call.sizeCheck);
-            call.sizeCheck = null;
-            call.held.forEach(this::makeReady);
-        }
-
-        void fail(Request request, VioletException error) {
-            if (request == request.call.sizeCheck) {
-                request.call.failure = error;
-                end(request.call, null);
-            } else {
-                request.error = error;
-                release(request);
-            }
-        }
-
-        /** Ends a call whose caller waits no longer, unless it has finished. */
-        void abandon(Call call) {
-            if (calls.contains(call)) {
-                end(call, missedDeadline(call));
-            }
-        }
-
-        private void end(Call call, VioletException error) {
-            if (call.sizeCheck != null) {
-                forget(call.sizeCheck);
-            }
-            for (Request request : call.requests) {
-                if (request.isOpen) {
-                    fail(request, error);
-                }
-            }
-        }
-
-        /** Takes a request out of whatever carries it or delays it. */
-        private void withdraw(Request request) {
-            datagrams.detach(request);
-            streams.detach(request);
-            paused.remove(request);
-        }
-
-        private void forget(Request request) {
-            withdraw(request);
-            if (request.isAdmitted) {
-                pending.remove(request.id);
-                openWrites.remove(request);
-                admitted[request.traffic.ordinal()]--;
-            } else if (request.traffic != null) {
-                ready.get(request.traffic).remove(request);
-            }
-            request.datagram = null;
-            request.isOpen = false;
-        }
-
-        /** Returns whether the request was waiting for its key. */
-        private boolean unblock(KeyQueue queue, Request request) {
-            if (!queue.blocked.remove(request)) {
-                return false;
-            }
-            blocked--;
-            blockedBytes -= request.command.bytes();
             return true;
         }
 
-        /** Forgets a finished request, and unblocks those that waited for it. */
-        private void release(Request request) {
-            forget(request);
-            if (request.merge != null && --request.merge.unfinished == 0) {
-                abandon(request.merge.call);
+        private Options options() {
+            Options options = new Options().encrypt(isEncrypting);
+            if (!flags.get("--client-key-file").isEmpty()) {
+                options.clientKeyFile(Path.of(flags.get("--client-key-file")));
             }
-            Call call = request.call;
-            KeyQueue queue = call.keys.get(request.command.key);
-            if (!unblock(queue, request)) {
-                queue.running--;
+            String deadline = flags.get("--deadline-ms");
+            if (deadline != null) {
+                int limit = deadline.matches("[0-9]{1,9}") ? Integer.parseInt(deadline) : 0;
+                require(1 <= limit && limit <= 86_400_000, "--deadline-ms takes 1 to 86400000");
+                options.deadline(Duration.ofMillis(limit));
             }
-            while (!queue.blocked.isEmpty() && queue.tryStart(Ordered.first(queue.blocked))) {
-                Request next = Ordered.first(queue.blocked);
-                unblock(queue, next);
-                makeReady(next);
+            return options;
+        }
+
+        /** The JVM replaces bytes that the locale cannot decode, which would change a key silently. */
+        private static byte[] bytes(String argument) {
+            require(argument.indexOf(0xfffd) < 0, "an argument is not valid text in this locale; set LC_ALL=C.UTF-8");
+            return Bytes.utf8(argument);
+        }
+
+        private static void require(boolean condition, String message) {
+            if (!condition) {
+                throw new IllegalArgumentException(message);
             }
-            if (queue.running == 0) {
-                call.keys.remove(request.command.key);
-            }
-            if (--call.unfinished == 0) {
-                calls.remove(call);
-                if (call.onDone != null) {
-                    call.onDone.run();
-                }
-            }
+        }
+
+        private static int complain(String message, int exitCode) {
+            System.err.println("Violet: " + Input.shown(message));
+            return exitCode;
         }
     }
 
-    /** Closes a selector and its sockets. Its keys have no attachments, which would keep the engine reachable. */
-    private static final class SocketCloser implements Runnable {
-        private final Selector selector;
-
-        SocketCloser(Selector selector) {
-            this.selector = selector;
-        }
-
-        @Override
-        public void run() {
-            for (SelectionKey key : new ArrayList<>(selector.keys())) {
-                Sockets.closeQuietly(key.channel());
-            }
-            Sockets.closeQuietly(selector);
-        }
-    }
-
-    /** One attempt: a datagram or its pieces, awaiting replies. It is retried as a batch if it has several requests. */
-    private static final class Flight {
-        final List<Request> requests;
-        ByteBuffer id;
-        List<byte[]> datagrams;
-        /** The value of a batch in pieces; null for any other flight. */
-        byte[] pieced;
-        int cost;
-        Server server;
-        /** Where its datagrams were last sent; null if a hello went in their place. */
-        Server sentTo;
-        int unanswered;
-        int challenges;
-        long sentAtMs;
-        long dueMs;
-        /** A part of the reply has arrived, or a refusal that counts as loss. */
-        boolean wasHeard;
-
-        Flight(List<Request> requests) {
-            this.requests = requests;
-            id = requests.get(0).id;
-            server = requests.get(0).server();
-            unanswered = requests.size();
-        }
-
-        boolean isBatch() {
-            return 1 < requests.size();
-        }
-
-        boolean hasWrite() {
-            for (Request request : requests) {
-                if (request.command.isWrite) {
-                    return true;
-                }
-            }
-            return false;
-        }
-
-        Workload workload() {
-            Command command = requests.get(0).command;
-            if (command.code == Protocol.SCAN) {
-                return Workload.SCAN;
-            }
-            if (isBatch()) {
-                return hasWrite() ? Workload.WRITE_BATCH : Workload.READ_BATCH;
-            }
-            return command.isWrite ? Workload.WRITE : Workload.READ;
-        }
-
-        List<Request> remaining() {
-            List<Request> remaining = new ArrayList<>();
-            for (Request request : requests) {
-                if (request.flight == this) {
-                    remaining.add(request);
-                }
-            }
-            return remaining;
-        }
-    }
-
-    /** A hello, probe or request for the placement. It has no timer: its flight or the {@link Router} repeats it. */
-    private static final class Inquiry {
-        final Server server;
-        final int code;
-        final byte[] key;
-        /** The flight that waits for this hello. */
-        ByteBuffer flightId;
-        /** It is a probe for the floor of the timeouts. */
-        boolean measuresFloor;
-        int challenges;
-        long sentAtMs;
-
-        Inquiry(Server server, int code, byte[] key) {
-            this.server = server;
-            this.code = code;
-            this.key = key;
-        }
+    /** The daemon threads that complete futures. The pool adds one while a callback waits for another future. */
+    private static final class Completions {
+        private static final int THREADS = Math.max(4, Runtime.getRuntime().availableProcessors());
+        static final ForkJoinPool POOL =
+            new ForkJoinPool(THREADS, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, true);
     }
 
     /**
@@ -4439,6 +3019,1710 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /**
+     * Learns which servers are far away. A server's distance is the least RTT of its recent probes, if several agree
+     * on it: queueing delays vary. The reply to an operation may include WAN time behind the server, so it counts only
+     * if it is too fast for that. Probing starts with the first slow reply, and never on loopback. A server is near
+     * until it is measured to be far.
+     */
+    static final class Distances {
+        /** A gap between calls that distorts a sample, and the time to read the replies that arrived in it. */
+        static final long PAUSE_MS = 3;
+        /** RTTs up to this are local. It allows for the scheduling delays of busy hosts. */
+        private static final long LOCAL_MS_MAX = 10;
+        /** The slow samples that must agree to make a server far. */
+        private static final int SAMPLES_MIN = 3;
+        /** The slow samples in a row that make a near server far. */
+        private static final int SAMPLES_MAX = 8;
+        /** Between probes while a distance is uncertain. */
+        private static final long RECHECK_MS = 1_000;
+        private static final long INTERVAL_MS = 10_000;
+        private static final long WAIT_MS_MAX = 600;
+        /** Failover leaves the nearest site after this many servers, because all of it may be down. */
+        private static final int NEAR_ATTEMPTS = 2;
+
+        /** The RTT of each server that is not about as near as the nearest. A round replaces this table. */
+        private volatile Map<SocketAddress, Long> far = Map.of();
+        private volatile long readWaitMsMin;
+        private volatile long writeWaitMsMin;
+        private volatile boolean isProbing;
+        // This object's monitor guards the rest.
+        private final Map<SocketAddress, Link> links = new HashMap<>();
+        /** The latency of recent writes, which reveals distant replicas that the client does not contact. */
+        private final Deque<Long> writesMs = new ArrayDeque<>();
+
+        boolean differ() {
+            return !far.isEmpty();
+        }
+
+        /** The shortest timeout that lets a near server consult the farthest: once for a read, twice for a write. */
+        long waitMsMin(boolean isWrite) {
+            return Math.min(isWrite ? writeWaitMsMin : readWaitMsMin, WAIT_MS_MAX);
+        }
+
+        /** For a read, one of the nearest replicas. For a write, the first replica that is as near as any node. */
+        Server choose(List<Server> replicas, Server listed, boolean isWrite) {
+            if (!differ()) {
+                return replicas.get(0);
+            }
+            List<Server> candidates = new ArrayList<>(replicas);
+            if (isWrite) {
+                candidates.add(listed);
+            } else {
+                Collections.shuffle(candidates, ThreadLocalRandom.current());
+            }
+            sort(candidates);
+            return candidates.get(0);
+        }
+
+        /** Puts servers in the order for failover. Equally near ones keep theirs. */
+        void sort(List<Server> servers) {
+            Map<SocketAddress, Long> known = far;
+            Function<Server, Long> rttMs = server -> known.getOrDefault(server.address, 0L);
+            long limitMs = about(servers.stream().mapToLong(rttMs::apply).min().orElse(0));
+            servers.sort(Comparator.comparingLong(server -> Math.max(rttMs.apply(server), limitMs)));
+            int near = (int) servers.stream().filter(server -> rttMs.apply(server) <= limitMs).count();
+            if (NEAR_ATTEMPTS < near && near < servers.size()) {
+                Collections.rotate(servers.subList(NEAR_ATTEMPTS, near + 1), 1);
+            }
+        }
+
+        void startProbing() {
+            isProbing = true;
+        }
+
+        void onAnswer(Server server, long sentAtMs, long now, boolean isWrite, boolean wasSentOnce) {
+            if (isLoopback(server)) {
+                return;
+            }
+            synchronized (this) {
+                if (isWrite) {
+                    push(writesMs, now - sentAtMs);
+                }
+                if (LOCAL_MS_MAX < now - sentAtMs) {
+                    startProbing();
+                    updateWaits();
+                } else if (wasSentOnce) {
+                    link(server).record(now - sentAtMs, false, now);
+                }
+            }
+        }
+
+        /** A refusal is as good as a success. */
+        synchronized void onProbeReply(Server server, long sentAtMs, long resumedAtMs, long now) {
+            link(server).record(now - sentAtMs, sentAtMs < resumedAtMs && now < resumedAtMs + PAUSE_MS, now);
+        }
+
+        /** Decides which servers are far, and returns those to probe now. */
+        synchronized List<Server> startRound(List<Server> servers, int probesMax, long now) {
+            if (!isProbing || servers.stream().allMatch(Distances::isLoopback)) {
+                return List.of();
+            }
+            Map<SocketAddress, Server> known = new HashMap<>();
+            servers.forEach(server -> known.put(server.address, server));
+            links.keySet().retainAll(known.keySet());
+            Map<SocketAddress, Long> measured = new HashMap<>();
+            links.forEach((address, link) -> link.distanceMs.ifPresent(rttMs -> measured.put(address, rttMs)));
+            long limitMs = about(measured.values().stream().min(Long::compare).orElse(0L));
+            measured.values().removeIf(rttMs -> rttMs <= limitMs);
+            far = measured;
+            updateWaits();
+            List<Server> due = known.values().stream().filter(one -> 1 < known.size() && link(one).probeAtMs <= now)
+                .sorted(Comparator.comparingLong(one -> link(one).probeAtMs)).limit(probesMax)
+                .collect(Collectors.toList());
+            due.forEach(server -> link(server).onProbe(now));
+            return due;
+        }
+
+        private void updateWaits() {
+            long farthestMs = differ() ? Collections.max(far.values()) : 0;
+            long medianMs = writesMs.stream().sorted().skip((writesMs.size() - 1) / 2).findFirst().orElse(0L);
+            long spanMs = Math.max(farthestMs, medianMs);
+            writeWaitMsMin = 3 * spanMs;
+            readWaitMsMin = 3 * (SAMPLES_MIN <= writesMs.size() ? spanMs : farthestMs) / 2;
+        }
+
+        private Link link(Server server) {
+            return links.computeIfAbsent(server.address, address -> new Link());
+        }
+
+        static boolean isLoopback(Server server) {
+            return server.address.getAddress().isLoopbackAddress();
+        }
+
+        /** The longest RTT that is about as near as this one. */
+        private static long about(long rttMs) {
+            return 3 * rttMs / 2 + LOCAL_MS_MAX;
+        }
+
+        private static void push(Deque<Long> samples, long sample) {
+            if (samples.size() == SAMPLES_MAX) {
+                samples.remove();
+            }
+            samples.add(sample);
+        }
+
+        /** The measurements of one server. */
+        private static final class Link {
+            private final Deque<Long> samplesMs = new ArrayDeque<>();
+            private boolean isSilent;
+            long probeAtMs;
+            /** Empty until the samples are conclusive. */
+            Optional<Long> distanceMs = Optional.empty();
+
+            void onProbe(long now) {
+                probeAtMs = now + (isSilent ? INTERVAL_MS : RECHECK_MS);
+                isSilent = true;
+            }
+
+            /** Also schedules the next probe. A reply that waited in the socket can only shorten the distance. */
+            void record(long rttMs, boolean wasUnread, long now) {
+                isSilent = false;
+                if (wasUnread && distanceMs.orElse(LOCAL_MS_MAX) < rttMs) {
+                    probeAtMs = now + (distanceMs.isPresent() ? INTERVAL_MS : RECHECK_MS);
+                    return;
+                }
+                push(samplesMs, rttMs);
+                long leastMs = Collections.min(samplesMs);
+                boolean isConclusive = leastMs <= LOCAL_MS_MAX
+                    || SAMPLES_MIN <= samplesMs.stream().filter(sampleMs -> sampleMs <= leastMs * 9 / 8).count();
+                distanceMs = isConclusive ? Optional.of(leastMs) : distanceMs.map(oldMs -> Math.min(oldMs, rttMs));
+                boolean isFull = samplesMs.size() == SAMPLES_MAX;
+                boolean isSettled = rttMs <= LOCAL_MS_MAX || isFull && rttMs <= about(distanceMs.orElse(0L));
+                probeAtMs = now + (isSettled ? INTERVAL_MS : isFull || distanceMs.isPresent() ? RECHECK_MS : 0);
+            }
+        }
+    }
+
+    /**
+     * The encryption sessions of one UDP socket, one per node. A key and nonce never repeat: each session has keys
+     * from new random bytes, even if its cookie is a replay, and only the socket's thread advances its counter.
+     */
+    static final class Encryption {
+        static final int REQUEST_OVERHEAD_BYTES = CipherSession.REQUEST_HEAD_BYTES + Gcm.TAG_BYTES;
+
+        private final Secret secret;
+        private final int datagramsMax;
+        private final Map<SocketAddress, CipherSession> current = new HashMap<>();
+        /** By ID: the current sessions, and for late replies the last one of each node that has ended. */
+        private final Map<Long, CipherSession> known = new HashMap<>();
+
+        Encryption(Secret secret, int datagramsMax) {
+            this.secret = secret;
+            this.datagramsMax = datagramsMax;
+        }
+
+        /** Returns the encrypted request. Without a session it returns a hello, which has only the request's ID. */
+        byte[] protect(byte[] request, SocketAddress node, long now) {
+            if (hasSession(node, now)) {
+                return current.get(node).encrypt(request, now);
+            }
+            // The ID follows the tag and length of the envelope's first field.
+            return Wire.envelope(
+                Arrays.copyOfRange(request, 2, 2 + Protocol.ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
+        }
+
+        /** Also ends a session that is used up. */
+        boolean hasSession(SocketAddress node, long now) {
+            CipherSession session = current.get(node);
+            if (session != null
+                    && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
+                end(session);
+            }
+            return current.containsKey(node);
+        }
+
+        /** Opens a session with the cookie of a refusal, unless there is one. Returns whether to resend. */
+        boolean accept(Reply refusal, SocketAddress node, long now) {
+            if (refusal.status != Protocol.ENCRYPTION_REQUIRED || refusal.value.length != Protocol.COOKIE_BYTES) {
+                return false;
+            }
+            if (!hasSession(node, now)) {
+                known.values().removeIf(old -> 2 * Protocol.COOKIE_USED_FOR_MS < now - old.openedAtMs);
+                current.values().removeIf(old -> !known.containsKey(old.id));
+                CipherSession session = new CipherSession(secret, Bytes.randomBytes(16), refusal.value, node, now);
+                current.put(node, session);
+                known.put(session.id, session);
+            }
+            return true;
+        }
+
+        private void end(CipherSession session) {
+            if (current.remove(session.node, session)) {
+                known.values().removeIf(old -> old != session && old.node.equals(session.node));
+            }
+        }
+
+        /** Reads an authentic reply or a plaintext refusal; null for anything else. It also handles resets. */
+        Reply receive(byte[] datagram, String server) {
+            if (datagram.length <= Protocol.ID_BYTES || !Bytes.startsWith(datagram, Protocol.SEAL_MAGIC)) {
+                return refusal(datagram, server);
+            }
+            int kind = datagram[Protocol.SEAL_MAGIC.length];
+            int code = datagram[Protocol.ID_BYTES];
+            CipherSession session = known.get(ByteBuffer.wrap(datagram).getLong(Protocol.SEAL_MAGIC.length + 1));
+            if (session != null && kind == CipherSession.REPLY_KIND) {
+                byte[] plaintext = session.decrypt(datagram);
+                Reply reply = plaintext == null ? null : Wire.reply(plaintext, plaintext.length, server);
+                if (reply != null) {
+                    reply.isAuthentic = true;
+                }
+                return reply;
+            }
+            // With the command of a request, it is no reset but a reflection.
+            if (session == null || kind != CipherSession.CLIENT_KIND || code == CipherSession.COMMAND) {
+                return null;
+            }
+            end(session);
+            byte[] rest = Arrays.copyOfRange(datagram, Protocol.ID_BYTES + 1, datagram.length);
+            return code == Protocol.ENCRYPTION_REQUIRED ? refusal(rest, server) : null;
+        }
+
+        private static Reply refusal(byte[] plaintext, String server) {
+            Reply reply = Wire.reply(plaintext, plaintext.length, server);
+            if (reply == null || Protocol.isPlaintextRefusal(reply.status)) {
+                return reply;
+            }
+            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
+            reply.status = Protocol.CANNOT_ENCRYPT;
+            return reply.isFromOldNode ? reply : null;
+        }
+    }
+
+    /**
+     * Runs calls on non-blocking sockets. One thread drives it at a time, by alternating {@link #advance} and
+     * {@link #await}: the caller of a blocking method, or an {@link EventLoop}.
+     *
+     * <p>A request waits for earlier ones on its key, then for admission, and then belongs to {@link Datagrams} or
+     * {@link Streams}. Replies are matched by the request's own ID, so a late one still counts.
+     */
+    private static final class Engine {
+        /** The longest pause that an overloaded server can impose. */
+        private static final int OVERLOAD_WAIT_MS_MAX = 5_000;
+        /** How long to wait for one that does not say it, such as a node that starts with its data. */
+        private static final int UNNAMED_WAIT_MS = 500;
+        /** How often a request starts over after such a pause. */
+        private static final int OVERLOAD_ROUNDS_MAX = 10;
+        /** How often a call that waits for a silent server checks for new addresses. */
+        private static final long REFRESH_POLL_INTERVAL_MS = 50;
+        /** How often a read may leave datagrams that timed out for a stream. */
+        private static final int STREAM_MOVES_MAX = 3;
+        /** Unanswered requests per kind of traffic while batches may be unknown. All may need a lone resend in time. */
+        private static final int FIRST_PENDING_MAX = 256;
+        private static final int PENDING_MAX = 1_024;
+        /** The lag in a session ID has 16 bits. */
+        private static final int LAG_MAX = 0xffff;
+
+        private final Violet client;
+        final Selector selector = Selector.open();
+        /** Also runs if an unclosed client is garbage collected. */
+        private final Cleaner.Cleanable sockets = CLEANER.register(this, new SocketCloser(selector));
+        final Mac mac;
+        final Datagrams datagrams;
+        final Streams streams;
+        /** An I/O thread drives it. Only such an engine opens streams, because they need attention between calls. */
+        private final boolean isShared;
+        /** Oldest first, which is also the order of their deadlines. */
+        final Set<Call> calls = new LinkedHashSet<>();
+        /** Requests with an ID and no answer. */
+        final Map<ByteBuffer, Request> pending = new HashMap<>();
+        /** The callers of futures read it too. */
+        final Map<ByteBuffer, KeyQueue> keys = new ConcurrentHashMap<>();
+        /** The requests that wait for earlier ones on their keys, and their bytes. */
+        volatile int blocked;
+        volatile long blockedBytes;
+        /** Requests that wait for admission. */
+        private final Map<Traffic, Set<Request>> ready = new EnumMap<>(Traffic.class);
+        /** Requests that wait for an overloaded server, and until when. */
+        private final Map<Request, Long> paused = new LinkedHashMap<>();
+        private final Session session = new Session();
+        /** Writes with an ID and no answer, oldest first. */
+        private final Set<Request> openWrites = new LinkedHashSet<>();
+        private long writes;
+        /** By kind of traffic. */
+        private final int[] admitted = new int[Traffic.COUNT];
+        private final long idPrefix = RANDOM.nextLong();
+        private final SplittableRandom idSuffixes = new SplittableRandom(RANDOM.nextLong());
+        /** The client's list as this engine last saw it. */
+        private List<Server> listed = List.of();
+        /** The datagram limit of the current pass. Another thread may change the client's at any time. */
+        boolean isLimited;
+        int datagramBytesMax;
+        /** The list has names, and nothing was answered since the last timeout. */
+        boolean isStalled;
+        long progressAtMs;
+        /** When a call last began after a gap in which nothing may have read the socket. */
+        long resumedAtMs;
+        /** Nothing is due before this. */
+        private long timerMs = Clock.NEVER;
+        private String overloadedServer;
+        IOException sendError;
+
+        Engine(Violet client, boolean isShared) throws IOException {
+            this.client = client;
+            this.isShared = isShared;
+            mac = client.clientKey == null ? null : Wire.mac(client.clientKey);
+            streams = new Streams(client, this);
+            try {
+                datagrams = new Datagrams(client, this);
+            } catch (IOException error) {
+                sockets.clean();
+                throw error;
+            }
+            onNewServers();
+        }
+
+        void close() {
+            client.engines.remove(this);
+            sockets.clean();
+        }
+
+        boolean isIdle() {
+            return calls.isEmpty() && streams.open.isEmpty();
+        }
+
+        /** Starts the call of this engine's own thread, and may finish it. */
+        void begin(Call call) throws IOException {
+            if (!isRoutine(call)) {
+                submit(call);
+            } else if (tryAtOnce(call.requests.get(0), call.startMs)) {
+                call.unfinished = 0;
+                return;
+            }
+            advance();
+        }
+
+        /** Whether a call is one short request, and neither the router nor the path needs attention. */
+        private boolean isRoutine(Call call) {
+            Command command = call.requests.get(0).command;
+            long now = call.startMs;
+            return call.requests.size() == 1 && command.isBatchable()
+                && command.bytes() <= Transports.NETWORK_DATAGRAM_BYTES
+                && !client.transports.isOversized(command, now) && listed == client.servers && now < client.router.tickAtMs
+                && datagramBytesMax == client.transports.datagramBytesMax(now) && !isStalled;
+        }
+
+        /**
+         * Makes a first attempt without entering the request in any queue or table. Returns true if the next datagram
+         * is its result. Otherwise the call is submitted with that attempt in flight.
+         */
+        private boolean tryAtOnce(Request request, long now) throws IOException {
+            sendError = null;
+            prepare(request, client.router.turns());
+            client.router.skipForbidden(request);
+            Flight flight = datagrams.frame(List.of(request), now);
+            datagrams.send(flight, flight.server);
+            selector.select(key -> { }, Math.max(1, Math.min(flight.dueMs - now, client.deadlineMs)));
+            InetSocketAddress sender = datagrams.channel.receive(datagrams.channel.sockets.current);
+            Reply reply = sender == null ? null : datagrams.decode(sender);
+            if (reply != null && (reply.status == Status.SUCCESS || reply.status == Status.NO_SUCH_KEY)
+                    && requestId(reply).equals(request.id)) {
+                datagrams.measure(flight, request);
+                return accept(request, reply);
+            }
+            IOException error = sendError;
+            submit(request.call);
+            sendError = error;
+            ready.get(request.traffic).remove(request);
+            register(request);
+            datagrams.track(flight);
+            if (reply != null) {
+                datagrams.onReply(reply, sender);
+            }
+            return false;
+        }
+
+        void submit(Call call) {
+            call.keys = call.keys == null ? keys : call.keys;
+            if (calls.isEmpty()) {
+                overloadedServer = null;
+                sendError = null;
+                datagrams.resetWindow();
+                resumedAtMs = progressAtMs + Distances.PAUSE_MS < call.startMs ? Clock.nowMs() : resumedAtMs;
+            }
+            calls.add(call);
+            wakeAt(call.startMs + Math.min(client.deadlineMs, client.timeouts.outageMs));
+            if (call.sizeCheck != null) {
+                makeReady(call.sizeCheck);
+            }
+            for (Request request : call.requests) {
+                KeyQueue queue = call.keys.get(request.command.key);
+                if (queue == null) {
+                    queue = new KeyQueue();
+                    call.keys.put(request.command.key, queue);
+                }
+                if (queue.blocked.isEmpty() && queue.tryStart(request)) {
+                    makeReady(request);
+                } else {
+                    queue.blocked.add(request);
+                    blocked++;
+                    blockedBytes += request.command.bytes();
+                }
+            }
+        }
+
+        private void makeReady(Request request) {
+            if (request.call.sizeCheck != null && request.call.sizeCheck != request) {
+                request.call.held.add(request);
+                return;
+            }
+            // A caller's own engine has one call, whose requests may all share batches.
+            request.traffic = isShared ? client.transports.traffic(request, request.call.startMs) : Traffic.BULK_WRITE;
+            ready.computeIfAbsent(request.traffic, traffic -> new LinkedHashSet<>()).add(request);
+        }
+
+        /** Runs the timers that are due, and sends what can be sent. */
+        void advance() throws IOException {
+            long now = Clock.nowMs();
+            if (timerMs <= now) {
+                // Replies that have already arrived are read first, in case this process was paused.
+                await(now);
+                onTimer(now);
+            }
+            if (listed != client.servers) {
+                onNewServers();
+            }
+            isLimited = client.transports.isLimited(now);
+            datagramBytesMax = client.transports.datagramBytesMax(now);
+            datagrams.channel.sockets.closeRetired(calls.isEmpty() ? Clock.NEVER : Ordered.first(calls).startMs);
+            if (calls.isEmpty() && !isShared) {
+                return;
+            }
+            boolean isDiscovering = now < client.router.discoveryEndMs;
+            if (isDiscovering ? isShared : !calls.isEmpty()) {
+                datagrams.sendInquiries(now);
+                wakeAt(isDiscovering ? now + Router.TICK_MS : Clock.NEVER);
+            }
+            if (isStalled && !calls.isEmpty()) {
+                client.refresh(now);
+                wakeAt(now + REFRESH_POLL_INTERVAL_MS);
+            } else if (client.hasNames && client.namesExpireAtMs <= now) {
+                client.refresh(now);
+            }
+            admit(now);
+            do {
+                streams.transmit();
+                datagrams.transmit();
+            } while (admit(now));
+        }
+
+        /** Waits for input, a timer, an interrupt or a wakeup, and handles the input. */
+        void await(long untilMs) throws IOException {
+            long waitMs = Math.min(timerMs, untilMs) - Clock.nowMs();
+            if (0 < (waitMs <= 0 ? selector.selectNow() : selector.select(waitMs))) {
+                for (SelectionKey key : selector.selectedKeys()) {
+                    if (key.channel() instanceof DatagramChannel) {
+                        datagrams.receive((DatagramChannel) key.channel());
+                    }
+                }
+                streams.receive(selector.selectedKeys());
+                selector.selectedKeys().clear();
+            }
+        }
+
+        void wakeAt(long dueMs) {
+            timerMs = Math.min(timerMs, dueMs);
+        }
+
+        /** Moves pending requests to the new list. */
+        private void onNewServers() {
+            Set<SocketAddress> old = Servers.addresses(listed);
+            listed = client.servers;
+            Set<SocketAddress> current = Servers.addresses(listed);
+            boolean hasGained = !old.containsAll(current);
+            List<Server> turns = client.router.turns();
+            for (Request request : pending.values()) {
+                request.servers = turns;
+                request.turn = 0;
+                request.silentBatchServer = null;
+                Flight flight = request.flight;
+                // Resending restarts the timer, so a list that keeps changing could prevent the timeout.
+                if (flight != null && !request.wasRedirected && hasGained
+                        && (!current.contains(flight.server.address) || 0 < request.timeouts)) {
+                    request.wasRedirected = true;
+                    datagrams.requeue(List.of(request), request.isAlone);
+                } else if (request.lane != null) {
+                    datagrams.requeue(List.of(request), request.isAlone);
+                }
+            }
+        }
+
+        private int pendingMax() {
+            return client.isViolet() ? PENDING_MAX : FIRST_PENDING_MAX;
+        }
+
+        private int lag() {
+            return openWrites.isEmpty() ? 0 : (int) (writes - Ordered.first(openWrites).writeNumber);
+        }
+
+        private int room(Traffic traffic) {
+            return Math.min(pendingMax() - admitted[traffic.ordinal()], LAG_MAX - (traffic.isWrite() ? lag() : 0));
+        }
+
+        /** Starts the ready requests that have room. Returns whether there were any. */
+        private boolean admit(long now) {
+            boolean hasStarted = false;
+            for (Traffic traffic : ready.keySet()) {
+                Set<Request> queue = ready.get(traffic);
+                // Admitting a few requests at a time would shrink the batches.
+                if (queue.isEmpty() || room(traffic) < pendingMax() / 4) {
+                    continue;
+                }
+                hasStarted = true;
+                while (!queue.isEmpty() && Protocol.BATCH_REQUESTS_MAX <= room(traffic)) {
+                    List<Server> turns = client.router.turns();
+                    for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
+                        Request request = Ordered.first(queue);
+                        queue.remove(request);
+                        if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
+                            prepare(request, turns);
+                            register(request);
+                            chooseTransport(request, now);
+                        }
+                    }
+                }
+            }
+            return hasStarted;
+        }
+
+        /** Submits one write in place of this one and its key's backlog, if that is possible. */
+        private boolean tryMerge(Request head, long now) {
+            KeyQueue queue = head.call.keys.get(head.command.key);
+            Merge merge = Merge.of(head, queue.blocked);
+            if (merge == null) {
+                return false;
+            }
+            for (Request request : merge.requests) {
+                queue.running += unblock(queue, request) ? 1 : 0;
+                request.merge = merge;
+            }
+            merge.call.startMs = now;
+            merge.call.onDone = () -> onMergeDone(merge);
+            submit(merge.call);
+            return true;
+        }
+
+        private void onMergeDone(Merge merge) {
+            if (merge.call.failure != null) {
+                // The I/O thread has stopped, and fails all calls itself.
+                return;
+            }
+            merge.conclude();
+            for (Request request : merge.requests) {
+                request.merge = null;
+                if (request.isOpen && request.reply == null && request.error == null) {
+                    makeReady(request);
+                } else if (request.isOpen) {
+                    release(request);
+                }
+            }
+        }
+
+        /** Gives a request its route and its ID. */
+        private void prepare(Request request, List<Server> turns) {
+            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1
+                    && client.itemBatchesFromMs <= request.call.startMs) {
+                request.askForItem();
+            }
+            request.servers = client.router.route(request.command, turns);
+            request.id = ByteBuffer.wrap(request.isInSession() ? session.nextId(lag()) : newId());
+        }
+
+        private void register(Request request) {
+            request.isAdmitted = true;
+            admitted[request.traffic.ordinal()]++;
+            pending.put(request.id, request);
+            if (request.isInSession()) {
+                request.writeNumber = writes++;
+                openWrites.add(request);
+            }
+        }
+
+        /** Hands a request that cannot have executed to the datagrams or the streams. */
+        void chooseTransport(Request request, long now) {
+            if (client.transports.needsStream(request, now)) {
+                stream(request, false);
+            } else if (client.transports.prefersStream(request, now)) {
+                stream(request, true);
+            } else {
+                boolean needsFragments = client.transports.needsFragments(request.command, now);
+                request.streamFailure = needsFragments ? "no stream could be opened recently" : null;
+                datagrams.add(request);
+            }
+        }
+
+        /** Moves a read that timed out to a stream if its value is long, since a retry would repeat all pieces. */
+        boolean tryStream(Request request, long now) {
+            if (!request.command.isGet() || request.needsStream || request.streamMoves == STREAM_MOVES_MAX
+                    || client.streamsFromMs != 0 || !client.transports.prefersStream(request, now)) {
+                return false;
+            }
+            request.streamMoves++;
+            client.transports.congestedUntilMs = now + client.timeouts.fallBackMs;
+            restart(request, request.plainGet == null ? request.command : request.plainGet);
+            stream(request, true);
+            return true;
+        }
+
+        /** Puts a request on a stream, or defers it together with those that must follow it. */
+        private void stream(Request request, boolean isOptional) {
+            if (isShared) {
+                if (request.command.code == Protocol.GET) {
+                    request.askForItem();
+                }
+                streams.add(request, isOptional);
+                return;
+            }
+            List<Request> deferred = new ArrayList<>(keys.get(request.command.key).blocked);
+            deferred.add(request);
+            request.call.hasDeferred = true;
+            for (Request one : deferred) {
+                one.isDeferred = true;
+                release(one);
+            }
+        }
+
+        byte[] newId() {
+            return ByteBuffer.allocate(Protocol.ID_BYTES).putLong(idPrefix).putLong(idSuffixes.nextLong()).array();
+        }
+
+        /** A copy of an ID that starts with a magic prefix and the datagram limit. */
+        byte[] limitedId(byte[] magic, byte[] id) {
+            return ByteBuffer.wrap(id.clone()).put(magic).putShort((short) datagramBytesMax).array();
+        }
+
+        /** The ID that a reply answers. A read has the limited form only when alone, because batches reject it. */
+        ByteBuffer requestId(Reply reply) {
+            boolean isLimitedRead = reply.id.length == Protocol.ID_BYTES && Bytes.startsWith(reply.id, Protocol.READ_MAGIC);
+            return isLimitedRead ? unlimitedId(reply.id) : ByteBuffer.wrap(reply.id);
+        }
+
+        ByteBuffer unlimitedId(byte[] id) {
+            return ByteBuffer.wrap(id.clone()).putLong(0, idPrefix);
+        }
+
+        private void identify(Request request, byte[] id) {
+            pending.remove(request.id);
+            request.id = ByteBuffer.wrap(id);
+            request.datagram = null;
+            pending.put(request.id, request);
+        }
+
+        void onAnswer(Request request, Reply reply) {
+            if (reply.status == Status.OVERLOAD) {
+                onOverload(request, reply);
+            } else if (accept(request, reply)) {
+                release(request);
+            }
+        }
+
+        /** Learns from a reply. Returns true if it is the request's result, and otherwise repeats the request. */
+        private boolean accept(Request request, Reply reply) {
+            progressAtMs = Clock.nowMs();
+            overloadedServer = null;
+            isStalled = false;
+            if (client.router.onAnswer() && (isShared || 1 < client.engines.size() || 1 < request.call.requests.size())) {
+                // A burst may end before the members are known, and no later call may read its sockets in time.
+                (client.async.loop.engine == this ? client.async.loop : client.streamLoop).discover();
+            }
+            if (request.transfer != null) {
+                // The duration of a transfer does not show whether its server is near.
+                client.router.distances.startProbing();
+            }
+            Command command = request.command;
+            if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
+                client.hasItems = false;
+                client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
+                if (request.plainGet != null) {
+                    restart(request, request.plainGet);
+                    datagrams.requeue(List.of(request), true);
+                    return false;
+                }
+            } else if (command.code == Protocol.ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
+                client.hasItems = true;
+            }
+            if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
+                    && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
+                escalate(request);
+                return false;
+            }
+            reply.isItem = command.code == Protocol.ITEM;
+            if (command.isGet()) {
+                int valueBytes = Math.max(0, reply.value.length - (reply.isItem ? Item.HEAD_BYTES : 0));
+                client.transports.onRead(command, valueBytes, progressAtMs);
+            } else if (0 < command.valueBytes() && reply.status == Status.SUCCESS) {
+                client.transports.lengths.record(command.checksum, command.valueBytes());
+            }
+            request.reply = reply;
+            return true;
+        }
+
+        /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
+        private void escalate(Request request) {
+            if (request.command.code == Protocol.GET) {
+                restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
+                datagrams.requeue(List.of(request), true);
+            } else {
+                restart(request, request.command);
+                request.needsStream = true;
+                stream(request, false);
+            }
+        }
+
+        /** Gives a read this command, a new ID and a new retry schedule. */
+        private void restart(Request request, Command command) {
+            withdraw(request);
+            request.command = command;
+            request.plainGet = null;
+            request.transfer = null;
+            request.servers = client.router.route(request.command, client.router.turns());
+            request.turn = 0;
+            request.sent = 0;
+            request.timeouts = 0;
+            request.scheduleStartMs = Clock.NEVER;
+            identify(request, newId());
+        }
+
+        private void onOverload(Request request, Reply reply) {
+            if (request.lane != null || paused.containsKey(request)) {
+                // A retry is already scheduled.
+                return;
+            }
+            overloadedServer = reply.server;
+            int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
+            // The server is starting, or its pause would use up the deadline. Another one may answer now.
+            if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
+                    && request.skippedPauses < Math.min(request.servers.size(), Timeouts.DEADLINE_SERVERS) - 1) {
+                client.router.suspect(request.server());
+                request.skippedPauses++;
+                resume(request);
+            } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
+                fail(request, new OverloadedException(reply.server + " is overloaded"));
+            }
+        }
+
+        /** Schedules a fresh start. Returns false if the request has had too many, or would be too old. */
+        boolean pause(Request request, long waitMs) {
+            long until = Clock.nowMs() + waitMs;
+            if (request.pauses == OVERLOAD_ROUNDS_MAX || request.sendByMs < until) {
+                return false;
+            }
+            withdraw(request);
+            request.pauses++;
+            paused.put(request, until);
+            wakeAt(until);
+            return true;
+        }
+
+        private void resume(Request request) {
+            withdraw(request);
+            request.turn++;
+            if (request.transfer != null) {
+                streams.restart(request);
+                return;
+            }
+            request.timeouts = 0;
+            request.scheduleStartMs = Clock.NEVER;
+            // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
+            // ID, because a new one could execute it twice. So does a write that another server may have executed.
+            boolean keepsId = client.hasBatchReply || client.secret != null;
+            if (!keepsId && request.command.code <= Protocol.REMOVE
+                    && !request.mayHaveExecuted && request.awaited == null) {
+                identify(request, newId());
+            }
+            datagrams.requeue(List.of(request), true);
+        }
+
+        private void onTimer(long now) {
+            timerMs = Clock.NEVER;
+            expireCalls(now);
+            for (Request request : new ArrayList<>(paused.keySet())) {
+                long until = paused.getOrDefault(request, Clock.NEVER);
+                if (until <= now) {
+                    resume(request);
+                } else {
+                    wakeAt(until);
+                }
+            }
+            datagrams.onTimer(now);
+            streams.onTimer(now);
+        }
+
+        private void expireCalls(long now) {
+            Map<Call, VioletException> expired = new LinkedHashMap<>();
+            for (Call call : calls) {
+                long endMs = client.deadlineMs == Clock.NEVER ? Clock.NEVER : call.startMs + client.deadlineMs;
+                long outageAtMs = Math.max(call.startMs, progressAtMs) + client.timeouts.outageMs;
+                Request lone = call.requests.size() == 1 ? call.requests.get(0) : null;
+                if (endMs <= now) {
+                    datagrams.onDeadline(call, now);
+                    expired.put(call, missedDeadline(call));
+                } else if (now < outageAtMs) {
+                    wakeAt(Math.min(endMs, outageAtMs));
+                    break;
+                } else if (lone != null && 0 < lone.sent && lone.transfer == null) {
+                    // Its retry schedule ends it.
+                    wakeAt(endMs);
+                } else if (overloadedServer == null) {
+                    expired.put(call, timedOut("no server replied for " + client.timeouts.outageMs + " ms", call));
+                } else {
+                    expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
+                }
+            }
+            for (Map.Entry<Call, VioletException> entry : expired.entrySet()) {
+                end(entry.getKey(), entry.getValue());
+            }
+        }
+
+        void timeOut(Request request) {
+            String asked =
+                request.servers.stream().limit(request.turn + 1).map(one -> one.name).collect(Collectors.joining(", "));
+            String times = request.sent == 1 ? "1 attempt" : request.sent + " attempts";
+            String size = request.streamFailure == null ? "" : "; it needs IP fragments, as " + request.streamFailure;
+            fail(request, timedOut("no reply from " + asked + " after " + times + size, request.call));
+        }
+
+        private TimedOutException missedDeadline(Call call) {
+            return timedOut("no reply within the deadline of " + client.deadlineMs + " ms", call);
+        }
+
+        private TimedOutException timedOut(String what, Call call) {
+            String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
+            String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
+            String obstacle = call.obstacle == null ? "" : "; " + call.obstacle;
+            return new TimedOutException(what + why + stream + obstacle, sendError);
+        }
+
+        void onSizeChecked(Call call) {
+            forget(call.sizeCheck);
+            call.sizeCheck = null;
+            call.held.forEach(this::makeReady);
+        }
+
+        void fail(Request request, VioletException error) {
+            if (request == request.call.sizeCheck) {
+                request.call.failure = error;
+                end(request.call, null);
+            } else {
+                request.error = error;
+                release(request);
+            }
+        }
+
+        /** Ends a call whose caller waits no longer, unless it has finished. */
+        void abandon(Call call) {
+            if (calls.contains(call)) {
+                end(call, missedDeadline(call));
+            }
+        }
+
+        private void end(Call call, VioletException error) {
+            if (call.sizeCheck != null) {
+                forget(call.sizeCheck);
+            }
+            for (Request request : call.requests) {
+                if (request.isOpen) {
+                    fail(request, error);
+                }
+            }
+        }
+
+        /** Takes a request out of whatever carries it or delays it. */
+        private void withdraw(Request request) {
+            datagrams.detach(request);
+            streams.detach(request);
+            paused.remove(request);
+        }
+
+        private void forget(Request request) {
+            withdraw(request);
+            if (request.isAdmitted) {
+                pending.remove(request.id);
+                openWrites.remove(request);
+                admitted[request.traffic.ordinal()]--;
+            } else if (request.traffic != null) {
+                ready.get(request.traffic).remove(request);
+            }
+            request.datagram = null;
+            request.isOpen = false;
+        }
+
+        /** Returns whether the request was waiting for its key. */
+        private boolean unblock(KeyQueue queue, Request request) {
+            if (!queue.blocked.remove(request)) {
+                return false;
+            }
+            blocked--;
+            blockedBytes -= request.command.bytes();
+            return true;
+        }
+
+        /** Forgets a finished request, and unblocks those that waited for it. */
+        private void release(Request request) {
+            forget(request);
+            if (request.merge != null && --request.merge.unfinished == 0) {
+                abandon(request.merge.call);
+            }
+            Call call = request.call;
+            KeyQueue queue = call.keys.get(request.command.key);
+            if (!unblock(queue, request)) {
+                queue.running--;
+            }
+            while (!queue.blocked.isEmpty() && queue.tryStart(Ordered.first(queue.blocked))) {
+                Request next = Ordered.first(queue.blocked);
+                unblock(queue, next);
+                makeReady(next);
+            }
+            if (queue.running == 0) {
+                call.keys.remove(request.command.key);
+            }
+            if (--call.unfinished == 0) {
+                calls.remove(call);
+                if (call.onDone != null) {
+                    call.onDone.run();
+                }
+            }
+        }
+    }
+
+    /**
+     * Drives one engine for all futures, or for the streams of many blocking calls. Its thread starts on demand, and
+     * never runs user code.
+     */
+    private static final class EventLoop implements Runnable {
+        /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
+        private static final long IDLE_MS_MAX = 5_000;
+
+        private final Violet client;
+        // This object's monitor guards the rest.
+        private final List<Call> submitted = new ArrayList<>();
+        private final List<Call> cancelled = new ArrayList<>();
+        /** Null while no thread runs. */
+        volatile Engine engine;
+        private int queuedOperations;
+        private long queuedBytes;
+
+        EventLoop(Violet client) {
+            this.client = client;
+        }
+
+        <T> CompletableFuture<T> submit(List<? extends Operation<?>> operations, Function<Results, T> conclude) {
+            Call call = new Call(operations);
+            if (operations.isEmpty()) {
+                return CompletableFuture.completedFuture(conclude.apply(new Results(operations, call)));
+            }
+            long bytes = call.requests.stream().mapToLong(request -> request.command.bytes()).sum();
+            CompletableFuture<T> future = new CompletableFuture<>();
+            call.hasFuture = true;
+            call.onDone = () -> Completions.POOL.execute(() -> {
+                dequeue(call, bytes);
+                try {
+                    future.complete(conclude.apply(new Results(operations, call)));
+                } catch (RuntimeException | Error error) {
+                    future.completeExceptionally(error);
+                }
+            });
+            // This covers cancel, orTimeout and any other completion from outside.
+            future.whenComplete((result, error) -> cancel(call));
+            try {
+                enqueue(call, bytes).wakeup();
+            } catch (VioletException | IllegalStateException error) {
+                return CompletableFuture.failedFuture(error);
+            }
+            return future;
+        }
+
+        /** Runs a blocking call, within what is left of the deadline that began at this time. */
+        void finish(Call call, long startMs) {
+            CountDownLatch done = new CountDownLatch(1);
+            call.onDone = done::countDown;
+            call.keys = new HashMap<>();
+            try {
+                post(call).wakeup();
+                if (client.deadlineMs != Clock.NEVER
+                        && !done.await(client.deadlineMs - (Clock.nowMs() - startMs), TimeUnit.MILLISECONDS)) {
+                    cancel(call);
+                }
+                done.await();
+            } catch (InterruptedException interrupted) {
+                cancel(call);
+                Thread.currentThread().interrupt();
+                throw new InterruptedCallException();
+            }
+        }
+
+        private boolean hasRoom(Call call, long bytes) {
+            long excess = (long) queuedOperations + call.requests.size() - Async.QUEUED_OPERATIONS_MAX;
+            long excessBytes = queuedBytes + bytes - Async.QUEUED_BYTES_MAX;
+            if (queuedOperations == 0 || excess <= 0 && excessBytes <= 0) {
+                return true;
+            }
+            // The backlog of a hot key must not lock out the other keys.
+            return engine != null && excess <= Math.min(engine.blocked, Async.QUEUED_OPERATIONS_MAX)
+                && excessBytes <= Math.min(engine.blockedBytes, Async.QUEUED_BYTES_MAX)
+                && call.requests.stream().noneMatch(request -> engine.keys.containsKey(request.command.key));
+        }
+
+        private synchronized Selector enqueue(Call call, long bytes) {
+            if (!client.isClosed && !hasRoom(call, bytes)) {
+                throw new QueueFullException(queuedOperations, queuedBytes);
+            }
+            Selector selector = post(call);
+            queuedOperations += call.requests.size();
+            queuedBytes += bytes;
+            return selector;
+        }
+
+        /** Returns the selector, which the caller must wake. Under the monitor, that would stall all other callers. */
+        private synchronized Selector post(Call call) {
+            if (client.isClosed) {
+                throw closed();
+            }
+            if (engine == null) {
+                start();
+            }
+            call.startMs = Clock.nowMs();
+            submitted.add(call);
+            return engine.selector;
+        }
+
+        /** Fetches the placement and probes its members in the background. */
+        synchronized void discover() {
+            try {
+                if (engine == null) {
+                    start();
+                }
+                client.router.discoveryEndMs = Clock.nowMs() + Router.DISCOVERY_MS;
+                engine.selector.wakeup();
+            } catch (VioletException noThread) {
+                // Later calls send the inquiries instead.
+            }
+        }
+
+        private void start() {
+            Thread thread = new Thread(this, "violet-io");
+            thread.setDaemon(true);
+            engine = client.openEngine(true);
+            try {
+                thread.start();
+            } catch (OutOfMemoryError noThread) {
+                stop();
+                throw new VioletException("cannot start the I/O thread: " + noThread.getMessage(), noThread);
+            }
+        }
+
+        private void stop() {
+            engine.close();
+            engine = null;
+            submitted.clear();
+            cancelled.clear();
+        }
+
+        private synchronized void dequeue(Call call, long bytes) {
+            queuedOperations -= call.requests.size();
+            queuedBytes -= bytes;
+            call.onDone = null;
+        }
+
+        private synchronized void cancel(Call call) {
+            if (call.onDone != null && engine != null) {
+                cancelled.add(call);
+                engine.selector.wakeup();
+            }
+        }
+
+        @Override
+        public void run() {
+            try {
+                long stopAtMs = Clock.NEVER;
+                while (takeCalls(stopAtMs)) {
+                    stopAtMs = engine.isIdle() ? stopAtMs : Clock.NEVER;
+                    engine.advance();
+                    stopAtMs = engine.isIdle() ? Math.min(stopAtMs, Clock.nowMs() + IDLE_MS_MAX) : Clock.NEVER;
+                    // The engine's own polling may have consumed a wakeup.
+                    engine.await(hasWork() ? 0 : stopAtMs);
+                }
+            } catch (IOException | RuntimeException | Error error) {
+                failAll(new VioletException("the I/O thread failed: " + error, error));
+            }
+        }
+
+        private synchronized boolean hasWork() {
+            return client.isClosed || !submitted.isEmpty() || !cancelled.isEmpty();
+        }
+
+        /** Passes new calls and cancellations to the engine. Returns false if the loop has stopped instead. */
+        private synchronized boolean takeCalls(long stopAtMs) {
+            if (client.isClosed || Thread.interrupted()) {
+                failAll(client.isClosed ? closed() : new InterruptedCallException());
+                return false;
+            }
+            if (submitted.isEmpty() && stopAtMs <= Clock.nowMs()) {
+                stop();
+                return false;
+            }
+            for (Call call : submitted) {
+                engine.submit(call);
+            }
+            submitted.clear();
+            for (Call call : cancelled) {
+                engine.abandon(call);
+            }
+            cancelled.clear();
+            return true;
+        }
+
+        private synchronized void failAll(RuntimeException failure) {
+            Set<Call> calls = new LinkedHashSet<>(engine.calls);
+            calls.addAll(submitted);
+            stop();
+            for (Call call : calls) {
+                call.failure = failure;
+                call.onDone.run();
+            }
+        }
+    }
+
+    /** One attempt: a datagram or its pieces, awaiting replies. It is retried as a batch if it has several requests. */
+    private static final class Flight {
+        final List<Request> requests;
+        ByteBuffer id;
+        List<byte[]> datagrams;
+        /** The value of a batch in pieces; null for any other flight. */
+        byte[] pieced;
+        int cost;
+        Server server;
+        /** Where its datagrams were last sent; null if a hello went in their place. */
+        Server sentTo;
+        int unanswered;
+        int challenges;
+        long sentAtMs;
+        long dueMs;
+        /** A part of the reply has arrived, or a refusal that counts as loss. */
+        boolean wasHeard;
+
+        Flight(List<Request> requests) {
+            this.requests = requests;
+            id = requests.get(0).id;
+            server = requests.get(0).server();
+            unanswered = requests.size();
+        }
+
+        boolean isBatch() {
+            return 1 < requests.size();
+        }
+
+        boolean hasWrite() {
+            for (Request request : requests) {
+                if (request.command.isWrite) {
+                    return true;
+                }
+            }
+            return false;
+        }
+
+        Workload workload() {
+            Command command = requests.get(0).command;
+            if (command.code == Protocol.SCAN) {
+                return Workload.SCAN;
+            }
+            if (isBatch()) {
+                return hasWrite() ? Workload.WRITE_BATCH : Workload.READ_BATCH;
+            }
+            return command.isWrite ? Workload.WRITE : Workload.READ;
+        }
+
+        List<Request> remaining() {
+            List<Request> remaining = new ArrayList<>();
+            for (Request request : requests) {
+                if (request.flight == this) {
+                    remaining.add(request);
+                }
+            }
+            return remaining;
+        }
+    }
+
+    /** AES-256-GCM under one key, for one thread at a time. The tag follows the ciphertext. */
+    static final class Gcm {
+        static final int TAG_BYTES = 16;
+        private static final int NONCE_BYTES = 12;
+
+        private final SecretKeySpec key;
+        private final Cipher cipher;
+
+        Gcm(byte[] key) {
+            this.key = new SecretKeySpec(key, "AES");
+            try {
+                cipher = Cipher.getInstance("AES/GCM/NoPadding");
+            } catch (GeneralSecurityException error) {
+                throw unusable(error);
+            }
+        }
+
+        /** The caller must never repeat a nonce. */
+        byte[] encrypt(long nonce, byte[] associated, byte[] plaintext) {
+            return apply(Cipher.ENCRYPT_MODE, nonce, associated, plaintext);
+        }
+
+        /** Returns null unless the message is authentic. */
+        byte[] decrypt(long nonce, byte[] associated, byte[] message) {
+            return apply(Cipher.DECRYPT_MODE, nonce, associated, message);
+        }
+
+        private byte[] apply(int mode, long nonce, byte[] associated, byte[] input) {
+            byte[] nonceBytes = ByteBuffer.allocate(NONCE_BYTES).putInt(0).putLong(nonce).array();
+            try {
+                cipher.init(mode, key, new GCMParameterSpec(Byte.SIZE * TAG_BYTES, nonceBytes));
+                cipher.updateAAD(associated);
+                return cipher.doFinal(input);
+            } catch (AEADBadTagException forged) {
+                return null;
+            } catch (GeneralSecurityException error) {
+                throw unusable(error);
+            }
+        }
+
+        private static VioletException unusable(GeneralSecurityException error) {
+            return new VioletException("cannot use AES-256-GCM: " + error.getMessage(), error);
+        }
+    }
+
+    /** A node's cookie, and the key to seal with if the node asked for one. */
+    private static final class Grant {
+        final byte[] cookie;
+        final Mac key;
+        final long receivedAtMs;
+        int counter;
+
+        Grant(byte[] cookie, Mac key, long receivedAtMs) {
+            this.cookie = cookie;
+            this.key = key;
+            this.receivedAtMs = receivedAtMs;
+        }
+    }
+
+    /** An entry of the list, and its addresses at the last successful lookup. */
+    private static final class Host {
+        private final String name;
+        private final String host;
+        private final int port;
+        private volatile List<Server> servers = List.of();
+
+        Host(String name, String host, int port) {
+            this.name = name;
+            this.host = host;
+            this.port = port;
+        }
+
+        boolean isName() {
+            return !host.contains(":") && !host.matches("[0-9.]+");
+        }
+
+        void lookUp(Resolver resolver) throws UnknownHostException {
+            // Some JDKs accept other digits than ASCII ones in an address.
+            if (host.chars().anyMatch(one -> 0x7f < one && Character.isDigit(one))) {
+                throw new UnknownHostException();
+            }
+            List<InetAddress> all = Arrays.asList(resolver.addresses(host));
+            // "localhost" is often both, and servers mostly listen on IPv4.
+            boolean hasIpv4 = all.stream().anyMatch(one -> one instanceof Inet4Address);
+            List<InetAddress> kept = all.stream().filter(one -> !hasIpv4 || one instanceof Inet4Address).distinct()
+                .sorted(Comparator.comparing(InetAddress::getAddress, Arrays::compareUnsigned))
+                .collect(Collectors.toList());
+            Function<InetAddress, Server> server = one ->
+                new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
+            servers = kept.stream().map(server).collect(Collectors.toList());
+        }
+
+        /** One server per address. A name yields only those that no IP address and no earlier name provides. */
+        static List<Server> serversOf(List<Host> hosts) {
+            Set<SocketAddress> listed = new HashSet<>();
+            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(Servers.addresses(host.servers)));
+            List<Server> servers = new ArrayList<>();
+            for (Host host : hosts) {
+                for (Server server : host.servers) {
+                    if (!host.isName() || listed.add(server.address)) {
+                        servers.add(server);
+                    }
+                }
+            }
+            return servers;
+        }
+    }
+
+    /** Reads the user's files, and quotes input in error messages. */
+    private static final class Input {
+        private Input() {}
+
+        /** Reads a file of limited size; "-" is standard input. */
+        static byte[] read(String path, int bytesMax) throws IOException {
+            try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
+                byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
+                if (bytesMax < bytes.length) {
+                    throw new IOException("exceeds the size limit of " + (bytesMax >> 10) + " KiB");
+                }
+                return bytes;
+            }
+        }
+
+        /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
+        static String reason(IOException error) {
+            return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
+        }
+
+        /** Escapes the characters that would control a terminal. */
+        static String shown(String text) {
+            StringBuilder shown = new StringBuilder();
+            for (char one : text.toCharArray()) {
+                boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
+                boolean isControl = Character.isISOControl(one) || isBidirectional;
+                shown.append(isControl ? "\\u{" + Integer.toHexString(one) + "}" : String.valueOf(one));
+            }
+            return shown.toString();
+        }
+    }
+
+    /** A hello, probe or request for the placement. It has no timer: its flight or the {@link Router} repeats it. */
+    private static final class Inquiry {
+        final Server server;
+        final int code;
+        final byte[] key;
+        /** The flight that waits for this hello. */
+        ByteBuffer flightId;
+        /** It is a probe for the floor of the timeouts. */
+        boolean measuresFloor;
+        int challenges;
+        long sentAtMs;
+
+        Inquiry(Server server, int code, byte[] key) {
+            this.server = server;
+            this.code = code;
+            this.key = key;
+        }
+    }
+
+    /** Checks the arguments of an item command and encodes it. */
+    private static final class ItemCommand {
+        static final int HEAD_BYTES = 39;
+        static final int OPTIONS_AT = 1;
+        static final int TOKEN_AT = 15;
+        static final int DELTA_AT = 23;
+        static final int INITIAL_AT = 31;
+        static final int HAS_INITIAL = 1;
+        private static final int HAS_TTL = 2;
+        /** 1,000 years. */
+        private static final Duration TTL_MAX = Duration.ofDays(365_000);
+
+        private final Verb verb;
+        private byte[] bytes = {};
+        private int options;
+        private int flags;
+        private long ttlMs;
+        private long token;
+        private long delta;
+        private long initial;
+
+        ItemCommand(Verb verb) {
+            this.verb = verb;
+        }
+
+        ItemCommand value(Value value) {
+            Arguments.checkLength("value", value.bytes, LARGE_VALUE_BYTES_MAX);
+            bytes = value.bytes;
+            flags = value.flags;
+            return ttl(value.ttl);
+        }
+
+        ItemCommand ttl(Duration ttl) {
+            if (ttl.equals(NO_EXPIRY)) {
+                return this;
+            }
+            if (ttl.isNegative() || ttl.isZero() || 0 < ttl.compareTo(TTL_MAX)) {
+                throw new IllegalArgumentException(
+                    "the TTL is " + ttl + "; it must be positive and at most 365000 days, or NO_EXPIRY");
+            }
+            options |= HAS_TTL;
+            ttlMs = Math.max(1, ttl.toMillis());
+            return this;
+        }
+
+        ItemCommand token(long token) {
+            // On the wire, 0 would make the write unconditional.
+            if (token == 0) {
+                throw new IllegalArgumentException("the token is 0, which no item has");
+            }
+            this.token = token;
+            return this;
+        }
+
+        ItemCommand delta(long delta) {
+            this.delta = notNegative("delta", delta);
+            return this;
+        }
+
+        ItemCommand initial(long initial) {
+            options |= HAS_INITIAL;
+            this.initial = notNegative("initial value", initial);
+            return this;
+        }
+
+        Command build(byte[] key) {
+            Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
+            ByteBuffer field = Bytes.littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
+            field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
+            field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
+            return new Command(Protocol.ITEM, key, field.array(), verb != Verb.GET);
+        }
+
+        /** The server would read a negative number as a very large one. */
+        private static long notNegative(String name, long number) {
+            if (number < 0) {
+                throw new IllegalArgumentException("the " + name + " is " + number + "; it must not be negative");
+            }
+            return number;
+        }
+    }
+
+    /** Orders the requests for one key: a write waits for all earlier ones, and a read for earlier writes. */
+    private static final class KeyQueue {
+        final Set<Request> blocked = new LinkedHashSet<>();
+        int running;
+        private boolean isWriting;
+
+        boolean tryStart(Request request) {
+            if (0 < running && (isWriting || request.command.isWrite)) {
+                return false;
+            }
+            running++;
+            isWriting = request.command.isWrite;
+            return true;
+        }
+    }
+
+    /** Names the queue or stream for one kind of traffic to one server. */
+    private static final class Lane {
+        private final SocketAddress address;
+        final Traffic traffic;
+
+        Lane(Server server, Traffic traffic) {
+            address = server.address;
+            this.traffic = traffic;
+        }
+
+        @Override
+        public boolean equals(Object other) {
+            return other instanceof Lane && traffic == ((Lane) other).traffic && address.equals(((Lane) other).address);
+        }
+
+        @Override
+        public int hashCode() {
+            return address.hashCode() * Traffic.COUNT + traffic.ordinal();
+        }
+    }
+
+    /**
+     * Predicts the length of a value: the last one of its key, or else that of other unfamiliar keys if most were
+     * long. Threads share it without a lock, because a wrong prediction costs only time.
+     */
+    static final class Lengths {
+        static final int KEYS_MAX = 8_192;
+        /** A slot has the length, capped at this mask, below the upper half of the key's checksum. */
+        private static final int LENGTH_MASK = 0xffff;
+        /** A long value raises the score by one, and a short one lowers it by this. From here on, it predicts. */
+        private static final int SCORE_MIN = 2;
+
+        private final int[] slots = new int[KEYS_MAX];
+        private int score;
+        private int longBytes;
+
+        int predict(int checksum) {
+            return knows(checksum) ? slots[checksum & KEYS_MAX - 1] & LENGTH_MASK : score < SCORE_MIN ? 0 : longBytes;
+        }
+
+        void onRead(int checksum, int bytes, boolean isLong) {
+            // The datagram that finds a large value is cheap, so those need no guess.
+            if (!knows(checksum) && bytes <= ITEM_VALUE_BYTES_MAX) {
+                score = isLong ? Math.min(score + 1, 2 * SCORE_MIN) : Math.max(0, score - SCORE_MIN);
+                longBytes = isLong ? bytes : longBytes;
+            }
+            record(checksum, bytes);
+        }
+
+        void record(int checksum, int bytes) {
+            slots[checksum & KEYS_MAX - 1] = checksum & ~LENGTH_MASK | Math.min(bytes, LENGTH_MASK);
+        }
+
+        private boolean knows(int checksum) {
+            return ((slots[checksum & KEYS_MAX - 1] ^ checksum) & ~LENGTH_MASK) == 0;
+        }
+    }
+
+    /**
+     * A run of unsent sets or increments of one key, with the reads between them, that is sent as one write. That
+     * executes at most once, and each request gets the result that it would have if the run were not interrupted.
+     */
+    private static final class Merge {
+        private static final int REQUESTS_MAX = 1_024;
+        /** An odd number, which spreads the tokens of overwritten items. */
+        private static final long TOKEN_STEP = 0x9e3779b97f4a7c15L;
+
+        /** In call order. The first and the last are writes. */
+        final List<Request> requests;
+        /** It has the merged write, which thus outlives the deadline or cancellation of any one request. */
+        final Call call = new Call(List.of());
+        int unfinished;
+
+        private Merge(List<Request> requests) {
+            this.requests = requests;
+            unfinished = requests.size();
+            Command head = requests.get(0).command;
+            call.add(head.has(Verb.INCREMENT) ? sum(head) : requests.get(requests.size() - 1).command);
+            call.keys = new HashMap<>();
+        }
+
+        /** The longest run that starts with this write; null if it has no second one. */
+        static Merge of(Request head, Collection<Request> backlog) {
+            if (backlog.isEmpty() || !canMerge(head.command, head.command)) {
+                return null;
+            }
+            List<Request> run = new ArrayList<>(List.of(head));
+            int length = 1;
+            for (Request next : backlog) {
+                boolean fits = next.wantsOnlyValue || canMerge(head.command, next.command);
+                if (!fits || next.call.sizeCheck != null || run.size() == REQUESTS_MAX) {
+                    break;
+                }
+                run.add(next);
+                length = next.command.isWrite ? run.size() : length;
+            }
+            return length == 1 ? null : new Merge(run.subList(0, length));
+        }
+
+        private static boolean canMerge(Command head, Command next) {
+            if (head.has(Verb.INCREMENT) && next.has(Verb.INCREMENT)) {
+                // A missing counter must be created by the first or by none.
+                return head.field[ItemCommand.OPTIONS_AT] == next.field[ItemCommand.OPTIONS_AT];
+            }
+            if (head.has(Verb.SET) && next.has(Verb.SET)) {
+                // A node might refuse a longer value, and accept the others.
+                return number(next, ItemCommand.TOKEN_AT) == 0 && next.valueBytes() <= VALUE_BYTES_MAX;
+            }
+            return head.code == Protocol.PUT && next.code == Protocol.PUT;
+        }
+
+        private static long number(Command command, int offset) {
+            return command.code == Protocol.ITEM ? Bytes.littleEndian(command.field).getLong(offset) : 0;
+        }
+
+        /** The sum of the steps after the first, modulo 2^64. */
+        private long laterSteps() {
+            return requests.stream().skip(1).mapToLong(one -> number(one.command, ItemCommand.DELTA_AT)).sum();
+        }
+
+        private Command sum(Command head) {
+            ByteBuffer field = Bytes.littleEndian(head.field.clone());
+            field.putLong(ItemCommand.DELTA_AT, number(head, ItemCommand.DELTA_AT) + laterSteps());
+            if ((head.field[ItemCommand.OPTIONS_AT] & ItemCommand.HAS_INITIAL) != 0) {
+                field.putLong(ItemCommand.INITIAL_AT, number(head, ItemCommand.INITIAL_AT) + laterSteps());
+            }
+            return new Command(Protocol.ITEM, head.key.array(), field.array(), true);
+        }
+
+        /** Gives each open request its reply or error. A read gets neither if it must run by itself. */
+        void conclude() {
+            Request merged = call.requests.get(0);
+            try {
+                Replies.succeed(merged.result());
+                share(merged.reply, merged.command.has(Verb.INCREMENT));
+            } catch (VioletException error) {
+                int status = merged.reply == null ? Status.INTERNAL_FAILURE : merged.reply.status;
+                boolean wasRejected = status == Status.NO_SUCH_KEY || status == Status.CONFLICT
+                    || status != Status.SUCCESS && status != Status.INTERNAL_FAILURE && !merged.mayHaveExecuted;
+                for (Request request : requests) {
+                    if (request.isOpen && request.command.isWrite) {
+                        request.reply = merged.reply;
+                        request.error = merged.error;
+                    } else if (request.isOpen && !wasRejected) {
+                        // If it ran now, it could see the writes that were called after it.
+                        request.error = new TimedOutException("an earlier write of the key has no result", error);
+                    }
+                }
+            }
+        }
+
+        private void share(Reply whole, boolean isCounter) {
+            long count = isCounter ? Replies.number(whole) - laterSteps() : 0;
+            long token = whole.isItem ? new Item(whole).token : 0;
+            Command written = null;
+            for (int place = 0; place < requests.size(); place++) {
+                Request request = requests.get(place);
+                written = request.command.isWrite ? request.command : written;
+                count += place == 0 ? 0 : number(request.command, ItemCommand.DELTA_AT);
+                byte[] value = isCounter ? Bytes.utf8(Long.toUnsignedString(count)) : Bytes.NO_BYTES;
+                if (request.command.isWrite) {
+                    long own = token + (requests.size() - 1 - place) * TOKEN_STEP;
+                    value = Bytes.littleEndian(new byte[Item.HEAD_BYTES + value.length]).putLong(own == 0 ? ~token : own)
+                        .position(Item.HEAD_BYTES).put(value).array();
+                } else if (!isCounter) {
+                    int end = written.field.length;
+                    int start = written.code == Protocol.PUT ? 0 : end - written.valueBytes();
+                    value = Arrays.copyOfRange(written.field, start, end);
+                }
+                if (request.isOpen) {
+                    request.reply = new Reply(whole.id, whole.server);
+                    request.reply.value = value;
+                }
+            }
+        }
+    }
+
+    /** Uses insertion-ordered collections as queues. */
+    private static final class Ordered {
+        private Ordered() {}
+
+        static <T> T first(Collection<T> ordered) {
+            return ordered.iterator().next();
+        }
+
+        /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
+        static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
+            map.put(key, value);
+            if (entriesMax < map.size()) {
+                map.remove(first(map.keySet()));
+            }
+        }
+    }
+
+    /** Fetches the pages of a scan as they are needed. */
+    private static final class PageIterator implements Iterator<Page> {
+        private final Violet client;
+        private Operation<Page> nextPage;
+
+        PageIterator(Violet client, Operation<Page> firstPage) {
+            this.client = client;
+            nextPage = firstPage;
+        }
+
+        @Override
+        public boolean hasNext() {
+            return nextPage != null;
+        }
+
+        @Override
+        public Page next() {
+            if (!hasNext()) {
+                throw new NoSuchElementException("the scan has ended");
+            }
+            Page page = client.ask(nextPage);
+            nextPage = page.next;
+            return page;
+        }
+    }
+
+    /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
+    private static enum Phase { CONNECTING, GREETING, PROVING, PROBING_MTU, READY }
+
     /** Reads batch replies, and joins the entries that were cut into pieces. */
     static final class Pieces {
         /** Incomplete entries of up to 64 KiB each. The oldest is dropped, and its request is retried. */
@@ -4508,34 +4792,1388 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The state of a request that travels over TCP. */
-    private static final class Transfer {
-        /** Datagrams can carry the request too, without IP fragments. */
-        final boolean isOptional;
-        final boolean isLarge;
-        final Traffic traffic;
-        final List<SocketAddress> tried = new ArrayList<>(1);
-        /** Those of the tried servers that were sent the request. */
-        final List<SocketAddress> asked = new ArrayList<>(1);
-        Stream stream;
-        long firstSentAtMs = Clock.NEVER;
-        long sentAtMs;
-        /** When to use a datagram instead, if no stream has opened. */
-        long fallBackAtMs = Clock.NEVER;
-        /** Attempts that a node refused as too late, and so did not execute. */
-        int tooLate;
-        /** The upload takes too long for retries, so it gets one attempt with a later limit. */
-        boolean isSlow;
-        /** A server accepted a connection, but was full or slow, or closed it. */
-        boolean isWorthRetrying;
-        /** It has used its one immediate reconnect, which covers a node that closes an idle stream. */
-        boolean hasReconnected;
-        String failure = "no greeting arrived in time";
+    /** The cluster's partition table. A stale one costs only a forwarding hop. */
+    static final class Placement {
+        /** Format 1 with hash 1, which is XXH3. */
+        private static final int FORMAT = 0x0101;
+        private static final int PARTITIONS_LOG2_MAX = 16;
+        /** Above the largest table that a node can have. */
+        static final int BYTES_MAX = 4 << 20;
 
-        Transfer(Request request, boolean isOptional, boolean isLarge) {
-            this.isOptional = isOptional;
-            this.isLarge = isLarge;
-            traffic = Traffic.of(request, true, isLarge);
+        private final int partitionsLog2;
+        private final int replicas;
+        /** Null for those that are down. */
+        private final Server[] members;
+        /** Of all members. */
+        final Set<SocketAddress> addresses = new HashSet<>();
+        private final char[] indices;
+
+        private Placement(ByteBuffer table) throws IOException {
+            int format = table.getShort();
+            partitionsLog2 = table.get() & 0xff;
+            replicas = table.get() & 0xff;
+            members = new Server[table.getChar()];
+            require(format == FORMAT && partitionsLog2 <= PARTITIONS_LOG2_MAX && table.getShort() == 0);
+            for (int index = 0; index < members.length; index++) {
+                InetAddress host = InetAddress.getByAddress(Bytes.take(table, 16));
+                int port = table.getChar();
+                require(port != 0 && !host.isAnyLocalAddress() && !host.isMulticastAddress());
+                addresses.add(new InetSocketAddress(host, port));
+                if (table.get() == 1) {
+                    members[index] = new Server(Servers.joined(host, port), new InetSocketAddress(host, port));
+                }
+            }
+            require(table.remaining() == Character.BYTES * (replicas << partitionsLog2));
+            indices = new char[replicas << partitionsLog2];
+            table.asCharBuffer().get(indices);
+            for (char index : indices) {
+                require(index < members.length);
+            }
+        }
+
+        private static void require(boolean condition) throws ProtocolException {
+            if (!condition) {
+                throw new ProtocolException("malformed placement");
+            }
+        }
+
+        List<Server> liveMembers() {
+            return Arrays.stream(members).filter(Objects::nonNull).collect(Collectors.toList());
+        }
+
+        /** The coordinator comes first. */
+        List<Server> liveReplicas(byte[] key) {
+            long hash = Xxh3.hash(key.length <= KEY_BYTES_MAX ? key : Blake3.hash(key));
+            int partition = partitionsLog2 == 0 ? 0 : (int) (hash >>> Long.SIZE - partitionsLog2);
+            List<Server> live = new ArrayList<>(replicas);
+            for (int place = partition * replicas; place < (partition + 1) * replicas; place++) {
+                if (members[indices[place]] != null) {
+                    live.add(members[indices[place]]);
+                }
+            }
+            return live;
+        }
+
+        /** Joins the pages of one version of the table. */
+        static final class Download {
+            private static final int HEAD_BYTES = 16;
+            final ByteArrayOutputStream table = new ByteArrayOutputStream();
+            private long version;
+            private int tableBytes;
+
+            byte[] nextOffset() {
+                return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(table.size()).array();
+            }
+
+            /** Returns whether this was the next page. An error or another version restarts the download. */
+            boolean add(byte[] value) {
+                ByteBuffer page = Bytes.littleEndian(value);
+                if (value.length <= HEAD_BYTES) {
+                    table.reset();
+                    return false;
+                }
+                long pageVersion = page.getLong();
+                int total = page.getInt();
+                int offset = page.getInt();
+                if (offset != table.size()) {
+                    return false;
+                }
+                if (0 < offset && (pageVersion != version || total != tableBytes)
+                        || total < offset + page.remaining() || BYTES_MAX < total) {
+                    table.reset();
+                    return false;
+                }
+                version = pageVersion;
+                tableBytes = total;
+                table.write(value, HEAD_BYTES, page.remaining());
+                return true;
+            }
+
+            boolean isComplete() {
+                return table.size() == tableBytes;
+            }
+
+            /** Returns the table, or null if it is malformed. */
+            Placement finish() {
+                try {
+                    return new Placement(Bytes.littleEndian(table.toByteArray()));
+                } catch (IOException | BufferUnderflowException malformed) {
+                    return null;
+                } finally {
+                    table.reset();
+                }
+            }
+        }
+    }
+
+    /** The command codes, markers, sizes and refusals that client and servers agree on. */
+    static final class Protocol {
+        static final int PUT = 1;
+        static final int GET = 2;
+        static final int REMOVE = 3;
+        static final int IS_ALIVE = 6;
+        static final int PUT_WITH_CONTEXT = 0x25;
+        static final int GET_SIBLINGS = 0x26;
+        static final int GET_PLACEMENT = 0x28;
+        static final int BATCH = 0x29;
+        static final int ITEM = 0x2b;
+        static final int SCAN = 0x2c;
+        static final int HELLO = 0x2d;
+        static final int BATCH_PIECE = 0x2e;
+
+        static final int CONTEXT_BYTES_MAX = 1_000;
+        static final int ID_BYTES = 16;
+        static final int DATAGRAM_BYTES_MAX = 65_507;
+        /** Servers take no more requests in one batch. */
+        static final int BATCH_REQUESTS_MAX = 64;
+        /** The limit of servers on a batch, and on all parts of its reply together. */
+        static final int BATCH_BYTES_MAX = 59_000;
+        /** Servers do not split replies into smaller datagrams. */
+        static final int BATCH_BYTES_MIN = 512;
+
+        static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
+        static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
+        static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
+        static final int SEAL_BYTES = 49;
+        static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
+        static final int TAG_HEADER_BYTES = 17;
+        /** The kind of a hello from a client that seals with the client key. */
+        static final byte SEALING_KIND = 1;
+        static final int COOKIE_BYTES = 16;
+        /** Half the time for which a node accepts a cookie. */
+        static final long COOKIE_USED_FOR_MS = 60_000;
+        static final int CLIENT_KEY_BYTES_MIN = 16;
+        static final int CLIENT_KEY_BYTES_MAX = 4_096;
+
+        static final int SOURCE_UNVERIFIED = 0x30;
+        static final int CLIENT_KEY_REQUIRED = 0x31;
+        static final int READ_ONLY_KEY = 0x37;
+        static final int ENCRYPTION_REQUIRED = 0x38;
+        static final int CANNOT_ENCRYPT = 0x39;
+        /** The status codes of access control. */
+        static final Map<Integer, String> REFUSALS = Map.of(
+            SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
+            CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
+            0x32, "the cluster key is required (admin-commands=key)",
+            0x33, "the source address is not in allow-clients",
+            0x34, "wrong client key",
+            0x35, "wrong cluster key",
+            0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
+            READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
+            ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
+            CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
+
+        private Protocol() {}
+
+        /** Whether an encrypting client believes this status in plaintext. */
+        static boolean isPlaintextRefusal(int status) {
+            return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
+        }
+    }
+
+    /** Turns a reply into a call's result or exception. */
+    private static final class Replies {
+        private Replies() {}
+
+        static boolean succeed(Reply reply) {
+            if (reply.status != Status.SUCCESS) {
+                throw new RefusedException(reply.server, reply.status);
+            }
+            return true;
+        }
+
+        static boolean wasThere(Reply reply) {
+            return reply.status != Status.NO_SUCH_KEY && succeed(reply);
+        }
+
+        static Optional<byte[]> value(Reply reply) {
+            return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
+        }
+
+        static Optional<Item> item(Reply reply) {
+            return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
+        }
+
+        static OptionalLong tokenUnless(int status, Reply reply) {
+            return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
+        }
+
+        static OptionalLong numberIfThere(Reply reply) {
+            return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
+        }
+
+        static boolean hasMatched(Reply reply) {
+            return reply.status != Status.CONFLICT && wasThere(reply);
+        }
+
+        static long number(Reply reply) {
+            succeed(reply);
+            byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
+            if (digits.length == 0) {
+                throw new NumberLostException(reply.server);
+            }
+            try {
+                return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
+            } catch (NumberFormatException notDecimal) {
+                throw malformed(reply);
+            }
+        }
+
+        static String answered(String server, int code) {
+            return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
+        }
+
+        static VioletException malformed(Reply reply) {
+            return new VioletException(reply.server + " sent a malformed reply", null);
+        }
+    }
+
+    /** A reply, and the server that sent it. */
+    static final class Reply {
+        final byte[] id;
+        int status = Status.SUCCESS;
+        /** Some servers leave an empty value out. */
+        byte[] value = Bytes.NO_BYTES;
+        /** Null when the server does not say. */
+        Integer overloadWaitMs;
+        final String server;
+        /** It answers an item command, so the value starts with metadata. */
+        boolean isItem;
+        /** It is the plaintext with which an older release answers a hello. */
+        boolean isFromOldNode;
+        /** It arrived in an encryption session. */
+        boolean isAuthentic;
+
+        Reply(byte[] id, String server) {
+            this.id = id;
+            this.server = server;
+        }
+    }
+
+    /** The progress of one operation. It keeps its ID in and out of batches, so that it is executed once. */
+    private static final class Request {
+        final Call call;
+        /** A plain GET becomes an item command if the value is too long for it. */
+        Command command;
+        /** The plain GET that an item command replaced from the start, or null. */
+        Command plainGet;
+        ByteBuffer id;
+        /** Its position among the writes of its session. */
+        long writeNumber;
+        Reply reply;
+        VioletException error;
+        boolean isOpen = true;
+        boolean isAdmitted;
+        /** Null until it is ready for admission. */
+        Traffic traffic;
+        /** It is a read whose caller wants no metadata. */
+        boolean wantsOnlyValue;
+        /** What is sent in its place, or null. */
+        Merge merge;
+        /** The servers in the order in which they are tried. */
+        List<Server> servers;
+        int turn;
+        int sent;
+        int pauses;
+        /** Overload replies after which it went to the next server without a pause. */
+        int skippedPauses;
+        /** The last moment at which a write may be resent. */
+        long sendByMs = Clock.NEVER;
+
+        /** Built on first use. */
+        byte[] datagram;
+        /** The queue in which it waits for room in the window. */
+        Deque<Request> lane;
+        Flight flight;
+        /** When the retry schedule began. An overload pause restarts it. */
+        long scheduleStartMs = Clock.NEVER;
+        int timeouts;
+        boolean isAlone;
+        /** It has been in a batch that timed out, so its duration says nothing about lone requests. */
+        boolean wasInLostBatch;
+        /** It is a write whose own bytes were sent, not only a hello. */
+        boolean hasLeft;
+        /** The server that has yet to answer the latest copy of such a write, or null. */
+        SocketAddress awaited;
+        /** It is a write with a copy that went unanswered. */
+        boolean mayHaveExecuted;
+        /** The last unauthenticated refusal from each server; null before the first. */
+        Map<SocketAddress, Integer> refusals;
+        /** The server that did not answer its batch. */
+        SocketAddress silentBatchServer;
+        /** It was resent early because the server list changed. */
+        boolean wasRedirected;
+        /** The ID of its own batch in pieces that has just timed out. The retry reuses it, so a late refusal counts. */
+        ByteBuffer batchId;
+
+        /** It is a read whose value was too long for datagrams. */
+        boolean needsStream;
+        int streamMoves;
+        /** The engine of its blocking call has left it to an I/O thread. No copy of it was executed. */
+        boolean isDeferred;
+        /** Null unless it travels over TCP. */
+        Transfer transfer;
+        /** Why it travels as a datagram although it exceeds the limit. */
+        String streamFailure;
+        /** It is a read that returns to the streams if the value does not fit that datagram. */
+        boolean canReturnToStreams;
+
+        Request(Call call, Command command) {
+            this.call = call;
+            this.command = command;
+        }
+
+        Server server() {
+            return servers.get(turn % servers.size());
+        }
+
+        boolean isInSession() {
+            return command.isWrite && this != call.sizeCheck;
+        }
+
+        byte[] datagram() {
+            datagram = datagram == null ? Wire.envelope(id.array(), command.payload()) : datagram;
+            return datagram;
+        }
+
+        /** Replaces a plain GET that was not sent under its current ID. */
+        void askForItem() {
+            plainGet = command;
+            command = new ItemCommand(Verb.GET).build(command.key.array());
+        }
+
+        void onSent(Server server) {
+            if (command.isWrite) {
+                hasLeft = true;
+                mayHaveExecuted |= awaited != null;
+                awaited = server.address;
+            }
+        }
+
+        /** Notes that a server did not execute its copy. */
+        void onRejected(Server server) {
+            awaited = server.address.equals(awaited) ? null : awaited;
+        }
+
+        /** Whether a credible refusal shows that no copy was executed. */
+        boolean isSettledBy(int refusal) {
+            return refusal == Protocol.READ_ONLY_KEY || !mayHaveExecuted && awaited == null;
+        }
+
+        /** Records a refusal. Returns the server's previous one, or 0. */
+        int swapRefusal(Server server, int refusal) {
+            refusals = refusals == null ? new HashMap<>() : refusals;
+            return Objects.requireNonNullElse(refusals.put(server.address, refusal), 0);
+        }
+
+        Reply result() {
+            if (error != null) {
+                throw error;
+            }
+            if (reply.status == Status.UNKNOWN_COMMAND
+                    && (command.code == Protocol.ITEM || command.code == Protocol.SCAN)) {
+                String feature =
+                    command.code == Protocol.SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
+                throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
+            }
+            if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
+                throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);
+            }
+            return reply;
+        }
+    }
+
+    /** Looks up the addresses of a host. */
+    static interface Resolver {
+        InetAddress[] addresses(String host) throws UnknownHostException;
+    }
+
+    /** Estimates a retransmission timeout as TCP does (RFC 6298). */
+    static final class RoundTrip {
+        /** Above the usual scheduling delays of a busy host. */
+        private static final long TIMEOUT_MS_MIN = 50;
+        private static final long TIMEOUT_MS_MAX = 1_000;
+
+        private double smoothedMs = -1;
+        private double deviationMs;
+        private boolean wasRaised;
+        volatile long timeoutMs;
+
+        RoundTrip(long timeoutMs) {
+            this.timeoutMs = timeoutMs;
+        }
+
+        synchronized void onSample(long sampleMs) {
+            boolean isFirst = smoothedMs < 0;
+            deviationMs = isFirst ? sampleMs / 2.0 : (3 * deviationMs + Math.abs(sampleMs - smoothedMs)) / 4;
+            smoothedMs = isFirst ? sampleMs : (7 * smoothedMs + sampleMs) / 8;
+            long estimateMs = (long) (smoothedMs + Math.max(4 * deviationMs, smoothedMs / 4));
+            timeoutMs = Math.min(Math.max(TIMEOUT_MS_MIN, estimateMs), TIMEOUT_MS_MAX);
+        }
+
+        /** Whether a reply so soon after a retry answers the retry. Without a sample, a longer wait must confirm it. */
+        synchronized boolean isPrompt(long sinceRetryMs) {
+            return sinceRetryMs <= timeoutMs / 8 && (smoothedMs < 0 ? wasRaised : sinceRetryMs <= 2 * (smoothedMs + 1));
+        }
+
+        /** The reply may belong to any attempt. Waiting a little longer next time yields a true sample. */
+        synchronized void onAmbiguousSample(long elapsedMs, long sinceRetryMs) {
+            if (isPrompt(sinceRetryMs)) {
+                // The retry was answered promptly, which suggests loss. Longer waits would leave fewer attempts.
+                return;
+            }
+            wasRaised = sinceRetryMs <= timeoutMs / 8;
+            long raisedMs = Math.min(elapsedMs + elapsedMs / 8, 2 * timeoutMs);
+            timeoutMs = Math.min(Math.max(timeoutMs, raisedMs), TIMEOUT_MS_MAX);
+        }
+    }
+
+    /**
+     * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
+     * the datagrams of calls, and their replies are read by whichever call next uses that socket.
+     *
+     * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
+     * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
+     */
+    static final class Router {
+        /** The key of a GetPlacement that asks for the cluster's tag. */
+        private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
+        /** A short-lived client would not recover the cost of fetching the placement. */
+        private static final int ANSWERS_BEFORE_ROUTING = 64;
+        static final long TICK_MS = 100;
+        /** Enough to fetch the placement and probe its members, with one retry. */
+        static final long DISCOVERY_MS = 3_000;
+        private static final int PROBES_PER_TICK_MAX = 16;
+        /** Between probes of a candidate, and before a lost placement request is repeated. */
+        private static final long INTERVAL_MS_MIN = 1_000;
+        /** Between refreshes of the placement, and between probes of a member that never answers. */
+        private static final long INTERVAL_MS_MAX = 30_000;
+        /** How long a table without a tag is trusted. It is refreshed after half that time. */
+        private static final long CONFIRMED_FOR_MS = 10_000;
+        /** A listed server counts as gone after so many timeouts or probes. One could be packet loss. */
+        private static final int GONE_AFTER_MISSES = 2;
+        /** The bytes of the tag that end a stream's greeting. */
+        private static final int GREETING_TAG_BYTES = 4;
+
+        private final Violet client;
+        final Distances distances = new Distances();
+        private final boolean isRouting;
+        private final Map<SocketAddress, Suspect> suspects = new ConcurrentHashMap<>();
+        private final AtomicLong answers = new AtomicLong();
+        private volatile Placement placement;
+        /** The placement's members that may be contacted. */
+        private volatile Set<SocketAddress> usable = Set.of();
+        /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
+        private volatile List<Server> learned = List.of();
+        /** The header with the cluster's tag; empty without one. */
+        private volatile byte[] tagHeader = Bytes.NO_BYTES;
+        /** Tests lower it. */
+        volatile long confirmedUntilMs;
+        /** Until then only I/O threads send inquiries, and they do so even without calls. */
+        volatile long discoveryEndMs;
+        volatile long tickAtMs;
+        // This object's monitor guards the rest.
+        private final Placement.Download download = new Placement.Download();
+        private long fetchAtMs;
+        private int missedFetches;
+        /** The answered question for the tag, whose server then supplies the table; null between downloads. */
+        private Inquiry source;
+
+        Router(Violet client, boolean isRouting) {
+            this.client = client;
+            this.isRouting = isRouting;
+        }
+
+        /**
+         * The candidates by distance, then the suspects, the longest silent last. Among equals, listed servers precede
+         * learned members, and each group starts at random.
+         */
+        List<Server> turns() {
+            List<Server> turns = new ArrayList<>(client.servers);
+            Collections.shuffle(turns, ThreadLocalRandom.current());
+            List<Server> members = learned;
+            int start = members.isEmpty() ? 0 : ThreadLocalRandom.current().nextInt(members.size());
+            for (int place = start; place < start + members.size(); place++) {
+                turns.add(members.get(place % members.size()));
+            }
+            if (!suspects.isEmpty()) {
+                // Other threads may change the suspects while this one sorts.
+                Map<Server, Integer> ranks = new IdentityHashMap<>(turns.size());
+                for (Server server : turns) {
+                    Suspect suspect = suspects.get(server.address);
+                    ranks.put(server, suspect == null ? -1 : suspect.missedProbes);
+                }
+                turns.sort(Comparator.comparing(ranks::get));
+            }
+            if (distances.differ()) {
+                distances.sort(turns.subList(0, (int) turns.stream().takeWhile(one -> !isSuspect(one)).count()));
+            }
+            return turns;
+        }
+
+        /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
+        byte[] header(Server server, boolean isProbe) {
+            if (client.isListed(server)) {
+                return Bytes.NO_BYTES;
+            }
+            // A new tag is published after the old routes are dropped, so it must be read before them.
+            byte[] header = tagHeader;
+            boolean isSafe = 0 < header.length || isProbe || Clock.nowMs() < confirmedUntilMs
+                || client.servers.stream().allMatch(this::isGone);
+            return isSafe && usable.contains(server.address) ? header : null;
+        }
+
+        private boolean isGone(Server server) {
+            Suspect suspect = suspects.get(server.address);
+            return suspect != null && GONE_AFTER_MISSES <= Math.max(suspect.timeouts, suspect.missedProbes);
+        }
+
+        boolean permits(Server server) {
+            return header(server, false) != null;
+        }
+
+        /** Whether a stream with this greeting may carry requests. */
+        boolean permits(Server server, byte[] greeting) {
+            byte[] header = header(server, false);
+            return header != null && (header.length == 0
+                || ByteBuffer.wrap(header, Protocol.TAG_MAGIC.length, GREETING_TAG_BYTES)
+                    .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
+        }
+
+        /** Advances a request to its next server that may be contacted. */
+        void skipForbidden(Request request) {
+            for (int left = request.servers.size(); !permits(request.server()); request.turn++) {
+                if (--left == 0) {
+                    request.servers = client.servers;
+                    return;
+                }
+            }
+        }
+
+        /** Whether a datagram has the current header with another last byte. */
+        boolean isRefusedBy(byte[] datagram) {
+            return Arrays.mismatch(tagHeader, datagram) == Protocol.TAG_HEADER_BYTES - 1;
+        }
+
+        /** Stops using an address that refused the tag, until a new table names it and it answers a probe. */
+        synchronized void expel(SocketAddress address) {
+            usable = usable.stream().filter(one -> !one.equals(address)).collect(Collectors.toSet());
+            learned = learned.stream().filter(one -> !one.address.equals(address)).collect(Collectors.toList());
+            fetchAtMs = Math.min(fetchAtMs, Clock.nowMs() + INTERVAL_MS_MIN);
+        }
+
+        /** Puts the key's best reachable replica in front. */
+        List<Server> route(Command command, List<Server> turns) {
+            Placement table = placement;
+            byte[] key = command.key.array();
+            if (table == null || key.length == 0) {
+                return turns;
+            }
+            List<Server> replicas = table.liveReplicas(key);
+            replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
+            if (!client.timeouts.isAdaptive()) {
+                // Explicit waits might all be spent on an unlisted member.
+                replicas.removeIf(this::isLearned);
+            }
+            if (replicas.isEmpty()) {
+                return turns;
+            }
+            Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
+            Server first = distances.choose(replicas, listed, command.isWrite);
+            List<Server> route = new ArrayList<>(turns.size() + 1);
+            route.add(first);
+            for (Server server : turns) {
+                if (server.address.equals(first.address)) {
+                    route.set(0, server);
+                } else {
+                    route.add(server);
+                }
+            }
+            return route;
+        }
+
+        private boolean isLearned(Server server) {
+            for (Server member : learned) {
+                if (member.address.equals(server.address)) {
+                    return true;
+                }
+            }
+            return false;
+        }
+
+        boolean isSuspect(Server server) {
+            return suspects.containsKey(server.address);
+        }
+
+        synchronized void suspect(Server server) {
+            long now = Clock.nowMs();
+            Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
+            if (suspect.timeouts == 0 && placement != null) {
+                fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
+            }
+            suspect.timeouts = Math.min(suspect.timeouts + 1, GONE_AFTER_MISSES);
+        }
+
+        void trust(Server server) {
+            suspects.remove(server.address);
+        }
+
+        /** Returns true once, when the first placement is due. */
+        boolean onAnswer() {
+            if (answers.get() < ANSWERS_BEFORE_ROUTING && answers.incrementAndGet() == ANSWERS_BEFORE_ROUTING) {
+                tickAtMs = 0;
+                return isRouting;
+            }
+            return false;
+        }
+
+        /** The inquiries that are due, which the caller must send. */
+        List<Inquiry> inquiries(long now) {
+            return now < tickAtMs ? List.of() : tick(now);
+        }
+
+        private synchronized List<Inquiry> tick(long now) {
+            tickAtMs = now + TICK_MS;
+            List<Inquiry> due = new ArrayList<>();
+            Set<SocketAddress> listed = client.listedAddresses;
+            boolean hasChoice = 1 < listed.size() || !listed.containsAll(usable);
+            for (Suspect suspect : suspects.values()) {
+                boolean isListed = listed.contains(suspect.server.address);
+                if (!isListed && !usable.contains(suspect.server.address)) {
+                    suspects.remove(suspect.server.address);
+                } else if (hasChoice && suspect.probeAtMs <= now && due.size() < PROBES_PER_TICK_MAX) {
+                    boolean isCandidate = isListed || isLearned(suspect.server);
+                    suspect.probeAtMs = now + backoffMs(isCandidate ? 0 : suspect.missedProbes);
+                    suspect.missedProbes++;
+                    due.add(new Inquiry(suspect.server, Protocol.IS_ALIVE, null));
+                }
+            }
+            List<Server> known = new ArrayList<>(client.servers);
+            if (placement != null) {
+                placement.liveMembers().stream().filter(member -> usable.contains(member.address)).forEach(known::add);
+            }
+            for (Server server : distances.startRound(known, PROBES_PER_TICK_MAX, now)) {
+                if (!isSuspect(server)) {
+                    due.add(new Inquiry(server, Protocol.IS_ALIVE, null));
+                }
+            }
+            if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {
+                // After a lost page, another server may continue the download if it has the same tag.
+                source = missedFetches == 0 ? source : null;
+                fetchAtMs = now + backoffMs(missedFetches++);
+                due.add(source == null ? new Inquiry(authority(), Protocol.GET_PLACEMENT, TAG_OFFSET)
+                    : new Inquiry(source.server, Protocol.GET_PLACEMENT, download.nextOffset()));
+            }
+            return due;
+        }
+
+        /** The server to ask for the tag: a listed one if possible, because its answer is authoritative. */
+        private Server authority() {
+            List<Server> turns = turns();
+            if (GONE_AFTER_MISSES < missedFetches) {
+                // A listed server that has left the cluster gets no calls, so nothing else notices its silence.
+                Collections.shuffle(turns, ThreadLocalRandom.current());
+            } else {
+                turns.sort(Comparator.comparing(one -> !client.isListed(one) || isSuspect(one)));
+            }
+            return turns.stream().filter(this::permits).findFirst().orElse(turns.get(0));
+        }
+
+        private long backoffMs(int misses) {
+            return (long) Math.min(INTERVAL_MS_MIN * Math.pow(2, misses), INTERVAL_MS_MAX);
+        }
+
+        synchronized void onReply(Inquiry inquiry, Reply reply) {
+            if (inquiry.code == Protocol.IS_ALIVE) {
+                if (reply.status != Status.OVERLOAD) {
+                    learn(inquiry.server);
+                    trust(inquiry.server);
+                }
+            } else if (inquiry.key == TAG_OFFSET) {
+                onTag(inquiry, reply);
+            } else if (source != null && source.server == inquiry.server && download.add(reply.value)) {
+                fetchNow();
+                if (download.isComplete()) {
+                    onTable(download.finish());
+                }
+            }
+        }
+
+        private void fetchNow() {
+            missedFetches = 0;
+            tickAtMs = 0;
+            fetchAtMs = 0;
+        }
+
+        private void onTag(Inquiry inquiry, Reply reply) {
+            boolean hasTag = reply.status == Status.SUCCESS && reply.value.length == Long.BYTES;
+            if (!hasTag && reply.status != Status.MALFORMED) {
+                return;
+            }
+            byte[] header = !hasTag ? Bytes.NO_BYTES
+                : ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
+                    .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
+            if (!Arrays.equals(header, tagHeader)) {
+                if (client.isListed(inquiry.server)) {
+                    install(null);
+                }
+                download.table.reset();
+                confirmedUntilMs = 0;
+                tagHeader = header;
+            }
+            source = inquiry;
+            fetchNow();
+        }
+
+        private void onTable(Placement table) {
+            install(table);
+            // The replies may have waited in a socket, so the time of the question counts.
+            confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
+            boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
+            fetchAtMs = Clock.nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
+            source = null;
+        }
+
+        private void learn(Server member) {
+            if (usable.contains(member.address) && !isLearned(member) && !client.isListed(member)) {
+                List<Server> members = new ArrayList<>(learned);
+                members.add(member);
+                learned = members;
+            }
+        }
+
+        private void install(Placement table) {
+            Set<SocketAddress> listed = client.listedAddresses;
+            // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
+            if (table == null || Collections.disjoint(Servers.addresses(turns()), table.addresses)) {
+                placement = null;
+                usable = Set.of();
+                learned = List.of();
+                return;
+            }
+            learned = learned.stream().filter(one -> table.addresses.contains(one.address))
+                .filter(one -> !listed.contains(one.address)).collect(Collectors.toList());
+            Set<SocketAddress> members = new HashSet<>(Servers.addresses(learned));
+            for (Server member : table.liveMembers()) {
+                if (members.add(member.address) && !listed.contains(member.address)) {
+                    // It must first answer a probe.
+                    suspects.putIfAbsent(member.address, new Suspect(member, 0));
+                }
+            }
+            usable = members;
+            placement = table;
+        }
+    }
+
+    /** The keys of those pages. */
+    private static final class ScanIterator implements Iterator<byte[]> {
+        private final Iterator<Page> pages;
+        private Iterator<byte[]> keys = Collections.emptyIterator();
+
+        ScanIterator(Iterator<Page> pages) {
+            this.pages = pages;
+        }
+
+        @Override
+        public boolean hasNext() {
+            while (!keys.hasNext() && pages.hasNext()) {
+                keys = pages.next().keys.iterator();
+            }
+            return keys.hasNext();
+        }
+
+        @Override
+        public byte[] next() {
+            if (!hasNext()) {
+                throw new NoSuchElementException("the scan has ended");
+            }
+            return keys.next();
+        }
+    }
+
+    /** The root of all encryption keys: HKDF-SHA-256 (RFC 5869) of the client key. It is immutable. */
+    static final class Secret {
+        /** Names the client key in a hello without revealing it. */
+        final byte[] keyId;
+        private final byte[] extracted;
+
+        Secret(byte[] clientKey) {
+            extracted = Wire.mac(Bytes.utf8("violet client encryption 1")).doFinal(clientKey);
+            keyId = Arrays.copyOf(derive("key id", new byte[0]), Long.BYTES);
+        }
+
+        byte[] hello(byte kind) {
+            return Wire.payload(Protocol.HELLO, null, ByteBuffer.allocate(1 + Long.BYTES).put(kind).put(keyId).array());
+        }
+
+        byte[] derive(String label, byte[] context) {
+            Mac mac = Wire.mac(extracted);
+            mac.update(Bytes.utf8(label));
+            mac.update(context);
+            return mac.doFinal(new byte[] {1});
+        }
+    }
+
+    /** One server of the list. */
+    static final class Server {
+        /** It has answered the MTU probe of a stream. */
+        volatile boolean passesFullSegments;
+        final String name;
+        final InetSocketAddress address;
+
+        Server(String name, InetSocketAddress address) {
+            this.name = name;
+            this.address = address;
+        }
+    }
+
+    /** Lists of servers. */
+    private static final class Servers {
+        /** The port of all servers in a file that names none. */
+        private static final int DEFAULT_PORT = 4410;
+        private static final int FILE_BYTES_MAX = 4 << 20;
+        private static final Pattern SPACE = Pattern.compile("(?U)\\s");
+        /** A part of what a resolver may take for an IPv4 address in decimal, octal, hex or short form. */
+        private static final Pattern NUMBER = Pattern.compile("[0-9]*|0[xX][0-9a-fA-F]*");
+
+        private final List<Host> found = new ArrayList<>();
+        private final List<String> unknown = new ArrayList<>();
+        private final Resolver resolver;
+
+        private Servers(Resolver resolver) {
+            this.resolver = resolver;
+        }
+
+        static List<Host> find(String given, Resolver resolver, Consumer<String> warn) {
+            if (given.equals("-") || new File(given).exists()) {
+                return inFile(given, resolver, warn);
+            }
+            if (!given.isEmpty() && !given.contains(":")) {
+                throw new ServersException("\"" + given + "\" is neither an existing file nor HOST:PORT", null);
+            }
+            return find(Arrays.asList(given.split(",")), resolver, warn);
+        }
+
+        static List<Host> find(Collection<String> given, Resolver resolver, Consumer<String> warn) {
+            Servers servers = new Servers(resolver);
+            given.stream().map(entry -> String.join(" ", columns(entry))).filter(entry -> !entry.isEmpty())
+                .forEach(entry -> servers.add(entry, entry, "server \"" + entry + "\""));
+            return servers.all("the server list is empty", warn);
+        }
+
+        private static List<Host> inFile(String path, Resolver resolver, Consumer<String> warn) {
+            String[] lines = text(path).split("\r\n|\r|\n");
+            // One line without a port among others is a mistake.
+            boolean hasPorts = Arrays.stream(lines).anyMatch(line -> line.split("#", 2)[0].contains(":"));
+            Servers servers = new Servers(resolver);
+            for (int number = 1; number <= lines.length; number++) {
+                String[] columns = columns(lines[number - 1].split("#", 2)[0]);
+                if (columns.length == 0) {
+                    continue;
+                }
+                String place = path + " line " + number + ": \"" + lines[number - 1].strip() + "\"";
+                // The second column names the site of a server.
+                if (2 < columns.length || columns.length == 2 && columns[1].contains(":")) {
+                    throw wrong(place, "write one HOST:PORT and at most one SITE (without a colon)");
+                }
+                servers.add(columns[0], hasPorts ? columns[0] : columns[0] + ":" + DEFAULT_PORT, place);
+            }
+            return servers.all("server list " + path + " has no servers in it", warn);
+        }
+
+        private static String[] columns(String line) {
+            return SPACE.splitAsStream(line).filter(column -> !column.isEmpty()).toArray(String[]::new);
+        }
+
+        private static String text(String path) {
+            try {
+                byte[] bytes = Input.read(path, FILE_BYTES_MAX);
+                if (Bytes.startsWith(bytes, new byte[] {-1, -2}) || Bytes.startsWith(bytes, new byte[] {-2, -1})) {
+                    ByteBuffer units = ByteBuffer.wrap(bytes, 0, bytes.length & ~1);
+                    return StandardCharsets.UTF_16.newDecoder().decode(units).toString();
+                }
+                // Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
+                return new String(bytes, StandardCharsets.UTF_8).replaceFirst("^\ufeff", "");
+            } catch (IOException error) {
+                boolean isInvalid = error instanceof CharacterCodingException;
+                String why = isInvalid ? "invalid UTF-16; save the file as UTF-8" : Input.reason(error);
+                throw new ServersException("cannot read server list " + path + ": " + why, error);
+            }
+        }
+
+        /** Splits HOST:PORT and looks the host up. */
+        private void add(String name, String entry, String place) {
+            int colon = entry.lastIndexOf(':');
+            if (colon < 0) {
+                throw wrong(place, "no port; write HOST:PORT");
+            }
+            String host = entry.substring(0, colon);
+            String port = entry.substring(colon + 1);
+            if (!port.matches("0*[1-9][0-9]{0,4}") || 65_535 < Integer.parseInt(port)) {
+                throw wrong(place, "port \"" + port + "\" is not a number from 1 to 65535");
+            }
+            if (host.startsWith("[") && host.endsWith("]")) {
+                host = host.substring(1, host.length() - 1);
+            } else if (host.contains(":")) {
+                throw wrong(place, "an IPv6 address needs brackets: [ADDRESS]:PORT");
+            }
+            if (host.isEmpty() || SPACE.matcher(host).find()) {
+                throw wrong(place, "no host; write one HOST:PORT");
+            }
+            String canonical = canonicalHost(host);
+            if (canonical == null) {
+                String advice = "write a name, or an IPv4 address as four decimal numbers";
+                throw wrong(place, "\"" + host + "\" is not a valid host; " + advice);
+            }
+            Host parsed = new Host(name, canonical, Integer.parseInt(port));
+            found.add(parsed);
+            try {
+                parsed.lookUp(resolver);
+            } catch (UnknownHostException error) {
+                unknown.add(place + ": cannot look up the host");
+            }
+        }
+
+        /** Drops the leading zeros of an IPv4 address, which a resolver reads as octal. Null for other numbers. */
+        private static String canonicalHost(String host) {
+            if (!Input.shown(host).equals(host)) {
+                return null;
+            }
+            // An IPv6 address may end in an IPv4 one.
+            String prefix = host.substring(0, host.lastIndexOf(':') + 1);
+            String tail = host.substring(prefix.length());
+            String[] parts = tail.split("\\.", -1);
+            if (!Arrays.stream(parts).allMatch(NUMBER.asMatchPredicate()) || !prefix.isEmpty() && parts.length == 1) {
+                return host;
+            }
+            if (!tail.matches("[0-9]{1,3}(\\.[0-9]{1,3}){3}")) {
+                return null;
+            }
+            List<Integer> octets = Arrays.stream(parts).map(Integer::valueOf).collect(Collectors.toList());
+            if (255 < Collections.max(octets) || octets.get(0) == 0 && 0 < Collections.max(octets)) {
+                return null;
+            }
+            return prefix + octets.stream().map(String::valueOf).collect(Collectors.joining("."));
+        }
+
+        private List<Host> all(String ifEmpty, Consumer<String> warn) {
+            if (found.size() == unknown.size()) {
+                throw new ServersException(unknown.isEmpty() ? ifEmpty : unknown.get(0), null);
+            }
+            unknown.forEach(text -> warn.accept("left out: " + Input.shown(text)));
+            return found;
+        }
+
+        private static ServersException wrong(String place, String why) {
+            return new ServersException(place + ": " + why, null);
+        }
+
+        static String joined(InetAddress address, int port) {
+            String host = address.getHostAddress();
+            return (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
+        }
+
+        static Set<SocketAddress> addresses(List<Server> servers) {
+            return servers.stream().map(server -> server.address).collect(Collectors.toSet());
+        }
+    }
+
+    /** Numbers writes, so that each ID acknowledges earlier replies and nodes can free their completion records. */
+    static final class Session {
+        private static final byte[] MAGIC = {(byte) 0xf5, 'V', 'S'};
+        private final byte[] random = new byte[7];
+        /** Unsigned. A new session starts whenever it is 0. */
+        int sequence;
+
+        /** The next ID. The {@code lag} requests before it may still be retried. */
+        byte[] nextId(int lag) {
+            if (sequence == 0) {
+                RANDOM.nextBytes(random);
+            }
+            short ownLag = (short) Math.min(lag, Integer.toUnsignedLong(sequence));
+            return ByteBuffer.allocate(Protocol.ID_BYTES)
+                .put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
+        }
+    }
+
+    /** Closes a selector and its sockets. Its keys have no attachments, which would keep the engine reachable. */
+    private static final class SocketCloser implements Runnable {
+        private final Selector selector;
+
+        SocketCloser(Selector selector) {
+            this.selector = selector;
+        }
+
+        @Override
+        public void run() {
+            for (SelectionKey key : new ArrayList<>(selector.keys())) {
+                Sockets.closeQuietly(key.channel());
+            }
+            Sockets.closeQuietly(selector);
+        }
+    }
+
+    /**
+     * An engine's UDP sockets, which are not connected, because any member may reply. One that hears nothing is
+     * replaced, since a NAT or load balancer may have a stale entry for its port. It is read until its calls end.
+     */
+    static final class Sockets {
+        private static final int SOCKET_BUFFER_BYTES = 1 << 20;
+        static final int RETIRED_MAX = 8;
+        private static final int SILENT_ATTEMPTS_MAX = 3;
+        /** Between replacements while the silence lasts. The retired sockets then cover a whole retry schedule. */
+        private static final long REPLACE_INTERVAL_MS = 1_000;
+
+        DatagramChannel current;
+        /** When each was replaced, oldest first. */
+        final Map<DatagramChannel, Long> retired = new LinkedHashMap<>();
+        /** Consecutive attempts, of any calls, during which nothing arrived. */
+        int silentAttempts;
+        private final Selector selector;
+        /** An attempt that was sent earlier overlaps a reply or a counted attempt. */
+        private long countFromMs;
+        private long replaceFromMs;
+
+        Sockets(Selector selector) throws IOException {
+            this.selector = selector;
+            current = open();
+        }
+
+        private DatagramChannel open() throws IOException {
+            DatagramChannel socket = DatagramChannel.open();
+            try {
+                socket.bind(null).configureBlocking(false).register(selector, SelectionKey.OP_READ);
+                try {
+                    return resize(socket, SOCKET_BUFFER_BYTES);
+                } catch (IOException refused) {
+                    // Some systems refuse a size that Linux would cap.
+                    return resize(socket, Protocol.DATAGRAM_BYTES_MAX);
+                }
+            } catch (IOException error) {
+                closeQuietly(socket);
+                throw error;
+            }
+        }
+
+        private static DatagramChannel resize(DatagramChannel socket, int bytes) throws IOException {
+            socket.setOption(StandardSocketOptions.SO_RCVBUF, bytes);
+            return socket.setOption(StandardSocketOptions.SO_SNDBUF, bytes);
+        }
+
+        void onHeard(long now) {
+            silentAttempts = 0;
+            countFromMs = now;
+            replaceFromMs = 0;
+        }
+
+        void onSilence(long sentAtMs, long now) {
+            if (sentAtMs < countFromMs) {
+                return;
+            }
+            countFromMs = now;
+            if (++silentAttempts < SILENT_ATTEMPTS_MAX || now < replaceFromMs) {
+                return;
+            }
+            try {
+                DatagramChannel old = current;
+                current = open();
+                retired.put(old, now);
+                silentAttempts = 0;
+                replaceFromMs = now + REPLACE_INTERVAL_MS;
+                closeRetired(0);
+            } catch (IOException noSocket) {
+                // The next silent attempt tries again.
+            }
+        }
+
+        /** Closes the sockets that were replaced before this time, and the oldest beyond the limit. */
+        void closeRetired(long beforeMs) {
+            while (!retired.isEmpty() && (RETIRED_MAX < retired.size() || Ordered.first(retired.values()) < beforeMs)) {
+                closeQuietly(Ordered.first(retired.keySet()));
+                retired.remove(Ordered.first(retired.keySet()));
+            }
+        }
+
+        static void closeQuietly(Closeable resource) {
+            try {
+                resource.close();
+            } catch (IOException ignored) {
+                // No result depends on it.
+            }
+        }
+    }
+
+    /** One TCP connection, with its framing and its signatures or encryption. */
+    private static final class Stream {
+        /** Unanswered requests on one stream. They fill a long path with values of a few kilobytes. */
+        private static final int STREAM_REQUESTS_MAX = 512;
+        /** The same limit for a large value. */
+        private static final int STREAM_LARGE_REQUESTS_MAX = 64;
+        /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
+        private static final int STREAM_ABANDONED_MAX = 8;
+        private static final byte[] MAGIC = {'V', 'l', 't', 'S'};
+        private static final int NONCE_BYTES = 16;
+        private static final int GREETING_BYTES = MAGIC.length + 1 + Integer.BYTES + NONCE_BYTES;
+        private static final int MAC_BYTES = 16;
+        static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
+        private static final int REPLY_BYTES_MAX = Protocol.ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
+        /** The most that one system call reads or writes. */
+        static final int CHUNK_BYTES = 128 << 10;
+        /** Fills a jumbo frame, and fits TCP's initial window. */
+        private static final int MTU_PROBE_BYTES = 9_000;
+        private static final byte UNKNOWN_VERB = -1;
+        static final String CLOSED = "the connection was closed";
+        /** Far below the 49 days after which a request's start limit would overflow. */
+        static final long AGE_MS_MAX = 86_400_000;
+
+        final Server server;
+        final SocketChannel socket = SocketChannel.open();
+        final Lane lane;
+        final long openedAtMs = Clock.nowMs();
+        final SelectionKey key;
+        final Set<Request> unsent = new LinkedHashSet<>();
+        final Set<Request> sent = new LinkedHashSet<>();
+        Phase phase = Phase.CONNECTING;
+        long valueBytesMax;
+        long greetedAtMs = Clock.NEVER;
+        /** Its last progress, or when it was reused after being idle. */
+        long waitingSinceMs = Clock.nowMs();
+        /** Replies still to come, including those that no call awaits any more. */
+        int unanswered;
+        /** When it counts as stalled. */
+        long dueMs;
+        boolean isStalled;
+        /** The socket buffer is full. */
+        boolean isBlocked;
+        private final Deque<ByteBuffer> output = new ArrayDeque<>();
+        private int outputBytes;
+        /** The size of what comes next: the greeting, a length or a reply. */
+        private int inputBytes = GREETING_BYTES;
+        /** Collects it if it spans reads; otherwise null. */
+        private ByteBuffer input;
+        byte[] greeting;
+        private Mac mac;
+        private long signed;
+        /** Null unless the client encrypts. */
+        private StreamCipher cipher;
+
+        Stream(Server server, Traffic traffic, Selector selector) throws IOException {
+            this.server = server;
+            lane = new Lane(server, traffic);
+            queue(ByteBuffer.wrap(MAGIC));
+            try {
+                socket.setOption(StandardSocketOptions.TCP_NODELAY, true).configureBlocking(false);
+                boolean isConnected = socket.connect(server.address);
+                key = socket.register(selector, isConnected ? SelectionKey.OP_WRITE : SelectionKey.OP_CONNECT);
+            } catch (IOException | UnsupportedAddressTypeException error) {
+                Sockets.closeQuietly(socket);
+                throw new IOException(Objects.toString(error.getMessage(), "unsupported address"), error);
+            }
+        }
+
+        boolean isIdle() {
+            return unsent.isEmpty() && sent.isEmpty();
+        }
+
+        boolean awaitsInput() {
+            return phase != Phase.READY || 0 < unanswered;
+        }
+
+        boolean canSend() {
+            return phase == Phase.READY && !unsent.isEmpty() && !isBlocked && outputBytes < CHUNK_BYTES
+                && unanswered < (Ordered.first(unsent).transfer.isLarge ? STREAM_LARGE_REQUESTS_MAX : STREAM_REQUESTS_MAX)
+                && unanswered - sent.size() < STREAM_ABANDONED_MAX;
+        }
+
+        Workload workload() {
+            return lane.traffic.isWrite() ? Workload.STREAM_WRITE : Workload.STREAM_READ;
+        }
+
+        List<Request> requests() {
+            List<Request> requests = new ArrayList<>(sent);
+            requests.addAll(unsent);
+            return requests;
+        }
+
+        /** Returns whether it is connected. */
+        boolean finishConnect() throws IOException {
+            if (phase == Phase.CONNECTING && socket.finishConnect()) {
+                phase = Phase.GREETING;
+            }
+            return phase != Phase.CONNECTING;
+        }
+
+        private void queue(ByteBuffer frame) {
+            output.add(frame);
+            outputBytes += frame.remaining();
+        }
+
+        /** Writes as much as the socket takes, and returns the number of bytes. */
+        int flush(ByteBuffer scratch) throws IOException {
+            int before = outputBytes;
+            isBlocked = false;
+            while (0 < outputBytes && !isBlocked) {
+                scratch.clear();
+                for (ByteBuffer frame : output) {
+                    scratch.put(frame.array(), frame.position(), Math.min(frame.remaining(), scratch.remaining()));
+                }
+                discard(socket.write(scratch.flip()));
+                isBlocked = scratch.hasRemaining();
+            }
+            key.interestOps(SelectionKey.OP_READ | (isBlocked ? SelectionKey.OP_WRITE : 0));
+            return before - outputBytes;
+        }
+
+        private void discard(int bytes) {
+            outputBytes -= bytes;
+            while (0 < bytes && output.peek().remaining() <= bytes) {
+                bytes -= output.remove().remaining();
+            }
+            if (0 < bytes) {
+                output.peek().position(output.peek().position() + bytes);
+            }
+        }
+
+        /** Reads what has arrived, and returns the number of bytes. */
+        int fill(ByteBuffer scratch) throws IOException {
+            if (socket.read(scratch.clear()) < 0) {
+                throw new IOException(CLOSED);
+            }
+            return scratch.flip().remaining();
+        }
+
+        /** Consumes some of these bytes. Returns the greeting or a reply without its length; null while incomplete. */
+        ByteBuffer nextMessage(ByteBuffer arrived) throws IOException {
+            int bytes = Math.min(arrived.remaining(), input == null ? inputBytes : input.remaining());
+            ByteBuffer message = arrived.slice().limit(bytes).order(ByteOrder.LITTLE_ENDIAN);
+            arrived.position(arrived.position() + bytes);
+            if (bytes < inputBytes) {
+                input = input == null ? Bytes.littleEndian(new byte[inputBytes]) : input;
+                if (input.put(message).hasRemaining()) {
+                    return null;
+                }
+                message = input.flip();
+                input = null;
+            }
+            // The reply to the opening is the last plaintext.
+            boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
+            if (inputBytes != Integer.BYTES) {
+                inputBytes = Integer.BYTES;
+                return isEncrypted ? cipher.decrypt(Bytes.take(message, message.remaining())) : message;
+            }
+            int length = message.getInt();
+            if (length <= Protocol.ID_BYTES || REPLY_BYTES_MAX < length) {
+                throw new ProtocolException("it sent a malformed reply");
+            }
+            inputBytes = (isEncrypted ? Gcm.TAG_BYTES : 0) + length;
+            return null;
+        }
+
+        /** Returns the greeting's status. */
+        int acceptGreeting(ByteBuffer message) throws IOException {
+            if (!Arrays.equals(Bytes.take(message, MAGIC.length), MAGIC)) {
+                throw new ProtocolException("another program has this TCP port");
+            }
+            int status = message.get() & 0xff;
+            valueBytesMax = Integer.toUnsignedLong(message.getInt());
+            greeting = Bytes.take(message.rewind(), GREETING_BYTES);
+            greetedAtMs = Clock.nowMs();
+            return status;
+        }
+
+        void prove(Mac clientKey) {
+            mac = clientKey;
+            phase = Phase.PROVING;
+            queue(sign(new byte[HEAD_BYTES]));
+        }
+
+        void encrypt(Secret secret) {
+            cipher = new StreamCipher(secret, greeting, Bytes.randomBytes(NONCE_BYTES));
+            phase = Phase.PROVING;
+            queue(ByteBuffer.wrap(cipher.opening));
+        }
+
+        /**
+         * Sends a long request that the node rejects. Java cannot set TCP_MAXSEG, and nodes before 0.4.0 announce no
+         * limit, so the path may drop full segments. A write that found this out could no longer move to datagrams.
+         */
+        void probeMtu() {
+            byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
+            Arrays.fill(command, UNKNOWN_VERB);
+            phase = Phase.PROBING_MTU;
+            queueRequest(new byte[Protocol.ID_BYTES], greetedAtMs, command);
+        }
+
+        /** Appends a request to the output. */
+        void send(Request request, long startByMs) {
+            unsent.remove(request);
+            sent.add(request);
+            unanswered++;
+            queueRequest(request.id.array(), startByMs, request.command.field);
+        }
+
+        private void queueRequest(byte[] id, long startByMs, byte[] command) {
+            int length = Protocol.ID_BYTES + Integer.BYTES + command.length;
+            ByteBuffer frame = Bytes.littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
+            frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
+            queue(cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array()));
+        }
+
+        private ByteBuffer sign(byte[] frame) {
+            if (mac != null) {
+                mac.update(MAGIC);
+                mac.update(greeting, GREETING_BYTES - NONCE_BYTES, NONCE_BYTES);
+                mac.update(Bytes.littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
+                mac.update(frame, HEAD_BYTES, frame.length - HEAD_BYTES);
+                System.arraycopy(mac.doFinal(), 0, frame, Integer.BYTES, MAC_BYTES);
+            }
+            return ByteBuffer.wrap(frame);
+        }
+    }
+
+    /** The keys of an encrypted stream. A message's number in its direction is its nonce. */
+    static final class StreamCipher {
+        private static final int OPENING_LENGTH = -1;
+
+        /** The client's first message. */
+        final byte[] opening;
+        private final Gcm requests;
+        private final Gcm replies;
+        private long sent;
+        private long received;
+
+        /** The random bytes must be new. */
+        StreamCipher(Secret secret, byte[] greeting, byte[] random) {
+            byte[] context = ByteBuffer.allocate(greeting.length + random.length).put(greeting).put(random).array();
+            requests = new Gcm(secret.derive("stream request", context));
+            replies = new Gcm(secret.derive("stream reply", context));
+            byte[] length = lengthField(OPENING_LENGTH);
+            opening = ByteBuffer.allocate(Stream.HEAD_BYTES + random.length)
+                .put(length).put(requests.encrypt(sent++, length, new byte[0])).put(random).array();
+        }
+
+        /** Encrypts a request frame in place, and fills in its tag. */
+        ByteBuffer encrypt(byte[] frame) {
+            byte[] body = Arrays.copyOfRange(frame, Stream.HEAD_BYTES, frame.length);
+            byte[] encrypted = requests.encrypt(sent++, lengthField(body.length), body);
+            return ByteBuffer.wrap(frame).position(Integer.BYTES)
+                .put(encrypted, body.length, Gcm.TAG_BYTES).put(encrypted, 0, body.length).flip();
+        }
+
+        /** Decrypts a reply from its tag on. */
+        ByteBuffer decrypt(byte[] message) throws ProtocolException {
+            int length = message.length - Gcm.TAG_BYTES;
+            byte[] tagLast = ByteBuffer.allocate(message.length)
+                .put(message, Gcm.TAG_BYTES, length).put(message, 0, Gcm.TAG_BYTES).array();
+            byte[] reply = replies.decrypt(received++, lengthField(length), tagLast);
+            if (reply == null) {
+                throw new ProtocolException("it sent a reply that does not decrypt");
+            }
+            return Bytes.littleEndian(reply);
+        }
+
+        private static byte[] lengthField(int length) {
+            return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(length).array();
         }
     }
 
@@ -5047,528 +6685,16 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
-    private enum Phase { CONNECTING, GREETING, PROVING, PROBING_MTU, READY }
-
-    /** The keys of an encrypted stream. A message's number in its direction is its nonce. */
-    static final class StreamCipher {
-        private static final int OPENING_LENGTH = -1;
-
-        /** The client's first message. */
-        final byte[] opening;
-        private final Gcm requests;
-        private final Gcm replies;
-        private long sent;
-        private long received;
-
-        /** The random bytes must be new. */
-        StreamCipher(Secret secret, byte[] greeting, byte[] random) {
-            byte[] context = ByteBuffer.allocate(greeting.length + random.length).put(greeting).put(random).array();
-            requests = new Gcm(secret.derive("stream request", context));
-            replies = new Gcm(secret.derive("stream reply", context));
-            byte[] length = lengthField(OPENING_LENGTH);
-            opening = ByteBuffer.allocate(Stream.HEAD_BYTES + random.length)
-                .put(length).put(requests.encrypt(sent++, length, new byte[0])).put(random).array();
-        }
-
-        /** Encrypts a request frame in place, and fills in its tag. */
-        ByteBuffer encrypt(byte[] frame) {
-            byte[] body = Arrays.copyOfRange(frame, Stream.HEAD_BYTES, frame.length);
-            byte[] encrypted = requests.encrypt(sent++, lengthField(body.length), body);
-            return ByteBuffer.wrap(frame).position(Integer.BYTES)
-                .put(encrypted, body.length, Gcm.TAG_BYTES).put(encrypted, 0, body.length).flip();
-        }
-
-        /** Decrypts a reply from its tag on. */
-        ByteBuffer decrypt(byte[] message) throws ProtocolException {
-            int length = message.length - Gcm.TAG_BYTES;
-            byte[] tagLast = ByteBuffer.allocate(message.length)
-                .put(message, Gcm.TAG_BYTES, length).put(message, 0, Gcm.TAG_BYTES).array();
-            byte[] reply = replies.decrypt(received++, lengthField(length), tagLast);
-            if (reply == null) {
-                throw new ProtocolException("it sent a reply that does not decrypt");
-            }
-            return Bytes.littleEndian(reply);
-        }
-
-        private static byte[] lengthField(int length) {
-            return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(length).array();
-        }
-    }
-
-    /** One TCP connection, with its framing and its signatures or encryption. */
-    private static final class Stream {
-        /** Unanswered requests on one stream. They fill a long path with values of a few kilobytes. */
-        private static final int STREAM_REQUESTS_MAX = 512;
-        /** The same limit for a large value. */
-        private static final int STREAM_LARGE_REQUESTS_MAX = 64;
-        /** With this many that no call awaits any more, further requests wait until the backlog shrinks. */
-        private static final int STREAM_ABANDONED_MAX = 8;
-        private static final byte[] MAGIC = {'V', 'l', 't', 'S'};
-        private static final int NONCE_BYTES = 16;
-        private static final int GREETING_BYTES = MAGIC.length + 1 + Integer.BYTES + NONCE_BYTES;
-        private static final int MAC_BYTES = 16;
-        static final int HEAD_BYTES = Integer.BYTES + MAC_BYTES;
-        private static final int REPLY_BYTES_MAX = Protocol.ID_BYTES + 1 + Item.HEAD_BYTES + LARGE_VALUE_BYTES_MAX;
-        /** The most that one system call reads or writes. */
-        static final int CHUNK_BYTES = 128 << 10;
-        /** Fills a jumbo frame, and fits TCP's initial window. */
-        private static final int MTU_PROBE_BYTES = 9_000;
-        private static final byte UNKNOWN_VERB = -1;
-        static final String CLOSED = "the connection was closed";
-        /** Far below the 49 days after which a request's start limit would overflow. */
-        static final long AGE_MS_MAX = 86_400_000;
-
+    /** A server that is avoided until it answers. */
+    private static final class Suspect {
         final Server server;
-        final SocketChannel socket = SocketChannel.open();
-        final Lane lane;
-        final long openedAtMs = Clock.nowMs();
-        final SelectionKey key;
-        final Set<Request> unsent = new LinkedHashSet<>();
-        final Set<Request> sent = new LinkedHashSet<>();
-        Phase phase = Phase.CONNECTING;
-        long valueBytesMax;
-        long greetedAtMs = Clock.NEVER;
-        /** Its last progress, or when it was reused after being idle. */
-        long waitingSinceMs = Clock.nowMs();
-        /** Replies still to come, including those that no call awaits any more. */
-        int unanswered;
-        /** When it counts as stalled. */
-        long dueMs;
-        boolean isStalled;
-        /** The socket buffer is full. */
-        boolean isBlocked;
-        private final Deque<ByteBuffer> output = new ArrayDeque<>();
-        private int outputBytes;
-        /** The size of what comes next: the greeting, a length or a reply. */
-        private int inputBytes = GREETING_BYTES;
-        /** Collects it if it spans reads; otherwise null. */
-        private ByteBuffer input;
-        byte[] greeting;
-        private Mac mac;
-        private long signed;
-        /** Null unless the client encrypts. */
-        private StreamCipher cipher;
+        volatile int missedProbes;
+        volatile int timeouts;
+        long probeAtMs;
 
-        Stream(Server server, Traffic traffic, Selector selector) throws IOException {
+        Suspect(Server server, long probeAtMs) {
             this.server = server;
-            lane = new Lane(server, traffic);
-            queue(ByteBuffer.wrap(MAGIC));
-            try {
-                socket.setOption(StandardSocketOptions.TCP_NODELAY, true).configureBlocking(false);
-                boolean isConnected = socket.connect(server.address);
-                key = socket.register(selector, isConnected ? SelectionKey.OP_WRITE : SelectionKey.OP_CONNECT);
-            } catch (IOException | UnsupportedAddressTypeException error) {
-                Sockets.closeQuietly(socket);
-                throw new IOException(Objects.toString(error.getMessage(), "unsupported address"), error);
-            }
-        }
-
-        boolean isIdle() {
-            return unsent.isEmpty() && sent.isEmpty();
-        }
-
-        boolean awaitsInput() {
-            return phase != Phase.READY || 0 < unanswered;
-        }
-
-        boolean canSend() {
-            return phase == Phase.READY && !unsent.isEmpty() && !isBlocked && outputBytes < CHUNK_BYTES
-                && unanswered < (Ordered.first(unsent).transfer.isLarge ? STREAM_LARGE_REQUESTS_MAX : STREAM_REQUESTS_MAX)
-                && unanswered - sent.size() < STREAM_ABANDONED_MAX;
-        }
-
-        Workload workload() {
-            return lane.traffic.isWrite() ? Workload.STREAM_WRITE : Workload.STREAM_READ;
-        }
-
-        List<Request> requests() {
-            List<Request> requests = new ArrayList<>(sent);
-            requests.addAll(unsent);
-            return requests;
-        }
-
-        /** Returns whether it is connected. */
-        boolean finishConnect() throws IOException {
-            if (phase == Phase.CONNECTING && socket.finishConnect()) {
-                phase = Phase.GREETING;
-            }
-            return phase != Phase.CONNECTING;
-        }
-
-        private void queue(ByteBuffer frame) {
-            output.add(frame);
-            outputBytes += frame.remaining();
-        }
-
-        /** Writes as much as the socket takes, and returns the number of bytes. */
-        int flush(ByteBuffer scratch) throws IOException {
-            int before = outputBytes;
-            isBlocked = false;
-            while (0 < outputBytes && !isBlocked) {
-                scratch.clear();
-                for (ByteBuffer frame : output) {
-                    scratch.put(frame.array(), frame.position(), Math.min(frame.remaining(), scratch.remaining()));
-                }
-                discard(socket.write(scratch.flip()));
-                isBlocked = scratch.hasRemaining();
-            }
-            key.interestOps(SelectionKey.OP_READ | (isBlocked ? SelectionKey.OP_WRITE : 0));
-            return before - outputBytes;
-        }
-
-        private void discard(int bytes) {
-            outputBytes -= bytes;
-            while (0 < bytes && output.peek().remaining() <= bytes) {
-                bytes -= output.remove().remaining();
-            }
-            if (0 < bytes) {
-                output.peek().position(output.peek().position() + bytes);
-            }
-        }
-
-        /** Reads what has arrived, and returns the number of bytes. */
-        int fill(ByteBuffer scratch) throws IOException {
-            if (socket.read(scratch.clear()) < 0) {
-                throw new IOException(CLOSED);
-            }
-            return scratch.flip().remaining();
-        }
-
-        /** Consumes some of these bytes. Returns the greeting or a reply without its length; null while incomplete. */
-        ByteBuffer nextMessage(ByteBuffer arrived) throws IOException {
-            int bytes = Math.min(arrived.remaining(), input == null ? inputBytes : input.remaining());
-            ByteBuffer message = arrived.slice().limit(bytes).order(ByteOrder.LITTLE_ENDIAN);
-            arrived.position(arrived.position() + bytes);
-            if (bytes < inputBytes) {
-                input = input == null ? Bytes.littleEndian(new byte[inputBytes]) : input;
-                if (input.put(message).hasRemaining()) {
-                    return null;
-                }
-                message = input.flip();
-                input = null;
-            }
-            // The reply to the opening is the last plaintext.
-            boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
-            if (inputBytes != Integer.BYTES) {
-                inputBytes = Integer.BYTES;
-                return isEncrypted ? cipher.decrypt(Bytes.take(message, message.remaining())) : message;
-            }
-            int length = message.getInt();
-            if (length <= Protocol.ID_BYTES || REPLY_BYTES_MAX < length) {
-                throw new ProtocolException("it sent a malformed reply");
-            }
-            inputBytes = (isEncrypted ? Gcm.TAG_BYTES : 0) + length;
-            return null;
-        }
-
-        /** Returns the greeting's status. */
-        int acceptGreeting(ByteBuffer message) throws IOException {
-            if (!Arrays.equals(Bytes.take(message, MAGIC.length), MAGIC)) {
-                throw new ProtocolException("another program has this TCP port");
-            }
-            int status = message.get() & 0xff;
-            valueBytesMax = Integer.toUnsignedLong(message.getInt());
-            greeting = Bytes.take(message.rewind(), GREETING_BYTES);
-            greetedAtMs = Clock.nowMs();
-            return status;
-        }
-
-        void prove(Mac clientKey) {
-            mac = clientKey;
-            phase = Phase.PROVING;
-            queue(sign(new byte[HEAD_BYTES]));
-        }
-
-        void encrypt(Secret secret) {
-            cipher = new StreamCipher(secret, greeting, Bytes.randomBytes(NONCE_BYTES));
-            phase = Phase.PROVING;
-            queue(ByteBuffer.wrap(cipher.opening));
-        }
-
-        /**
-         * Sends a long request that the node rejects. Java cannot set TCP_MAXSEG, and nodes before 0.4.0 announce no
-         * limit, so the path may drop full segments. A write that found this out could no longer move to datagrams.
-         */
-        void probeMtu() {
-            byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
-            Arrays.fill(command, UNKNOWN_VERB);
-            phase = Phase.PROBING_MTU;
-            queueRequest(new byte[Protocol.ID_BYTES], greetedAtMs, command);
-        }
-
-        /** Appends a request to the output. */
-        void send(Request request, long startByMs) {
-            unsent.remove(request);
-            sent.add(request);
-            unanswered++;
-            queueRequest(request.id.array(), startByMs, request.command.field);
-        }
-
-        private void queueRequest(byte[] id, long startByMs, byte[] command) {
-            int length = Protocol.ID_BYTES + Integer.BYTES + command.length;
-            ByteBuffer frame = Bytes.littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
-            frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
-            queue(cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array()));
-        }
-
-        private ByteBuffer sign(byte[] frame) {
-            if (mac != null) {
-                mac.update(MAGIC);
-                mac.update(greeting, GREETING_BYTES - NONCE_BYTES, NONCE_BYTES);
-                mac.update(Bytes.littleEndian(new byte[Long.BYTES]).putLong(signed++).array());
-                mac.update(frame, HEAD_BYTES, frame.length - HEAD_BYTES);
-                System.arraycopy(mac.doFinal(), 0, frame, Integer.BYTES, MAC_BYTES);
-            }
-            return ByteBuffer.wrap(frame);
-        }
-    }
-
-    /**
-     * Drives one engine for all futures, or for the streams of many blocking calls. Its thread starts on demand, and
-     * never runs user code.
-     */
-    private static final class EventLoop implements Runnable {
-        /** The thread ends after this long without calls or streams, so an unclosed client can be garbage collected. */
-        private static final long IDLE_MS_MAX = 5_000;
-
-        private final Violet client;
-        // This object's monitor guards the rest.
-        private final List<Call> submitted = new ArrayList<>();
-        private final List<Call> cancelled = new ArrayList<>();
-        /** Null while no thread runs. */
-        volatile Engine engine;
-        private int queuedOperations;
-        private long queuedBytes;
-
-        EventLoop(Violet client) {
-            this.client = client;
-        }
-
-        <T> CompletableFuture<T> submit(List<? extends Operation<?>> operations, Function<Results, T> conclude) {
-            Call call = new Call(operations);
-            if (operations.isEmpty()) {
-                return CompletableFuture.completedFuture(conclude.apply(new Results(operations, call)));
-            }
-            long bytes = call.requests.stream().mapToLong(request -> request.command.bytes()).sum();
-            CompletableFuture<T> future = new CompletableFuture<>();
-            call.hasFuture = true;
-            call.onDone = () -> Completions.POOL.execute(() -> {
-                dequeue(call, bytes);
-                try {
-                    future.complete(conclude.apply(new Results(operations, call)));
-                } catch (RuntimeException | Error error) {
-                    future.completeExceptionally(error);
-                }
-            });
-            // This covers cancel, orTimeout and any other completion from outside.
-            future.whenComplete((result, error) -> cancel(call));
-            try {
-                enqueue(call, bytes).wakeup();
-            } catch (VioletException | IllegalStateException error) {
-                return CompletableFuture.failedFuture(error);
-            }
-            return future;
-        }
-
-        /** Runs a blocking call, within what is left of the deadline that began at this time. */
-        void finish(Call call, long startMs) {
-            CountDownLatch done = new CountDownLatch(1);
-            call.onDone = done::countDown;
-            call.keys = new HashMap<>();
-            try {
-                post(call).wakeup();
-                if (client.deadlineMs != Clock.NEVER
-                        && !done.await(client.deadlineMs - (Clock.nowMs() - startMs), TimeUnit.MILLISECONDS)) {
-                    cancel(call);
-                }
-                done.await();
-            } catch (InterruptedException interrupted) {
-                cancel(call);
-                Thread.currentThread().interrupt();
-                throw new InterruptedCallException();
-            }
-        }
-
-        private boolean hasRoom(Call call, long bytes) {
-            long excess = (long) queuedOperations + call.requests.size() - Async.QUEUED_OPERATIONS_MAX;
-            long excessBytes = queuedBytes + bytes - Async.QUEUED_BYTES_MAX;
-            if (queuedOperations == 0 || excess <= 0 && excessBytes <= 0) {
-                return true;
-            }
-            // The backlog of a hot key must not lock out the other keys.
-            return engine != null && excess <= Math.min(engine.blocked, Async.QUEUED_OPERATIONS_MAX)
-                && excessBytes <= Math.min(engine.blockedBytes, Async.QUEUED_BYTES_MAX)
-                && call.requests.stream().noneMatch(request -> engine.keys.containsKey(request.command.key));
-        }
-
-        private synchronized Selector enqueue(Call call, long bytes) {
-            if (!client.isClosed && !hasRoom(call, bytes)) {
-                throw new QueueFullException(queuedOperations, queuedBytes);
-            }
-            Selector selector = post(call);
-            queuedOperations += call.requests.size();
-            queuedBytes += bytes;
-            return selector;
-        }
-
-        /** Returns the selector, which the caller must wake. Under the monitor, that would stall all other callers. */
-        private synchronized Selector post(Call call) {
-            if (client.isClosed) {
-                throw closed();
-            }
-            if (engine == null) {
-                start();
-            }
-            call.startMs = Clock.nowMs();
-            submitted.add(call);
-            return engine.selector;
-        }
-
-        /** Fetches the placement and probes its members in the background. */
-        synchronized void discover() {
-            try {
-                if (engine == null) {
-                    start();
-                }
-                client.router.discoveryEndMs = Clock.nowMs() + Router.DISCOVERY_MS;
-                engine.selector.wakeup();
-            } catch (VioletException noThread) {
-                // Later calls send the inquiries instead.
-            }
-        }
-
-        private void start() {
-            Thread thread = new Thread(this, "violet-io");
-            thread.setDaemon(true);
-            engine = client.openEngine(true);
-            try {
-                thread.start();
-            } catch (OutOfMemoryError noThread) {
-                stop();
-                throw new VioletException("cannot start the I/O thread: " + noThread.getMessage(), noThread);
-            }
-        }
-
-        private void stop() {
-            engine.close();
-            engine = null;
-            submitted.clear();
-            cancelled.clear();
-        }
-
-        private synchronized void dequeue(Call call, long bytes) {
-            queuedOperations -= call.requests.size();
-            queuedBytes -= bytes;
-            call.onDone = null;
-        }
-
-        private synchronized void cancel(Call call) {
-            if (call.onDone != null && engine != null) {
-                cancelled.add(call);
-                engine.selector.wakeup();
-            }
-        }
-
-        @Override
-        public void run() {
-            try {
-                long stopAtMs = Clock.NEVER;
-                while (takeCalls(stopAtMs)) {
-                    stopAtMs = engine.isIdle() ? stopAtMs : Clock.NEVER;
-                    engine.advance();
-                    stopAtMs = engine.isIdle() ? Math.min(stopAtMs, Clock.nowMs() + IDLE_MS_MAX) : Clock.NEVER;
-                    // The engine's own polling may have consumed a wakeup.
-                    engine.await(hasWork() ? 0 : stopAtMs);
-                }
-            } catch (IOException | RuntimeException | Error error) {
-                failAll(new VioletException("the I/O thread failed: " + error, error));
-            }
-        }
-
-        private synchronized boolean hasWork() {
-            return client.isClosed || !submitted.isEmpty() || !cancelled.isEmpty();
-        }
-
-        /** Passes new calls and cancellations to the engine. Returns false if the loop has stopped instead. */
-        private synchronized boolean takeCalls(long stopAtMs) {
-            if (client.isClosed || Thread.interrupted()) {
-                failAll(client.isClosed ? closed() : new InterruptedCallException());
-                return false;
-            }
-            if (submitted.isEmpty() && stopAtMs <= Clock.nowMs()) {
-                stop();
-                return false;
-            }
-            for (Call call : submitted) {
-                engine.submit(call);
-            }
-            submitted.clear();
-            for (Call call : cancelled) {
-                engine.abandon(call);
-            }
-            cancelled.clear();
-            return true;
-        }
-
-        private synchronized void failAll(RuntimeException failure) {
-            Set<Call> calls = new LinkedHashSet<>(engine.calls);
-            calls.addAll(submitted);
-            stop();
-            for (Call call : calls) {
-                call.failure = failure;
-                call.onDone.run();
-            }
-        }
-    }
-
-    /** The daemon threads that complete futures. The pool adds one while a callback waits for another future. */
-    private static final class Completions {
-        private static final int THREADS = Math.max(4, Runtime.getRuntime().availableProcessors());
-        static final ForkJoinPool POOL =
-            new ForkJoinPool(THREADS, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, true);
-    }
-
-    /** Kinds of requests whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
-    enum Workload { READ, WRITE, READ_BATCH, WRITE_BATCH, SCAN, STREAM_READ, STREAM_WRITE }
-
-    /** Estimates a retransmission timeout as TCP does (RFC 6298). */
-    static final class RoundTrip {
-        /** Above the usual scheduling delays of a busy host. */
-        private static final long TIMEOUT_MS_MIN = 50;
-        private static final long TIMEOUT_MS_MAX = 1_000;
-
-        private double smoothedMs = -1;
-        private double deviationMs;
-        private boolean wasRaised;
-        volatile long timeoutMs;
-
-        RoundTrip(long timeoutMs) {
-            this.timeoutMs = timeoutMs;
-        }
-
-        synchronized void onSample(long sampleMs) {
-            boolean isFirst = smoothedMs < 0;
-            deviationMs = isFirst ? sampleMs / 2.0 : (3 * deviationMs + Math.abs(sampleMs - smoothedMs)) / 4;
-            smoothedMs = isFirst ? sampleMs : (7 * smoothedMs + sampleMs) / 8;
-            long estimateMs = (long) (smoothedMs + Math.max(4 * deviationMs, smoothedMs / 4));
-            timeoutMs = Math.min(Math.max(TIMEOUT_MS_MIN, estimateMs), TIMEOUT_MS_MAX);
-        }
-
-        /** Whether a reply so soon after a retry answers the retry. Without a sample, a longer wait must confirm it. */
-        synchronized boolean isPrompt(long sinceRetryMs) {
-            return sinceRetryMs <= timeoutMs / 8 && (smoothedMs < 0 ? wasRaised : sinceRetryMs <= 2 * (smoothedMs + 1));
-        }
-
-        /** The reply may belong to any attempt. Waiting a little longer next time yields a true sample. */
-        synchronized void onAmbiguousSample(long elapsedMs, long sinceRetryMs) {
-            if (isPrompt(sinceRetryMs)) {
-                // The retry was answered promptly, which suggests loss. Longer waits would leave fewer attempts.
-                return;
-            }
-            wasRaised = sinceRetryMs <= timeoutMs / 8;
-            long raisedMs = Math.min(elapsedMs + elapsedMs / 8, 2 * timeoutMs);
-            timeoutMs = Math.min(Math.max(timeoutMs, raisedMs), TIMEOUT_MS_MAX);
+            this.probeAtMs = probeAtMs;
         }
     }
 
@@ -5696,765 +6822,192 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /**
-     * Learns which servers are far away. A server's distance is the least RTT of its recent probes, if several agree
-     * on it: queueing delays vary. The reply to an operation may include WAN time behind the server, so it counts only
-     * if it is too fast for that. Probing starts with the first slow reply, and never on loopback. A server is near
-     * until it is measured to be far.
-     */
-    static final class Distances {
-        /** A gap between calls that distorts a sample, and the time to read the replies that arrived in it. */
-        static final long PAUSE_MS = 3;
-        /** RTTs up to this are local. It allows for the scheduling delays of busy hosts. */
-        private static final long LOCAL_MS_MAX = 10;
-        /** The slow samples that must agree to make a server far. */
-        private static final int SAMPLES_MIN = 3;
-        /** The slow samples in a row that make a near server far. */
-        private static final int SAMPLES_MAX = 8;
-        /** Between probes while a distance is uncertain. */
-        private static final long RECHECK_MS = 1_000;
-        private static final long INTERVAL_MS = 10_000;
-        private static final long WAIT_MS_MAX = 600;
-        /** Failover leaves the nearest site after this many servers, because all of it may be down. */
-        private static final int NEAR_ATTEMPTS = 2;
+    /** Kinds of requests that never wait for each other. Each has its own admission, batches and streams. */
+    private static enum Traffic {
+        SHORT_READ, SHORT_WRITE, LONG_READ, LONG_WRITE, BULK_READ, BULK_WRITE;
 
-        /** The RTT of each server that is not about as near as the nearest. A round replaces this table. */
-        private volatile Map<SocketAddress, Long> far = Map.of();
-        private volatile long readWaitMsMin;
-        private volatile long writeWaitMsMin;
-        private volatile boolean isProbing;
-        // This object's monitor guards the rest.
-        private final Map<SocketAddress, Link> links = new HashMap<>();
-        /** The latency of recent writes, which reveals distant replicas that the client does not contact. */
-        private final Deque<Long> writesMs = new ArrayDeque<>();
+        static final int COUNT = values().length;
 
-        boolean differ() {
-            return !far.isEmpty();
-        }
-
-        /** The shortest timeout that lets a near server consult the farthest: once for a read, twice for a write. */
-        long waitMsMin(boolean isWrite) {
-            return Math.min(isWrite ? writeWaitMsMin : readWaitMsMin, WAIT_MS_MAX);
-        }
-
-        /** For a read, one of the nearest replicas. For a write, the first replica that is as near as any node. */
-        Server choose(List<Server> replicas, Server listed, boolean isWrite) {
-            if (!differ()) {
-                return replicas.get(0);
+        static Traffic of(Request request, boolean isLong, boolean isLarge) {
+            boolean isWrite = request.command.isWrite;
+            if (isLarge || request.call.isBulk() || isLong && 1 < request.call.requests.size()) {
+                return isWrite ? BULK_WRITE : BULK_READ;
             }
-            List<Server> candidates = new ArrayList<>(replicas);
-            if (isWrite) {
-                candidates.add(listed);
-            } else {
-                Collections.shuffle(candidates, ThreadLocalRandom.current());
-            }
-            sort(candidates);
-            return candidates.get(0);
+            return isLong ? (isWrite ? LONG_WRITE : LONG_READ) : isWrite ? SHORT_WRITE : SHORT_READ;
         }
 
-        /** Puts servers in the order for failover. Equally near ones keep theirs. */
-        void sort(List<Server> servers) {
-            Map<SocketAddress, Long> known = far;
-            Function<Server, Long> rttMs = server -> known.getOrDefault(server.address, 0L);
-            long limitMs = about(servers.stream().mapToLong(rttMs::apply).min().orElse(0));
-            servers.sort(Comparator.comparingLong(server -> Math.max(rttMs.apply(server), limitMs)));
-            int near = (int) servers.stream().filter(server -> rttMs.apply(server) <= limitMs).count();
-            if (NEAR_ATTEMPTS < near && near < servers.size()) {
-                Collections.rotate(servers.subList(NEAR_ATTEMPTS, near + 1), 1);
-            }
-        }
-
-        void startProbing() {
-            isProbing = true;
-        }
-
-        void onAnswer(Server server, long sentAtMs, long now, boolean isWrite, boolean wasSentOnce) {
-            if (isLoopback(server)) {
-                return;
-            }
-            synchronized (this) {
-                if (isWrite) {
-                    push(writesMs, now - sentAtMs);
-                }
-                if (LOCAL_MS_MAX < now - sentAtMs) {
-                    startProbing();
-                    updateWaits();
-                } else if (wasSentOnce) {
-                    link(server).record(now - sentAtMs, false, now);
-                }
-            }
-        }
-
-        /** A refusal is as good as a success. */
-        synchronized void onProbeReply(Server server, long sentAtMs, long resumedAtMs, long now) {
-            link(server).record(now - sentAtMs, sentAtMs < resumedAtMs && now < resumedAtMs + PAUSE_MS, now);
-        }
-
-        /** Decides which servers are far, and returns those to probe now. */
-        synchronized List<Server> startRound(List<Server> servers, int probesMax, long now) {
-            if (!isProbing || servers.stream().allMatch(Distances::isLoopback)) {
-                return List.of();
-            }
-            Map<SocketAddress, Server> known = new HashMap<>();
-            servers.forEach(server -> known.put(server.address, server));
-            links.keySet().retainAll(known.keySet());
-            Map<SocketAddress, Long> measured = new HashMap<>();
-            links.forEach((address, link) -> link.distanceMs.ifPresent(rttMs -> measured.put(address, rttMs)));
-            long limitMs = about(measured.values().stream().min(Long::compare).orElse(0L));
-            measured.values().removeIf(rttMs -> rttMs <= limitMs);
-            far = measured;
-            updateWaits();
-            List<Server> due = known.values().stream().filter(one -> 1 < known.size() && link(one).probeAtMs <= now)
-                .sorted(Comparator.comparingLong(one -> link(one).probeAtMs)).limit(probesMax)
-                .collect(Collectors.toList());
-            due.forEach(server -> link(server).onProbe(now));
-            return due;
-        }
-
-        private void updateWaits() {
-            long farthestMs = differ() ? Collections.max(far.values()) : 0;
-            long medianMs = writesMs.stream().sorted().skip((writesMs.size() - 1) / 2).findFirst().orElse(0L);
-            long spanMs = Math.max(farthestMs, medianMs);
-            writeWaitMsMin = 3 * spanMs;
-            readWaitMsMin = 3 * (SAMPLES_MIN <= writesMs.size() ? spanMs : farthestMs) / 2;
-        }
-
-        private Link link(Server server) {
-            return links.computeIfAbsent(server.address, address -> new Link());
-        }
-
-        static boolean isLoopback(Server server) {
-            return server.address.getAddress().isLoopbackAddress();
-        }
-
-        /** The longest RTT that is about as near as this one. */
-        private static long about(long rttMs) {
-            return 3 * rttMs / 2 + LOCAL_MS_MAX;
-        }
-
-        private static void push(Deque<Long> samples, long sample) {
-            if (samples.size() == SAMPLES_MAX) {
-                samples.remove();
-            }
-            samples.add(sample);
-        }
-
-        /** The measurements of one server. */
-        private static final class Link {
-            private final Deque<Long> samplesMs = new ArrayDeque<>();
-            private boolean isSilent;
-            long probeAtMs;
-            /** Empty until the samples are conclusive. */
-            Optional<Long> distanceMs = Optional.empty();
-
-            void onProbe(long now) {
-                probeAtMs = now + (isSilent ? INTERVAL_MS : RECHECK_MS);
-                isSilent = true;
-            }
-
-            /** Also schedules the next probe. A reply that waited in the socket can only shorten the distance. */
-            void record(long rttMs, boolean wasUnread, long now) {
-                isSilent = false;
-                if (wasUnread && distanceMs.orElse(LOCAL_MS_MAX) < rttMs) {
-                    probeAtMs = now + (distanceMs.isPresent() ? INTERVAL_MS : RECHECK_MS);
-                    return;
-                }
-                push(samplesMs, rttMs);
-                long leastMs = Collections.min(samplesMs);
-                boolean isConclusive = leastMs <= LOCAL_MS_MAX
-                    || SAMPLES_MIN <= samplesMs.stream().filter(sampleMs -> sampleMs <= leastMs * 9 / 8).count();
-                distanceMs = isConclusive ? Optional.of(leastMs) : distanceMs.map(oldMs -> Math.min(oldMs, rttMs));
-                boolean isFull = samplesMs.size() == SAMPLES_MAX;
-                boolean isSettled = rttMs <= LOCAL_MS_MAX || isFull && rttMs <= about(distanceMs.orElse(0L));
-                probeAtMs = now + (isSettled ? INTERVAL_MS : isFull || distanceMs.isPresent() ? RECHECK_MS : 0);
-            }
+        boolean isWrite() {
+            return this == SHORT_WRITE || this == LONG_WRITE || this == BULK_WRITE;
         }
     }
 
-    /** A server that is avoided until it answers. */
-    private static final class Suspect {
-        final Server server;
-        volatile int missedProbes;
-        volatile int timeouts;
-        long probeAtMs;
+    /** The state of a request that travels over TCP. */
+    private static final class Transfer {
+        /** Datagrams can carry the request too, without IP fragments. */
+        final boolean isOptional;
+        final boolean isLarge;
+        final Traffic traffic;
+        final List<SocketAddress> tried = new ArrayList<>(1);
+        /** Those of the tried servers that were sent the request. */
+        final List<SocketAddress> asked = new ArrayList<>(1);
+        Stream stream;
+        long firstSentAtMs = Clock.NEVER;
+        long sentAtMs;
+        /** When to use a datagram instead, if no stream has opened. */
+        long fallBackAtMs = Clock.NEVER;
+        /** Attempts that a node refused as too late, and so did not execute. */
+        int tooLate;
+        /** The upload takes too long for retries, so it gets one attempt with a later limit. */
+        boolean isSlow;
+        /** A server accepted a connection, but was full or slow, or closed it. */
+        boolean isWorthRetrying;
+        /** It has used its one immediate reconnect, which covers a node that closes an idle stream. */
+        boolean hasReconnected;
+        String failure = "no greeting arrived in time";
 
-        Suspect(Server server, long probeAtMs) {
-            this.server = server;
-            this.probeAtMs = probeAtMs;
+        Transfer(Request request, boolean isOptional, boolean isLarge) {
+            this.isOptional = isOptional;
+            this.isLarge = isLarge;
+            traffic = Traffic.of(request, true, isLarge);
         }
     }
 
-    /**
-     * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
-     * the datagrams of calls, and their replies are read by whichever call next uses that socket.
-     *
-     * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
-     * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
-     */
-    static final class Router {
-        /** The key of a GetPlacement that asks for the cluster's tag. */
-        private static final byte[] TAG_OFFSET = {-1, -1, -1, -1};
-        /** A short-lived client would not recover the cost of fetching the placement. */
-        private static final int ANSWERS_BEFORE_ROUTING = 64;
-        static final long TICK_MS = 100;
-        /** Enough to fetch the placement and probe its members, with one retry. */
-        static final long DISCOVERY_MS = 3_000;
-        private static final int PROBES_PER_TICK_MAX = 16;
-        /** Between probes of a candidate, and before a lost placement request is repeated. */
-        private static final long INTERVAL_MS_MIN = 1_000;
-        /** Between refreshes of the placement, and between probes of a member that never answers. */
-        private static final long INTERVAL_MS_MAX = 30_000;
-        /** How long a table without a tag is trusted. It is refreshed after half that time. */
-        private static final long CONFIRMED_FOR_MS = 10_000;
-        /** A listed server counts as gone after so many timeouts or probes. One could be packet loss. */
-        private static final int GONE_AFTER_MISSES = 2;
-        /** The bytes of the tag that end a stream's greeting. */
-        private static final int GREETING_TAG_BYTES = 4;
+    /** Chooses between datagrams and streams for all engines of a client. */
+    static final class Transports {
+        /** Fits the smallest IPv6 MTU, so it needs no IP fragments. */
+        static final int NETWORK_DATAGRAM_BYTES = 1_232;
+        /** Below macOS's default limit of 9,216 bytes. */
+        private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
+        /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
+        static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
+        /** The longest value of an item that uses pieces while there is no stream. */
+        static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
+        /** After so many silent attempts, the path may be dropping long datagrams. */
+        private static final int NARROW_AFTER_ATTEMPTS = 2;
+        private static final long NARROW_FOR_MS = 30_000;
+        /** About what TCP sends in its first round trip, also after a pause. */
+        private static final int INITIAL_WINDOW_BYTES = 12_000;
+        /** What slow start needs for a value that fits datagrams, with one to spare. */
+        private static final int SLOW_START_ROUND_TRIPS = 4;
 
         private final Violet client;
-        final Distances distances = new Distances();
-        private final boolean isRouting;
-        private final Map<SocketAddress, Suspect> suspects = new ConcurrentHashMap<>();
-        private final AtomicLong answers = new AtomicLong();
-        private volatile Placement placement;
-        /** The placement's members that may be contacted. */
-        private volatile Set<SocketAddress> usable = Set.of();
-        /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
-        private volatile List<Server> learned = List.of();
-        /** The header with the cluster's tag; empty without one. */
-        private volatile byte[] tagHeader = Bytes.NO_BYTES;
-        /** Tests lower it. */
-        volatile long confirmedUntilMs;
-        /** Until then only I/O threads send inquiries, and they do so even without calls. */
-        volatile long discoveryEndMs;
-        volatile long tickAtMs;
-        // This object's monitor guards the rest.
-        private final Placement.Download download = new Placement.Download();
-        private long fetchAtMs;
-        private int missedFetches;
-        /** The answered question for the tag, whose server then supplies the table; null between downloads. */
-        private Inquiry source;
+        /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
+        long openingMsMax = 100;
+        /** Whether streams probe the MTU even on loopback. Tests set it. */
+        boolean probesLoopback;
+        /** How long the last stream took to open. */
+        volatile long openingMs;
+        private volatile long narrowUntilMs;
+        /** A long reply was lost shortly before. */
+        volatile long congestedUntilMs;
+        final Lengths lengths = new Lengths();
 
-        Router(Violet client, boolean isRouting) {
+        Transports(Violet client) {
             this.client = client;
-            this.isRouting = isRouting;
         }
 
-        /**
-         * The candidates by distance, then the suspects, the longest silent last. Among equals, listed servers precede
-         * learned members, and each group starts at random.
-         */
-        List<Server> turns() {
-            List<Server> turns = new ArrayList<>(client.servers);
-            Collections.shuffle(turns, ThreadLocalRandom.current());
-            List<Server> members = learned;
-            int start = members.isEmpty() ? 0 : ThreadLocalRandom.current().nextInt(members.size());
-            for (int place = start; place < start + members.size(); place++) {
-                turns.add(members.get(place % members.size()));
-            }
-            if (!suspects.isEmpty()) {
-                // Other threads may change the suspects while this one sorts.
-                Map<Server, Integer> ranks = new IdentityHashMap<>(turns.size());
-                for (Server server : turns) {
-                    Suspect suspect = suspects.get(server.address);
-                    ranks.put(server, suspect == null ? -1 : suspect.missedProbes);
-                }
-                turns.sort(Comparator.comparing(ranks::get));
-            }
-            if (distances.differ()) {
-                distances.sort(turns.subList(0, (int) turns.stream().takeWhile(one -> !isSuspect(one)).count()));
-            }
-            return turns;
-        }
-
-        /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
-        byte[] header(Server server, boolean isProbe) {
-            if (client.isListed(server)) {
-                return Bytes.NO_BYTES;
-            }
-            // A new tag is published after the old routes are dropped, so it must be read before them.
-            byte[] header = tagHeader;
-            boolean isSafe = 0 < header.length || isProbe || Clock.nowMs() < confirmedUntilMs
-                || client.servers.stream().allMatch(this::isGone);
-            return isSafe && usable.contains(server.address) ? header : null;
-        }
-
-        private boolean isGone(Server server) {
-            Suspect suspect = suspects.get(server.address);
-            return suspect != null && GONE_AFTER_MISSES <= Math.max(suspect.timeouts, suspect.missedProbes);
-        }
-
-        boolean permits(Server server) {
-            return header(server, false) != null;
-        }
-
-        /** Whether a stream with this greeting may carry requests. */
-        boolean permits(Server server, byte[] greeting) {
-            byte[] header = header(server, false);
-            return header != null && (header.length == 0
-                || ByteBuffer.wrap(header, Protocol.TAG_MAGIC.length, GREETING_TAG_BYTES)
-                    .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
-        }
-
-        /** Advances a request to its next server that may be contacted. */
-        void skipForbidden(Request request) {
-            for (int left = request.servers.size(); !permits(request.server()); request.turn++) {
-                if (--left == 0) {
-                    request.servers = client.servers;
-                    return;
-                }
+        void onSilence(int attempts, long now) {
+            if (NARROW_AFTER_ATTEMPTS <= attempts) {
+                narrowUntilMs = now + NARROW_FOR_MS;
             }
         }
 
-        /** Whether a datagram has the current header with another last byte. */
-        boolean isRefusedBy(byte[] datagram) {
-            return Arrays.mismatch(tagHeader, datagram) == Protocol.TAG_HEADER_BYTES - 1;
+        boolean isNarrow(long now) {
+            return now < narrowUntilMs;
         }
 
-        /** Stops using an address that refused the tag, until a new table names it and it answers a probe. */
-        synchronized void expel(SocketAddress address) {
-            usable = usable.stream().filter(one -> !one.equals(address)).collect(Collectors.toSet());
-            learned = learned.stream().filter(one -> !one.address.equals(address)).collect(Collectors.toList());
-            fetchAtMs = Math.min(fetchAtMs, Clock.nowMs() + INTERVAL_MS_MIN);
+        /** Whether datagrams must avoid IP fragments. */
+        boolean isLimited(long now) {
+            return 0 < client.datagramBytes || !client.isLoopback || isNarrow(now);
         }
 
-        /** Puts the key's best reachable replica in front. */
-        List<Server> route(Command command, List<Server> turns) {
-            Placement table = placement;
-            byte[] key = command.key.array();
-            if (table == null || key.length == 0) {
-                return turns;
-            }
-            List<Server> replicas = table.liveReplicas(key);
-            replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
-            if (!client.timeouts.isAdaptive()) {
-                // Explicit waits might all be spent on an unlisted member.
-                replicas.removeIf(this::isLearned);
-            }
-            if (replicas.isEmpty()) {
-                return turns;
-            }
-            Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
-            Server first = distances.choose(replicas, listed, command.isWrite);
-            List<Server> route = new ArrayList<>(turns.size() + 1);
-            route.add(first);
-            for (Server server : turns) {
-                if (server.address.equals(first.address)) {
-                    route.set(0, server);
-                } else {
-                    route.add(server);
-                }
-            }
-            return route;
+        int datagramBytesMax(long now) {
+            int bytes =
+                0 < client.datagramBytes ? client.datagramBytes
+                    : client.isLoopback ? LOOPBACK_DATAGRAM_BYTES : NETWORK_DATAGRAM_BYTES;
+            return isNarrow(now) ? Math.min(bytes, NETWORK_DATAGRAM_BYTES) : bytes;
         }
 
-        private boolean isLearned(Server server) {
-            for (Server member : learned) {
-                if (member.address.equals(server.address)) {
+        boolean isOversized(Command command, long now) {
+            int bytes = command.code == Protocol.ITEM ? command.field.length : command.bytes() + Wire.PUT_OVERHEAD_BYTES;
+            return isLimited(now) && datagramBytesMax(now) < client.protectionBytes + Wire.ENVELOPE_BYTES_MAX + bytes;
+        }
+
+        private boolean isLongReply(int valueBytes, long now) {
+            return isLimited(now) && datagramBytesMax(now) < Wire.REPLY_OVERHEAD_BYTES + Item.HEAD_BYTES + valueBytes;
+        }
+
+        /** Whether an item write fits neither a datagram nor pieces. */
+        boolean needsFragments(Command command, long now) {
+            return command.code == Protocol.ITEM && isOversized(command, now)
+                && (PIECED_VALUE_BYTES_MAX < command.valueBytes() || now < client.piecesFromMs);
+        }
+
+        int valueBytes(Command command) {
+            return command.isGet() ? lengths.predict(command.checksum) : command.valueBytes();
+        }
+
+        void onRead(Command command, int valueBytes, long now) {
+            lengths.onRead(command.checksum, valueBytes, isLongReply(valueBytes, now));
+        }
+
+        Traffic traffic(Request request, long now) {
+            int bytes = valueBytes(request.command);
+            boolean isLong = request.command.isWrite ? isOversized(request.command, now) : isLongReply(bytes, now);
+            return Traffic.of(request, isLong, ITEM_VALUE_BYTES_MAX < bytes || needsFragments(request.command, now));
+        }
+
+        boolean needsStream(Request request, long now) {
+            return request.needsStream || ITEM_VALUE_BYTES_MAX < request.command.valueBytes()
+                || needsFragments(request.command, now) && client.streamsFromMs <= now;
+        }
+
+        /** Whether a stream is better for a request that datagrams could carry. */
+        boolean prefersStream(Request request, long now) {
+            Command command = request.command;
+            boolean isItem = command.code == Protocol.ITEM
+                || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
+            if (!isItem || now < client.streamsFromMs) {
+                return false;
+            }
+            int bytes = valueBytes(command);
+            if (ITEM_VALUE_BYTES_MAX < bytes || request.call.isBulk() && isLimited(now)) {
+                return true;
+            }
+            // Futures share one window for datagrams, which would cost them more on a long path.
+            boolean affordsSlowStart = SLOW_START_ROUND_TRIPS * client.timeouts.distanceMs() < client.deadlineMs
+                || request.call.hasFuture && bytes <= INITIAL_WINDOW_BYTES;
+            return affordsSlowStart && (command.isWrite ? isOversized(command, now) : isLongReply(bytes, now));
+        }
+
+        boolean needsMtuProbe(Server server) {
+            return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
+        }
+
+        boolean usesStreams(Call call) {
+            for (Request request : call.requests) {
+                if (needsStream(request, call.startMs) || prefersStream(request, call.startMs)) {
                     return true;
                 }
             }
             return false;
         }
 
-        boolean isSuspect(Server server) {
-            return suspects.containsKey(server.address);
-        }
-
-        synchronized void suspect(Server server) {
-            long now = Clock.nowMs();
-            Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
-            if (suspect.timeouts == 0 && placement != null) {
-                fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
+        /** It is 0 if the last stream failed or opened too slowly. The next one then opens in the background. */
+        long openingWaitMs(boolean hasWorkingStream, long now) {
+            if (client.deadlineMs == Clock.NEVER && (hasWorkingStream || now < congestedUntilMs)) {
+                // A full link delays the opening, and datagrams would make that worse.
+                return client.timeouts.fallBackMs;
             }
-            suspect.timeouts = Math.min(suspect.timeouts + 1, GONE_AFTER_MISSES);
-        }
-
-        void trust(Server server) {
-            suspects.remove(server.address);
-        }
-
-        /** Returns true once, when the first placement is due. */
-        boolean onAnswer() {
-            if (answers.get() < ANSWERS_BEFORE_ROUTING && answers.incrementAndGet() == ANSWERS_BEFORE_ROUTING) {
-                tickAtMs = 0;
-                return isRouting;
-            }
-            return false;
-        }
-
-        /** The inquiries that are due, which the caller must send. */
-        List<Inquiry> inquiries(long now) {
-            return now < tickAtMs ? List.of() : tick(now);
-        }
-
-        private synchronized List<Inquiry> tick(long now) {
-            tickAtMs = now + TICK_MS;
-            List<Inquiry> due = new ArrayList<>();
-            Set<SocketAddress> listed = client.listedAddresses;
-            boolean hasChoice = 1 < listed.size() || !listed.containsAll(usable);
-            for (Suspect suspect : suspects.values()) {
-                boolean isListed = listed.contains(suspect.server.address);
-                if (!isListed && !usable.contains(suspect.server.address)) {
-                    suspects.remove(suspect.server.address);
-                } else if (hasChoice && suspect.probeAtMs <= now && due.size() < PROBES_PER_TICK_MAX) {
-                    boolean isCandidate = isListed || isLearned(suspect.server);
-                    suspect.probeAtMs = now + backoffMs(isCandidate ? 0 : suspect.missedProbes);
-                    suspect.missedProbes++;
-                    due.add(new Inquiry(suspect.server, Protocol.IS_ALIVE, null));
-                }
-            }
-            List<Server> known = new ArrayList<>(client.servers);
-            if (placement != null) {
-                placement.liveMembers().stream().filter(member -> usable.contains(member.address)).forEach(known::add);
-            }
-            for (Server server : distances.startRound(known, PROBES_PER_TICK_MAX, now)) {
-                if (!isSuspect(server)) {
-                    due.add(new Inquiry(server, Protocol.IS_ALIVE, null));
-                }
-            }
-            if (isRouting && ANSWERS_BEFORE_ROUTING <= answers.get() && fetchAtMs <= now) {
-                // After a lost page, another server may continue the download if it has the same tag.
-                source = missedFetches == 0 ? source : null;
-                fetchAtMs = now + backoffMs(missedFetches++);
-                due.add(source == null ? new Inquiry(authority(), Protocol.GET_PLACEMENT, TAG_OFFSET)
-                    : new Inquiry(source.server, Protocol.GET_PLACEMENT, download.nextOffset()));
-            }
-            return due;
-        }
-
-        /** The server to ask for the tag: a listed one if possible, because its answer is authoritative. */
-        private Server authority() {
-            List<Server> turns = turns();
-            if (GONE_AFTER_MISSES < missedFetches) {
-                // A listed server that has left the cluster gets no calls, so nothing else notices its silence.
-                Collections.shuffle(turns, ThreadLocalRandom.current());
-            } else {
-                turns.sort(Comparator.comparing(one -> !client.isListed(one) || isSuspect(one)));
-            }
-            return turns.stream().filter(this::permits).findFirst().orElse(turns.get(0));
-        }
-
-        private long backoffMs(int misses) {
-            return (long) Math.min(INTERVAL_MS_MIN * Math.pow(2, misses), INTERVAL_MS_MAX);
-        }
-
-        synchronized void onReply(Inquiry inquiry, Reply reply) {
-            if (inquiry.code == Protocol.IS_ALIVE) {
-                if (reply.status != Status.OVERLOAD) {
-                    learn(inquiry.server);
-                    trust(inquiry.server);
-                }
-            } else if (inquiry.key == TAG_OFFSET) {
-                onTag(inquiry, reply);
-            } else if (source != null && source.server == inquiry.server && download.add(reply.value)) {
-                fetchNow();
-                if (download.isComplete()) {
-                    onTable(download.finish());
-                }
-            }
-        }
-
-        private void fetchNow() {
-            missedFetches = 0;
-            tickAtMs = 0;
-            fetchAtMs = 0;
-        }
-
-        private void onTag(Inquiry inquiry, Reply reply) {
-            boolean hasTag = reply.status == Status.SUCCESS && reply.value.length == Long.BYTES;
-            if (!hasTag && reply.status != Status.MALFORMED) {
-                return;
-            }
-            byte[] header = !hasTag ? Bytes.NO_BYTES
-                : ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
-                    .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
-            if (!Arrays.equals(header, tagHeader)) {
-                if (client.isListed(inquiry.server)) {
-                    install(null);
-                }
-                download.table.reset();
-                confirmedUntilMs = 0;
-                tagHeader = header;
-            }
-            source = inquiry;
-            fetchNow();
-        }
-
-        private void onTable(Placement table) {
-            install(table);
-            // The replies may have waited in a socket, so the time of the question counts.
-            confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
-            boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
-            fetchAtMs = Clock.nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
-            source = null;
-        }
-
-        private void learn(Server member) {
-            if (usable.contains(member.address) && !isLearned(member) && !client.isListed(member)) {
-                List<Server> members = new ArrayList<>(learned);
-                members.add(member);
-                learned = members;
-            }
-        }
-
-        private void install(Placement table) {
-            Set<SocketAddress> listed = client.listedAddresses;
-            // Behind NAT or a load balancer, the members' addresses mean nothing here, or belong to other hosts.
-            if (table == null || Collections.disjoint(Servers.addresses(turns()), table.addresses)) {
-                placement = null;
-                usable = Set.of();
-                learned = List.of();
-                return;
-            }
-            learned = learned.stream().filter(one -> table.addresses.contains(one.address))
-                .filter(one -> !listed.contains(one.address)).collect(Collectors.toList());
-            Set<SocketAddress> members = new HashSet<>(Servers.addresses(learned));
-            for (Server member : table.liveMembers()) {
-                if (members.add(member.address) && !listed.contains(member.address)) {
-                    // It must first answer a probe.
-                    suspects.putIfAbsent(member.address, new Suspect(member, 0));
-                }
-            }
-            usable = members;
-            placement = table;
+            long waitMs = Math.min(openingMsMax, Math.min(client.timeouts.shareMs, client.timeouts.outageMs) / 2);
+            return client.streamsFromMs == 0 && Math.max(openingMs, 2 * client.timeouts.floorMs()) <= waitMs ? waitMs : 0;
         }
     }
 
-    /** The cluster's partition table. A stale one costs only a forwarding hop. */
-    static final class Placement {
-        /** Format 1 with hash 1, which is XXH3. */
-        private static final int FORMAT = 0x0101;
-        private static final int PARTITIONS_LOG2_MAX = 16;
-        /** Above the largest table that a node can have. */
-        static final int BYTES_MAX = 4 << 20;
+    /** What an item command does, in the order of the codes. */
+    private static enum Verb { GET, SET, ADD, REPLACE, APPEND, PREPEND, REMOVE, TOUCH, INCREMENT, DECREMENT }
 
-        private final int partitionsLog2;
-        private final int replicas;
-        /** Null for those that are down. */
-        private final Server[] members;
-        /** Of all members. */
-        final Set<SocketAddress> addresses = new HashSet<>();
-        private final char[] indices;
-
-        private Placement(ByteBuffer table) throws IOException {
-            int format = table.getShort();
-            partitionsLog2 = table.get() & 0xff;
-            replicas = table.get() & 0xff;
-            members = new Server[table.getChar()];
-            require(format == FORMAT && partitionsLog2 <= PARTITIONS_LOG2_MAX && table.getShort() == 0);
-            for (int index = 0; index < members.length; index++) {
-                InetAddress host = InetAddress.getByAddress(Bytes.take(table, 16));
-                int port = table.getChar();
-                require(port != 0 && !host.isAnyLocalAddress() && !host.isMulticastAddress());
-                addresses.add(new InetSocketAddress(host, port));
-                if (table.get() == 1) {
-                    members[index] = new Server(Servers.joined(host, port), new InetSocketAddress(host, port));
-                }
-            }
-            require(table.remaining() == Character.BYTES * (replicas << partitionsLog2));
-            indices = new char[replicas << partitionsLog2];
-            table.asCharBuffer().get(indices);
-            for (char index : indices) {
-                require(index < members.length);
-            }
-        }
-
-        private static void require(boolean condition) throws ProtocolException {
-            if (!condition) {
-                throw new ProtocolException("malformed placement");
-            }
-        }
-
-        List<Server> liveMembers() {
-            return Arrays.stream(members).filter(Objects::nonNull).collect(Collectors.toList());
-        }
-
-        /** The coordinator comes first. */
-        List<Server> liveReplicas(byte[] key) {
-            long hash = Xxh3.hash(key.length <= KEY_BYTES_MAX ? key : Blake3.hash(key));
-            int partition = partitionsLog2 == 0 ? 0 : (int) (hash >>> Long.SIZE - partitionsLog2);
-            List<Server> live = new ArrayList<>(replicas);
-            for (int place = partition * replicas; place < (partition + 1) * replicas; place++) {
-                if (members[indices[place]] != null) {
-                    live.add(members[indices[place]]);
-                }
-            }
-            return live;
-        }
-
-        /** Joins the pages of one version of the table. */
-        static final class Download {
-            private static final int HEAD_BYTES = 16;
-            final ByteArrayOutputStream table = new ByteArrayOutputStream();
-            private long version;
-            private int tableBytes;
-
-            byte[] nextOffset() {
-                return Bytes.littleEndian(new byte[Integer.BYTES]).putInt(table.size()).array();
-            }
-
-            /** Returns whether this was the next page. An error or another version restarts the download. */
-            boolean add(byte[] value) {
-                ByteBuffer page = Bytes.littleEndian(value);
-                if (value.length <= HEAD_BYTES) {
-                    table.reset();
-                    return false;
-                }
-                long pageVersion = page.getLong();
-                int total = page.getInt();
-                int offset = page.getInt();
-                if (offset != table.size()) {
-                    return false;
-                }
-                if (0 < offset && (pageVersion != version || total != tableBytes)
-                        || total < offset + page.remaining() || BYTES_MAX < total) {
-                    table.reset();
-                    return false;
-                }
-                version = pageVersion;
-                tableBytes = total;
-                table.write(value, HEAD_BYTES, page.remaining());
-                return true;
-            }
-
-            boolean isComplete() {
-                return table.size() == tableBytes;
-            }
-
-            /** Returns the table, or null if it is malformed. */
-            Placement finish() {
-                try {
-                    return new Placement(Bytes.littleEndian(table.toByteArray()));
-                } catch (IOException | BufferUnderflowException malformed) {
-                    return null;
-                } finally {
-                    table.reset();
-                }
-            }
-        }
-    }
-
-    /** XXH3-64 with seed 0, for the 1 to 32 bytes of a stored key. */
-    static final class Xxh3 {
-        private static final long PRIME_1 = 0x9e3779b185ebca87L;
-        private static final long PRIME_2 = 0xc2b2ae3d27d4eb4fL;
-        private static final long PRIME_3 = 0x165667b19e3779f9L;
-        private static final long PRIME_MX1 = 0x165667919e3779f9L;
-        private static final long PRIME_MX2 = 0x9fb21c651e98df25L;
-        /** The start of the default secret, as little-endian words. */
-        private static final long[] SECRET = {
-            0xbe4ba423396cfeb8L, 0x1cad21f72c81017cL, 0xdb979083e96dd4deL, 0x1f67b3b7a4a44072L,
-            0x78e5c0cc4ee679cbL, 0x2172ffcc7dd05a82L, 0x8e2443f7744608b8L,
-        };
-
-        private Xxh3() {}
-
-        static long hash(byte[] key) {
-            ByteBuffer input = Bytes.littleEndian(key);
-            int length = key.length;
-            if (length <= 3) {
-                int combined = key[length / 2] << 24 | (key[0] & 0xff) << 16 | length << 8 | key[length - 1] & 0xff;
-                long hash = Integer.toUnsignedLong(combined ^ (int) SECRET[0] ^ (int) (SECRET[0] >>> 32));
-                return xorShift(xorShift(xorShift(hash, 33) * PRIME_2, 29) * PRIME_3, 32);
-            }
-            if (length <= 8) {
-                long hash = (long) input.getInt(0) << 32 | Integer.toUnsignedLong(input.getInt(length - 4));
-                hash ^= SECRET[1] ^ SECRET[2];
-                hash = (hash ^ Long.rotateLeft(hash, 49) ^ Long.rotateLeft(hash, 24)) * PRIME_MX2;
-                return xorShift((hash ^ ((hash >>> 35) + length)) * PRIME_MX2, 28);
-            }
-            if (length <= 16) {
-                long low = input.getLong(0) ^ SECRET[3] ^ SECRET[4];
-                long high = input.getLong(length - 8) ^ SECRET[5] ^ SECRET[6];
-                return avalanche(length + Long.reverseBytes(low) + high + fold(low, high));
-            }
-            return avalanche(length * PRIME_1 + fold(input.getLong(0) ^ SECRET[0], input.getLong(8) ^ SECRET[1])
-                + fold(input.getLong(length - 16) ^ SECRET[2], input.getLong(length - 8) ^ SECRET[3]));
-        }
-
-        /** The XOR of the halves of the unsigned 128-bit product. */
-        private static long fold(long left, long right) {
-            long high = Math.multiplyHigh(left, right) + (left >> 63 & right) + (right >> 63 & left);
-            return high ^ (left * right);
-        }
-
-        private static long avalanche(long hash) {
-            return xorShift(xorShift(hash, 37) * PRIME_MX1, 32);
-        }
-
-        private static long xorShift(long hash, int bits) {
-            return hash ^ hash >>> bits;
-        }
-    }
-
-    /** BLAKE3 for one chunk of 1 to 1,024 bytes, which covers every key. */
-    static final class Blake3 {
-        private static final int BLOCK_BYTES = 64;
-        private static final int ROUNDS = 7;
-        private static final int CHUNK_START = 1;
-        private static final int CHUNK_END = 2;
-        private static final int ROOT = 8;
-        private static final int[] IV = {
-            0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19,
-        };
-        private static final int[] PERMUTATION = {2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8};
-
-        private Blake3() {}
-
-        static byte[] hash(byte[] input) {
-            int[] chain = IV.clone();
-            for (int start = 0; start < input.length; start += BLOCK_BYTES) {
-                int length = Math.min(BLOCK_BYTES, input.length - start);
-                int flags = (start == 0 ? CHUNK_START : 0) | (start + length == input.length ? CHUNK_END | ROOT : 0);
-                int[] block = new int[16];
-                Bytes.littleEndian(Arrays.copyOfRange(input, start, start + BLOCK_BYTES)).asIntBuffer().get(block);
-                compress(chain, block, length, flags);
-            }
-            ByteBuffer hash = Bytes.littleEndian(new byte[chain.length * Integer.BYTES]);
-            hash.asIntBuffer().put(chain);
-            return hash.array();
-        }
-
-        private static void compress(int[] chain, int[] block, int length, int flags) {
-            int[] state = Arrays.copyOf(chain, 16);
-            System.arraycopy(IV, 0, state, 8, 4);
-            state[14] = length;
-            state[15] = flags;
-            int[] previous = new int[block.length];
-            for (int round = 0; round < ROUNDS; round++) {
-                mix(state, 0, 4, 8, 12, block[0], block[1]);
-                mix(state, 1, 5, 9, 13, block[2], block[3]);
-                mix(state, 2, 6, 10, 14, block[4], block[5]);
-                mix(state, 3, 7, 11, 15, block[6], block[7]);
-                mix(state, 0, 5, 10, 15, block[8], block[9]);
-                mix(state, 1, 6, 11, 12, block[10], block[11]);
-                mix(state, 2, 7, 8, 13, block[12], block[13]);
-                mix(state, 3, 4, 9, 14, block[14], block[15]);
-                System.arraycopy(block, 0, previous, 0, block.length);
-                for (int word = 0; word < block.length; word++) {
-                    block[word] = previous[PERMUTATION[word]];
-                }
-            }
-            for (int word = 0; word < chain.length; word++) {
-                chain[word] = state[word] ^ state[word + 8];
-            }
-        }
-
-        /** The specification's function G. */
-        private static void mix(int[] state, int a, int b, int c, int d, int first, int second) {
-            state[a] += state[b] + first;
-            state[d] = Integer.rotateRight(state[d] ^ state[a], 16);
-            state[c] += state[d];
-            state[b] = Integer.rotateRight(state[b] ^ state[c], 12);
-            state[a] += state[b] + second;
-            state[d] = Integer.rotateRight(state[d] ^ state[a], 8);
-            state[c] += state[d];
-            state[b] = Integer.rotateRight(state[b] ^ state[c], 7);
-        }
-    }
-
-    /** Datagrams: ../proto/violet.proto describes them. */
+    /** Datagrams: client/proto/violet.proto describes them. */
     static final class Wire {
         /** The most that a datagram without a key adds to its value field. */
         static final int ENVELOPE_BYTES_MAX = 37;
@@ -6631,596 +7184,59 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** One server of the list. */
-    static final class Server {
-        /** It has answered the MTU probe of a stream. */
-        volatile boolean passesFullSegments;
-        final String name;
-        final InetSocketAddress address;
+    /** Kinds of requests whose latencies differ: a write may wait for a disk, and a batch or scan does more work. */
+    static enum Workload { READ, WRITE, READ_BATCH, WRITE_BATCH, SCAN, STREAM_READ, STREAM_WRITE }
 
-        Server(String name, InetSocketAddress address) {
-            this.name = name;
-            this.address = address;
-        }
-    }
+    /** XXH3-64 with seed 0, for the 1 to 32 bytes of a stored key. */
+    static final class Xxh3 {
+        private static final long PRIME_1 = 0x9e3779b185ebca87L;
+        private static final long PRIME_2 = 0xc2b2ae3d27d4eb4fL;
+        private static final long PRIME_3 = 0x165667b19e3779f9L;
+        private static final long PRIME_MX1 = 0x165667919e3779f9L;
+        private static final long PRIME_MX2 = 0x9fb21c651e98df25L;
+        /** The start of the default secret, as little-endian words. */
+        private static final long[] SECRET = {
+            0xbe4ba423396cfeb8L, 0x1cad21f72c81017cL, 0xdb979083e96dd4deL, 0x1f67b3b7a4a44072L,
+            0x78e5c0cc4ee679cbL, 0x2172ffcc7dd05a82L, 0x8e2443f7744608b8L,
+        };
 
-    /** Looks up the addresses of a host. */
-    interface Resolver {
-        InetAddress[] addresses(String host) throws UnknownHostException;
-    }
+        private Xxh3() {}
 
-    /** An entry of the list, and its addresses at the last successful lookup. */
-    private static final class Host {
-        private final String name;
-        private final String host;
-        private final int port;
-        private volatile List<Server> servers = List.of();
-
-        Host(String name, String host, int port) {
-            this.name = name;
-            this.host = host;
-            this.port = port;
-        }
-
-        boolean isName() {
-            return !host.contains(":") && !host.matches("[0-9.]+");
-        }
-
-        void lookUp(Resolver resolver) throws UnknownHostException {
-            // Some JDKs accept other digits than ASCII ones in an address.
-            if (host.chars().anyMatch(one -> 0x7f < one && Character.isDigit(one))) {
-                throw new UnknownHostException();
+        static long hash(byte[] key) {
+            ByteBuffer input = Bytes.littleEndian(key);
+            int length = key.length;
+            if (length <= 3) {
+                int combined = key[length / 2] << 24 | (key[0] & 0xff) << 16 | length << 8 | key[length - 1] & 0xff;
+                long hash = Integer.toUnsignedLong(combined ^ (int) SECRET[0] ^ (int) (SECRET[0] >>> 32));
+                return xorShift(xorShift(xorShift(hash, 33) * PRIME_2, 29) * PRIME_3, 32);
             }
-            List<InetAddress> all = Arrays.asList(resolver.addresses(host));
-            // "localhost" is often both, and servers mostly listen on IPv4.
-            boolean hasIpv4 = all.stream().anyMatch(one -> one instanceof Inet4Address);
-            List<InetAddress> kept = all.stream().filter(one -> !hasIpv4 || one instanceof Inet4Address).distinct()
-                .sorted(Comparator.comparing(InetAddress::getAddress, Arrays::compareUnsigned))
-                .collect(Collectors.toList());
-            Function<InetAddress, Server> server = one ->
-                new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
-            servers = kept.stream().map(server).collect(Collectors.toList());
-        }
-
-        /** One server per address. A name yields only those that no IP address and no earlier name provides. */
-        static List<Server> serversOf(List<Host> hosts) {
-            Set<SocketAddress> listed = new HashSet<>();
-            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(Servers.addresses(host.servers)));
-            List<Server> servers = new ArrayList<>();
-            for (Host host : hosts) {
-                for (Server server : host.servers) {
-                    if (!host.isName() || listed.add(server.address)) {
-                        servers.add(server);
-                    }
-                }
+            if (length <= 8) {
+                long hash = (long) input.getInt(0) << 32 | Integer.toUnsignedLong(input.getInt(length - 4));
+                hash ^= SECRET[1] ^ SECRET[2];
+                hash = (hash ^ Long.rotateLeft(hash, 49) ^ Long.rotateLeft(hash, 24)) * PRIME_MX2;
+                return xorShift((hash ^ ((hash >>> 35) + length)) * PRIME_MX2, 28);
             }
-            return servers;
-        }
-    }
-
-    /** Lists of servers. */
-    private static final class Servers {
-        /** The port of all servers in a file that names none. */
-        private static final int DEFAULT_PORT = 4410;
-        private static final int FILE_BYTES_MAX = 4 << 20;
-        private static final Pattern SPACE = Pattern.compile("(?U)\\s");
-        /** A part of what a resolver may take for an IPv4 address in decimal, octal, hex or short form. */
-        private static final Pattern NUMBER = Pattern.compile("[0-9]*|0[xX][0-9a-fA-F]*");
-
-        private final List<Host> found = new ArrayList<>();
-        private final List<String> unknown = new ArrayList<>();
-        private final Resolver resolver;
-
-        private Servers(Resolver resolver) {
-            this.resolver = resolver;
-        }
-
-        static List<Host> find(String given, Resolver resolver, Consumer<String> warn) {
-            if (given.equals("-") || new File(given).exists()) {
-                return inFile(given, resolver, warn);
+            if (length <= 16) {
+                long low = input.getLong(0) ^ SECRET[3] ^ SECRET[4];
+                long high = input.getLong(length - 8) ^ SECRET[5] ^ SECRET[6];
+                return avalanche(length + Long.reverseBytes(low) + high + fold(low, high));
             }
-            if (!given.isEmpty() && !given.contains(":")) {
-                throw new ServersException("\"" + given + "\" is neither an existing file nor HOST:PORT", null);
-            }
-            return find(Arrays.asList(given.split(",")), resolver, warn);
+            return avalanche(length * PRIME_1 + fold(input.getLong(0) ^ SECRET[0], input.getLong(8) ^ SECRET[1])
+                + fold(input.getLong(length - 16) ^ SECRET[2], input.getLong(length - 8) ^ SECRET[3]));
         }
 
-        static List<Host> find(Collection<String> given, Resolver resolver, Consumer<String> warn) {
-            Servers servers = new Servers(resolver);
-            given.stream().map(entry -> String.join(" ", columns(entry))).filter(entry -> !entry.isEmpty())
-                .forEach(entry -> servers.add(entry, entry, "server \"" + entry + "\""));
-            return servers.all("the server list is empty", warn);
+        /** The XOR of the halves of the unsigned 128-bit product. */
+        private static long fold(long left, long right) {
+            long high = Math.multiplyHigh(left, right) + (left >> 63 & right) + (right >> 63 & left);
+            return high ^ (left * right);
         }
 
-        private static List<Host> inFile(String path, Resolver resolver, Consumer<String> warn) {
-            String[] lines = text(path).split("\r\n|\r|\n");
-            // One line without a port among others is a mistake.
-            boolean hasPorts = Arrays.stream(lines).anyMatch(line -> line.split("#", 2)[0].contains(":"));
-            Servers servers = new Servers(resolver);
-            for (int number = 1; number <= lines.length; number++) {
-                String[] columns = columns(lines[number - 1].split("#", 2)[0]);
-                if (columns.length == 0) {
-                    continue;
-                }
-                String place = path + " line " + number + ": \"" + lines[number - 1].strip() + "\"";
-                // The second column names the site of a server.
-                if (2 < columns.length || columns.length == 2 && columns[1].contains(":")) {
-                    throw wrong(place, "write one HOST:PORT and at most one SITE (without a colon)");
-                }
-                servers.add(columns[0], hasPorts ? columns[0] : columns[0] + ":" + DEFAULT_PORT, place);
-            }
-            return servers.all("server list " + path + " has no servers in it", warn);
+        private static long avalanche(long hash) {
+            return xorShift(xorShift(hash, 37) * PRIME_MX1, 32);
         }
 
-        private static String[] columns(String line) {
-            return SPACE.splitAsStream(line).filter(column -> !column.isEmpty()).toArray(String[]::new);
-        }
-
-        private static String text(String path) {
-            try {
-                byte[] bytes = Input.read(path, FILE_BYTES_MAX);
-                if (Bytes.startsWith(bytes, new byte[] {-1, -2}) || Bytes.startsWith(bytes, new byte[] {-2, -1})) {
-                    ByteBuffer units = ByteBuffer.wrap(bytes, 0, bytes.length & ~1);
-                    return StandardCharsets.UTF_16.newDecoder().decode(units).toString();
-                }
-                // Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
-                return new String(bytes, StandardCharsets.UTF_8).replaceFirst("^\ufeff", "");
-            } catch (IOException error) {
-                boolean isInvalid = error instanceof CharacterCodingException;
-                String why = isInvalid ? "invalid UTF-16; save the file as UTF-8" : Input.reason(error);
-                throw new ServersException("cannot read server list " + path + ": " + why, error);
-            }
-        }
-
-        /** Splits HOST:PORT and looks the host up. */
-        private void add(String name, String entry, String place) {
-            int colon = entry.lastIndexOf(':');
-            if (colon < 0) {
-                throw wrong(place, "no port; write HOST:PORT");
-            }
-            String host = entry.substring(0, colon);
-            String port = entry.substring(colon + 1);
-            if (!port.matches("0*[1-9][0-9]{0,4}") || 65_535 < Integer.parseInt(port)) {
-                throw wrong(place, "port \"" + port + "\" is not a number from 1 to 65535");
-            }
-            if (host.startsWith("[") && host.endsWith("]")) {
-                host = host.substring(1, host.length() - 1);
-            } else if (host.contains(":")) {
-                throw wrong(place, "an IPv6 address needs brackets: [ADDRESS]:PORT");
-            }
-            if (host.isEmpty() || SPACE.matcher(host).find()) {
-                throw wrong(place, "no host; write one HOST:PORT");
-            }
-            String canonical = canonicalHost(host);
-            if (canonical == null) {
-                String advice = "write a name, or an IPv4 address as four decimal numbers";
-                throw wrong(place, "\"" + host + "\" is not a valid host; " + advice);
-            }
-            Host parsed = new Host(name, canonical, Integer.parseInt(port));
-            found.add(parsed);
-            try {
-                parsed.lookUp(resolver);
-            } catch (UnknownHostException error) {
-                unknown.add(place + ": cannot look up the host");
-            }
-        }
-
-        /** Drops the leading zeros of an IPv4 address, which a resolver reads as octal. Null for other numbers. */
-        private static String canonicalHost(String host) {
-            if (!Input.shown(host).equals(host)) {
-                return null;
-            }
-            // An IPv6 address may end in an IPv4 one.
-            String prefix = host.substring(0, host.lastIndexOf(':') + 1);
-            String tail = host.substring(prefix.length());
-            String[] parts = tail.split("\\.", -1);
-            if (!Arrays.stream(parts).allMatch(NUMBER.asMatchPredicate()) || !prefix.isEmpty() && parts.length == 1) {
-                return host;
-            }
-            if (!tail.matches("[0-9]{1,3}(\\.[0-9]{1,3}){3}")) {
-                return null;
-            }
-            List<Integer> octets = Arrays.stream(parts).map(Integer::valueOf).collect(Collectors.toList());
-            if (255 < Collections.max(octets) || octets.get(0) == 0 && 0 < Collections.max(octets)) {
-                return null;
-            }
-            return prefix + octets.stream().map(String::valueOf).collect(Collectors.joining("."));
-        }
-
-        private List<Host> all(String ifEmpty, Consumer<String> warn) {
-            if (found.size() == unknown.size()) {
-                throw new ServersException(unknown.isEmpty() ? ifEmpty : unknown.get(0), null);
-            }
-            unknown.forEach(text -> warn.accept("left out: " + Input.shown(text)));
-            return found;
-        }
-
-        private static ServersException wrong(String place, String why) {
-            return new ServersException(place + ": " + why, null);
-        }
-
-        static String joined(InetAddress address, int port) {
-            String host = address.getHostAddress();
-            return (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
-        }
-
-        static Set<SocketAddress> addresses(List<Server> servers) {
-            return servers.stream().map(server -> server.address).collect(Collectors.toSet());
-        }
-    }
-
-    /** The command line, with the exit codes of violet-client. */
-    private static final class CommandLine {
-        private static final String USAGE = String.join("\n",
-            "Usage: java Violet.java [OPTIONS] get KEY | put KEY [VALUE] | remove KEY",
-            "  --servers LIST          a file, or HOST:PORT,HOST:PORT [VIOLET_SERVERS]",
-            "  --client-key-file FILE  the key for nodes that have a client-key-file [VIOLET_CLIENT_KEY_FILE]",
-            "  --encrypt               encrypt requests and replies with that key [VIOLET_ENCRYPT]",
-            "  --deadline-ms N         hard time limit of the call, in milliseconds",
-            "Without a VALUE, put reads standard input.",
-            "Exit codes: 0 done, 1 no such key, 2 bad argument or file, 3 no answer, 4 refused.");
-
-        private final Map<String, String> flags = new HashMap<>(Map.of(
-            "--servers", System.getenv().getOrDefault("VIOLET_SERVERS", ""),
-            "--client-key-file", System.getenv().getOrDefault("VIOLET_CLIENT_KEY_FILE", "")));
-        private final List<String> words = new ArrayList<>();
-        private boolean isEncrypting =
-            !System.getenv().getOrDefault("VIOLET_ENCRYPT", "").matches("(?i)|0|f|false|n|no|off");
-
-        static int run(String[] arguments) {
-            try {
-                return new CommandLine().execute(new ArrayDeque<>(Arrays.asList(arguments)));
-            } catch (IllegalArgumentException | IOException | ServersException | ClientKeyException
-                    | LengthException error) {
-                return complain(error.getMessage(), 2);
-            } catch (VioletException error) {
-                return complain(error.getMessage(), error instanceof RefusedException ? 4 : 3);
-            }
-        }
-
-        private int execute(Deque<String> arguments) throws IOException {
-            if (!parse(arguments)) {
-                System.out.println(USAGE);
-                return 0;
-            }
-            String command = words.isEmpty() ? "" : words.get(0);
-            boolean isPut = command.equals("put");
-            require(command.matches("get|put|remove") && (words.size() == 2 || isPut && words.size() == 3),
-                "write get KEY, put KEY [VALUE] or remove KEY; see --help");
-            require(!flags.get("--servers").isEmpty(), "name the servers with --servers or in VIOLET_SERVERS");
-            int inputs = Collections.frequency(flags.values(), "-") + (isPut && words.size() == 2 ? 1 : 0);
-            require(inputs <= 1, "standard input can be read only once");
-            byte[] key = bytes(words.get(1));
-            List<Host> hosts =
-                Servers.find(flags.get("--servers"), InetAddress::getAllByName, text -> complain(text, 0));
-            try (Violet client = new Violet(options(), hosts)) {
-                if (isPut) {
-                    client.put(key, words.size() == 3 ? bytes(words.get(2)) : System.in.readAllBytes());
-                    return 0;
-                }
-                Optional<byte[]> value = command.equals("get") ? client.get(key)
-                    : Optional.ofNullable(client.remove(key) ? new byte[0] : null);
-                if (value.isEmpty()) {
-                    return complain("no such key", 1);
-                }
-                System.out.write(value.get());
-                return System.out.checkError() ? complain("cannot write to standard output", 2) : 0;
-            }
-        }
-
-        /** Returns false for --help. */
-        private boolean parse(Deque<String> arguments) {
-            while (!arguments.isEmpty()) {
-                String argument = arguments.poll();
-                String[] flag = argument.split("=", 2);
-                if (argument.equals("--help") || argument.equals("-h")) {
-                    return false;
-                } else if (argument.equals("--")) {
-                    words.addAll(arguments);
-                    arguments.clear();
-                } else if (flag[0].equals("--encrypt")) {
-                    require(flag.length == 1, "--encrypt takes no value");
-                    isEncrypting = true;
-                } else if (argument.startsWith("--")) {
-                    require(flag[0].matches("--(servers|client-key-file|deadline-ms)"), "unknown option " + flag[0]);
-                    require(flag.length == 2 || !arguments.isEmpty(), flag[0] + " needs a value");
-                    flags.put(flag[0], flag.length == 2 ? flag[1] : arguments.poll());
-                } else {
-                    words.add(argument);
-                }
-            }
-            return true;
-        }
-
-        private Options options() {
-            Options options = new Options().encrypt(isEncrypting);
-            if (!flags.get("--client-key-file").isEmpty()) {
-                options.clientKeyFile(Path.of(flags.get("--client-key-file")));
-            }
-            String deadline = flags.get("--deadline-ms");
-            if (deadline != null) {
-                int limit = deadline.matches("[0-9]{1,9}") ? Integer.parseInt(deadline) : 0;
-                require(1 <= limit && limit <= 86_400_000, "--deadline-ms takes 1 to 86400000");
-                options.deadline(Duration.ofMillis(limit));
-            }
-            return options;
-        }
-
-        /** The JVM replaces bytes that the locale cannot decode, which would change a key silently. */
-        private static byte[] bytes(String argument) {
-            require(argument.indexOf(0xfffd) < 0, "an argument is not valid text in this locale; set LC_ALL=C.UTF-8");
-            return Bytes.utf8(argument);
-        }
-
-        private static void require(boolean condition, String message) {
-            if (!condition) {
-                throw new IllegalArgumentException(message);
-            }
-        }
-
-        private static int complain(String message, int exitCode) {
-            System.err.println("Violet: " + Input.shown(message));
-            return exitCode;
-        }
-    }
-
-    /** The command codes, markers, sizes and refusals that client and servers agree on. */
-    static final class Protocol {
-        static final int PUT = 1;
-        static final int GET = 2;
-        static final int REMOVE = 3;
-        static final int IS_ALIVE = 6;
-        static final int PUT_WITH_CONTEXT = 0x25;
-        static final int GET_SIBLINGS = 0x26;
-        static final int GET_PLACEMENT = 0x28;
-        static final int BATCH = 0x29;
-        static final int ITEM = 0x2b;
-        static final int SCAN = 0x2c;
-        static final int HELLO = 0x2d;
-        static final int BATCH_PIECE = 0x2e;
-
-        static final int CONTEXT_BYTES_MAX = 1_000;
-        static final int ID_BYTES = 16;
-        static final int DATAGRAM_BYTES_MAX = 65_507;
-        /** Servers take no more requests in one batch. */
-        static final int BATCH_REQUESTS_MAX = 64;
-        /** The limit of servers on a batch, and on all parts of its reply together. */
-        static final int BATCH_BYTES_MAX = 59_000;
-        /** Servers do not split replies into smaller datagrams. */
-        static final int BATCH_BYTES_MIN = 512;
-
-        static final byte[] READ_MAGIC = {(byte) 0xf5, 'V', 'R', 'e', 'a', 'd'};
-        static final byte[] SPLIT_MAGIC = {(byte) 0xf5, 'V', 'B', 't', 'c', 'h'};
-        static final byte[] SEAL_MAGIC = {(byte) 0xf5, 'V', 'A', 'u', 't', 'h', 6};
-        static final int SEAL_BYTES = 49;
-        static final byte[] TAG_MAGIC = {(byte) 0xf5, 'V', 'C', 'l', 'u', 's', 6, 0};
-        static final int TAG_HEADER_BYTES = 17;
-        /** The kind of a hello from a client that seals with the client key. */
-        static final byte SEALING_KIND = 1;
-        static final int COOKIE_BYTES = 16;
-        /** Half the time for which a node accepts a cookie. */
-        static final long COOKIE_USED_FOR_MS = 60_000;
-        static final int CLIENT_KEY_BYTES_MIN = 16;
-        static final int CLIENT_KEY_BYTES_MAX = 4_096;
-
-        static final int SOURCE_UNVERIFIED = 0x30;
-        static final int CLIENT_KEY_REQUIRED = 0x31;
-        static final int READ_ONLY_KEY = 0x37;
-        static final int ENCRYPTION_REQUIRED = 0x38;
-        static final int CANNOT_ENCRYPT = 0x39;
-        /** The status codes of access control. */
-        static final Map<Integer, String> REFUSALS = Map.of(
-            SOURCE_UNVERIFIED, "the source address is not verified (verify-source)",
-            CLIENT_KEY_REQUIRED, "the client key is required (client-key-file)",
-            0x32, "the cluster key is required (admin-commands=key)",
-            0x33, "the source address is not in allow-clients",
-            0x34, "wrong client key",
-            0x35, "wrong cluster key",
-            0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
-            READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
-            ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
-            CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
-
-        /** Whether an encrypting client believes this status in plaintext. */
-        static boolean isPlaintextRefusal(int status) {
-            return CLIENT_KEY_REQUIRED < status && status <= CANNOT_ENCRYPT;
-        }
-    }
-
-    /** Checks the arguments of calls, and turns those of multi-key calls into operations. */
-    private static final class Arguments {
-        static <T> List<T> forKeys(byte[][] keys, Function<byte[], T> create) {
-            return Arrays.stream(keys).map(create).collect(Collectors.toList());
-        }
-
-        static <T> List<T> forEntries(Map<String, ?> values, BiFunction<byte[], byte[], T> create) {
-            List<T> operations = new ArrayList<>();
-            values.forEach((key, value) -> {
-                if (!(value instanceof byte[] || value instanceof String)) {
-                    throw new IllegalArgumentException("values are byte[] or String, not " + value.getClass().getName());
-                }
-                operations.add(create.apply(
-                    Bytes.utf8(key), value instanceof String ? Bytes.utf8((String) value) : (byte[]) value));
-            });
-            return operations;
-        }
-
-        static <T> List<T> forEntries(byte[][] keys, byte[][] values, BiFunction<byte[], byte[], T> create) {
-            if (keys.length != values.length) {
-                throw new IllegalArgumentException(keys.length + " keys and " + values.length + " values");
-            }
-            List<T> operations = new ArrayList<>();
-            for (int place = 0; place < keys.length; place++) {
-                operations.add(create.apply(keys[place], values[place]));
-            }
-            return operations;
-        }
-
-        static BiFunction<byte[], byte[], Operation<Long>> setter(Duration ttl) {
-            return (key, value) -> Operation.set(key, Value.of(value).ttl(ttl));
-        }
-
-        static void checkKey(byte[] key, int bytesMax) {
-            if (key.length < 1 || bytesMax < key.length) {
-                throw new LengthException("the key has " + key.length + " bytes; 1 to " + bytesMax + " are allowed");
-            }
-        }
-
-        static void checkLength(String what, byte[] bytes, int bytesMax) {
-            if (bytesMax < bytes.length) {
-                String allowed = "at most " + bytesMax + " are allowed";
-                throw new LengthException("the " + what + " has " + bytes.length + " bytes; " + allowed);
-            }
-        }
-    }
-
-    /** Turns a reply into a call's result or exception. */
-    private static final class Replies {
-        static boolean succeed(Reply reply) {
-            if (reply.status != Status.SUCCESS) {
-                throw new RefusedException(reply.server, reply.status);
-            }
-            return true;
-        }
-
-        static boolean wasThere(Reply reply) {
-            return reply.status != Status.NO_SUCH_KEY && succeed(reply);
-        }
-
-        static Optional<byte[]> value(Reply reply) {
-            return wasThere(reply) ? Optional.of(reply.isItem ? new Item(reply).value : reply.value) : Optional.empty();
-        }
-
-        static Optional<Item> item(Reply reply) {
-            return wasThere(reply) ? Optional.of(new Item(reply)) : Optional.empty();
-        }
-
-        static OptionalLong tokenUnless(int status, Reply reply) {
-            return reply.status == status ? OptionalLong.empty() : OptionalLong.of(new Item(reply).token);
-        }
-
-        static OptionalLong numberIfThere(Reply reply) {
-            return wasThere(reply) ? OptionalLong.of(number(reply)) : OptionalLong.empty();
-        }
-
-        static boolean hasMatched(Reply reply) {
-            return reply.status != Status.CONFLICT && wasThere(reply);
-        }
-
-        static long number(Reply reply) {
-            succeed(reply);
-            byte[] digits = reply.value.length == 0 ? reply.value : new Item(reply).value;
-            if (digits.length == 0) {
-                throw new NumberLostException(reply.server);
-            }
-            try {
-                return Long.parseUnsignedLong(new String(digits, StandardCharsets.US_ASCII));
-            } catch (NumberFormatException notDecimal) {
-                throw malformed(reply);
-            }
-        }
-
-        static String answered(String server, int code) {
-            return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
-        }
-
-        static VioletException malformed(Reply reply) {
-            return new VioletException(reply.server + " sent a malformed reply", null);
-        }
-    }
-
-    /** Creates and reads byte arrays. */
-    private static final class Bytes {
-        static final byte[] NO_BYTES = {};
-
-        /** Refuses an unpaired surrogate, which {@code getBytes} turns into "?", so that different keys would collide. */
-        static byte[] utf8(String text) {
-            for (int at = 0; at < text.length(); at++) {
-                if (Character.isSurrogate(text.charAt(at)) && Character.isBmpCodePoint(text.codePointAt(at++))) {
-                    throw new IllegalArgumentException("the text has an unpaired surrogate at index " + (at - 1));
-                }
-            }
-            return text.getBytes(StandardCharsets.UTF_8);
-        }
-
-        static byte[][] utf8(String[] texts) {
-            return Arrays.stream(texts).map(Bytes::utf8).toArray(byte[][]::new);
-        }
-
-        static ByteBuffer littleEndian(byte[] bytes) {
-            return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN);
-        }
-
-        static byte[] take(ByteBuffer buffer, int length) {
-            byte[] bytes = new byte[length];
-            buffer.get(bytes);
-            return bytes;
-        }
-
-        static byte[] randomBytes(int length) {
-            byte[] bytes = new byte[length];
-            RANDOM.nextBytes(bytes);
-            return bytes;
-        }
-
-        static boolean startsWith(byte[] bytes, byte[] prefix) {
-            return prefix.length <= bytes.length && Arrays.equals(bytes, 0, prefix.length, prefix, 0, prefix.length);
-        }
-    }
-
-    /** Uses insertion-ordered collections as queues. */
-    private static final class Ordered {
-        static <T> T first(Collection<T> ordered) {
-            return ordered.iterator().next();
-        }
-
-        /** Adds to an insertion-ordered map, and drops the oldest entry beyond the limit. */
-        static <K, V> void putBounded(Map<K, V> map, K key, V value, int entriesMax) {
-            map.put(key, value);
-            if (entriesMax < map.size()) {
-                map.remove(first(map.keySet()));
-            }
-        }
-    }
-
-    /** Reads the user's files, and quotes input in error messages. */
-    private static final class Input {
-        /** Reads a file of limited size; "-" is standard input. */
-        static byte[] read(String path, int bytesMax) throws IOException {
-            try (InputStream file = path.equals("-") ? null : new FileInputStream(path)) {
-                byte[] bytes = (file == null ? System.in : file).readNBytes(bytesMax + 1);
-                if (bytesMax < bytes.length) {
-                    throw new IOException("exceeds the size limit of " + (bytesMax >> 10) + " KiB");
-                }
-                return bytes;
-            }
-        }
-
-        /** The message of a file error without the path, which Java writes as "PATH (REASON)". */
-        static String reason(IOException error) {
-            return String.valueOf(error.getMessage()).replaceFirst("(?s).* \\((.*)\\)$", "$1");
-        }
-
-        /** Escapes the characters that would control a terminal. */
-        static String shown(String text) {
-            StringBuilder shown = new StringBuilder();
-            for (char one : text.toCharArray()) {
-                boolean isBidirectional = 0x202a <= one && one <= 0x202e || 0x2066 <= one && one <= 0x2069;
-                boolean isControl = Character.isISOControl(one) || isBidirectional;
-                shown.append(isControl ? "\\u{" + Integer.toHexString(one) + "}" : String.valueOf(one));
-            }
-            return shown.toString();
-        }
-    }
-
-    /** Monotonic time in milliseconds. */
-    private static final class Clock {
-        static final long NEVER = Long.MAX_VALUE;
-        private static final long START = System.nanoTime();
-
-        /** Time since the class was loaded. */
-        static long nowMs() {
-            return (System.nanoTime() - START) / 1_000_000;
+        private static long xorShift(long hash, int bits) {
+            return hash ^ hash >>> bits;
         }
     }
 }

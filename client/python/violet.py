@@ -1,4 +1,6 @@
 # SPDX-License-Identifier: MIT OR Apache-2.0
+# Generated from client/python/src/violet in Violet's repository. DO NOT EDIT it there:
+# change those sources and run `make single-files`.
 """A client of Violet in one file. It needs Python 3.8 or later, and `cryptography` only for `encrypt=True`.
 
     import violet
@@ -89,6 +91,7 @@ __all__ = [
     "VALUE_BYTES_MAX",
     "VioletError",
 ]
+
 
 KEY_BYTES_MAX = 32
 VALUE_BYTES_MAX = 10_000
@@ -549,6 +552,619 @@ class SomeFailed(VioletError):
         return "%s; number %d: %s" % (failed, place + 1, self.errors[place])
 
 
+def _is_interrupt(error: OSError) -> bool:
+    """Whether a signal handler raised this, typically as a TimeoutError, and not the socket."""
+    return error.errno is None and error.args != ("timed out",)
+
+
+# Arguments and results
+
+
+def _bytes(text: Text) -> bytes:
+    if isinstance(text, str):
+        return text.encode()
+    if isinstance(text, (bytes, bytearray, memoryview)):
+        return bytes(text)
+    raise TypeError("keys and values are str or bytes, not %s" % type(text).__name__)
+
+
+def _shown(text: str) -> str:
+    """Escapes the characters that would control a terminal."""
+    controls = "[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+    return re.sub(controls, lambda found: "\\u{%x}" % ord(found.group()), text)
+
+
+def _joined(host: str, port: int) -> str:
+    return "[%s]:%s" % (host, port) if ":" in host else "%s:%s" % (host, port)
+
+
+_MASK_32, _MASK_64 = (1 << 32) - 1, (1 << 64) - 1
+# The start of XXH3's default secret, as 64-bit words.
+_XXH3_SECRET: Tuple[int, ...] = struct.unpack(
+    "<7Q",
+    bytes.fromhex(
+        "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
+        "cb79e64eccc0e578825ad07dccff7221b8084674f743248e"
+    ),
+)
+_BLAKE3_IV = (0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19)
+_BLAKE3_PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
+_BLAKE3_COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
+_BLAKE3_DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
+_BLAKE3_CHUNK_START, _BLAKE3_CHUNK_END_AND_ROOT = 1, 2 | 8
+
+
+def _xxh3(key: bytes) -> int:
+    """XXH3-64 with seed 0, of 1 to 32 bytes."""
+    length, secret = len(key), _XXH3_SECRET
+    if length <= 3:
+        mixed = key[0] << 16 | key[length >> 1] << 24 | key[-1] | length << 8
+        mixed = (mixed ^ (secret[0] ^ secret[0] >> 32) & _MASK_32) * 0xC2B2AE3D27D4EB4F & _MASK_64
+        mixed = (mixed ^ mixed >> 29) * 0x165667B19E3779F9 & _MASK_64
+        return mixed ^ mixed >> 32
+    if length <= 8:
+        mixed = int.from_bytes(key[-4:] + key[:4], "little") ^ secret[1] ^ secret[2]
+        mixed ^= (mixed << 49 | mixed >> 15) ^ (mixed << 24 | mixed >> 40)
+        mixed = mixed * 0x9FB21C651E98DF25 & _MASK_64
+        mixed = (mixed ^ (mixed >> 35) + length) * 0x9FB21C651E98DF25 & _MASK_64
+        return mixed ^ mixed >> 28
+    if length <= 16:
+        low = int.from_bytes(key[:8], "little") ^ secret[3] ^ secret[4]
+        high = int.from_bytes(key[-8:], "little") ^ secret[5] ^ secret[6]
+        product = low * high
+        mixed = length + int.from_bytes(low.to_bytes(8, "little"), "big") + high + (product ^ product >> 64)
+    else:
+        words = struct.unpack("<4Q", key[:16] + key[-16:])
+        front, back = (words[0] ^ secret[0]) * (words[1] ^ secret[1]), (words[2] ^ secret[2]) * (words[3] ^ secret[3])
+        mixed = length * 0x9E3779B185EBCA87 + (front ^ front >> 64) + (back ^ back >> 64)
+    mixed &= _MASK_64
+    mixed = (mixed ^ mixed >> 37) * 0x165667919E3779F9 & _MASK_64
+    return mixed ^ mixed >> 32
+
+
+def _blake3(name: bytes) -> bytes:
+    """BLAKE3 of one chunk: 1 to 1,024 bytes."""
+    chain: Sequence[int] = _BLAKE3_IV
+    for at in range(0, len(name), 64):
+        block = name[at : at + 64]
+        flags = (_BLAKE3_CHUNK_START if at == 0 else 0) | (_BLAKE3_CHUNK_END_AND_ROOT if len(name) <= at + 64 else 0)
+        state = [*chain, *_BLAKE3_IV[:4], 0, 0, len(block), flags]
+        words: Sequence[int] = struct.unpack("<16I", block.ljust(64, b"\0"))
+        for _ in range(7):
+            _blake3_round(state, iter(words))
+            words = [words[index] for index in _BLAKE3_PERMUTATION]
+        chain = [low ^ high for low, high in zip(state, state[8:])]
+    return struct.pack("<8I", *chain)
+
+
+def _blake3_round(state: List[int], words: Iterator[int]) -> None:
+    for i, j, k, m in _BLAKE3_COLUMNS + _BLAKE3_DIAGONALS:
+        a, b, c, d = state[i], state[j], state[k], state[m]
+        for d_rotation, b_rotation in ((16, 12), (8, 7)):
+            # The multiplication puts two copies of a word side by side, so that a shift rotates it.
+            a = (a + b + next(words)) & _MASK_32
+            d = (d ^ a) * 0x1_0000_0001 >> d_rotation & _MASK_32
+            c = (c + d) & _MASK_32
+            b = (b ^ c) * 0x1_0000_0001 >> b_rotation & _MASK_32
+        state[i], state[j], state[k], state[m] = a, b, c, d
+
+
+class _Host:
+    """An entry of the list, and its addresses at the last successful lookup."""
+
+    def __init__(self, name: str, host: str, port: int) -> None:
+        self.name, self.host, self.port = name, host, port
+        self.servers: List[_Server] = []
+
+    def is_name(self) -> bool:
+        return ":" not in self.host and not _NUMERIC.fullmatch(self.host)
+
+    def look_up(self) -> None:
+        # The IDNA codec turns other digits into ASCII ones, which the resolver could read as octal.
+        if not self.host.isascii() and _NUMERIC.fullmatch(self.host.encode("idna").decode()):
+            raise UnicodeError("the address is not ASCII")
+        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_DGRAM)
+        # `localhost` is often both, and servers mostly listen on IPv4.
+        family = socket.AF_INET if any(one[0] == socket.AF_INET for one in found) else socket.AF_INET6
+        addresses = {ipaddress.ip_address(str(one[4][0]).split("%")[0]): one[4] for one in found if one[0] == family}
+        if not addresses:
+            raise OSError("the host has no address")
+        self.servers = [
+            _Server(self.name if len(addresses) == 1 else _joined(str(ip), self.port), family, address, ip.is_loopback)
+            for ip, address in sorted(addresses.items())
+        ]
+
+
+class _Server(NamedTuple):
+    """One server of the list."""
+
+    name: str
+    family: int
+    address: Tuple[Any, ...]
+    is_loopback: bool
+
+    def __str__(self) -> str:
+        return self.name
+
+
+# Lists of servers
+
+
+# Unicode's White_Space. Python's \s has four more characters.
+_SPACES = re.compile(r"[^\S\x1c-\x1f]+")
+# What a resolver may take for an IPv4 address in decimal, octal, hex or short form.
+_NUMERIC = re.compile(r"([0-9]*|0[xX][0-9a-fA-F]*)(\.([0-9]*|0[xX][0-9a-fA-F]*))*")
+
+
+def _find_hosts(given: object) -> List[_Host]:
+    hosts: List[_Host] = []
+    unknown: List[str] = []
+    for place, name, entry in _entries(given):
+        hosts.append(_Host(name, *_parted(entry, place)))
+        try:
+            hosts[-1].look_up()
+        except (OSError, UnicodeError) as error:
+            unknown.append("%s: cannot look up the host: %s" % (place, _shown(str(error))))
+    if len(unknown) == len(hosts):
+        raise ServersError(unknown[0] if unknown else "the server list is empty")
+    for text in unknown:
+        warnings.warn("left out: " + text, stacklevel=3)
+    return hosts
+
+
+def _servers_of(hosts: List[_Host]) -> List[_Server]:
+    """One server per address. A name yields only those that no IP address and no earlier name provides."""
+    listed = {server.address for host in hosts if not host.is_name() for server in host.servers}
+    servers: List[_Server] = []
+    for host in hosts:
+        kept = [server for server in host.servers if not host.is_name() or server.address not in listed]
+        listed.update(server.address for server in kept)
+        servers += kept
+    return servers
+
+
+def _in_one_family(servers: List[_Server]) -> List[_Server]:
+    """Maps the IPv4 addresses of a mixed list to IPv6, so that one socket reaches all servers."""
+    ipv4 = [server for server in servers if server.family == socket.AF_INET]
+    if len(ipv4) == len(servers):
+        return servers
+    mapped = {one: ("::ffff:" + one.address[0], one.address[1], 0, 0) for one in ipv4}
+    return [one._replace(family=socket.AF_INET6, address=mapped.get(one, one.address)) for one in servers]
+
+
+def _entries(given: object) -> Iterator[Tuple[str, str, str]]:
+    """For each server of a list: where it is written, its name as written, and its HOST:PORT."""
+    if isinstance(given, os.PathLike) or isinstance(given, str) and (given == "-" or os.path.exists(given)):
+        yield from _lines(os.fspath(given))
+        return
+    if isinstance(given, str):
+        if given and ":" not in given:
+            raise ServersError('"%s" is neither an existing file nor HOST:PORT' % _shown(given))
+        given = given.split(",")
+    for one in given:  # type: ignore[attr-defined]
+        entry = one.strip() if isinstance(one, str) else _joined(*one)
+        if entry:
+            yield 'server "%s"' % _shown(entry), entry, entry
+
+
+def _lines(path: str) -> Iterator[Tuple[str, str, str]]:
+    try:
+        data = _read(path, _LIST_BYTES_MAX)
+        is_utf16 = data[:2] in (b"\xff\xfe", b"\xfe\xff")
+        # Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
+        text = data[: len(data) & ~1].decode("utf-16") if is_utf16 else data.decode("utf-8-sig", "replace")
+    except (OSError, UnicodeError) as error:
+        why = error.strerror if isinstance(error, OSError) else "invalid UTF-16; save the file as UTF-8"
+        raise ServersError("cannot read server list %s: %s" % (_shown(path), why)) from error
+    lines = re.split("\r\n|\r|\n", text)
+    rows = [[column for column in _SPACES.split(line.split("#")[0]) if column] for line in lines]
+    if not any(rows):
+        raise ServersError("server list %s has no servers in it" % _shown(path))
+    # One line without a port among others is a mistake.
+    port = "" if any(":" in column for columns in rows for column in columns) else ":%d" % _DEFAULT_PORT
+    for number, (line, columns) in enumerate(zip(lines, rows), 1):
+        if not columns:
+            continue
+        place = _shown('%s line %d: "%s"' % (path, number, line.strip()))
+        # The second column names the site of a server.
+        if 2 < len(columns) or ":" in "".join(columns[1:]):
+            raise ServersError(place + ": write one HOST:PORT and at most one SITE (without a colon)")
+        yield place, columns[0], columns[0] + port
+
+
+def _parted(entry: str, place: str) -> Tuple[str, int]:
+    """Splits HOST:PORT."""
+    host, colon, port = entry.rpartition(":")
+    if not colon:
+        raise ServersError(place + ": no port; write HOST:PORT")
+    digits = port.lstrip("0")
+    if not re.fullmatch("[0-9]{1,5}", digits) or 65_535 < int(digits):
+        raise ServersError('%s: port "%s" is not a number from 1 to 65535' % (place, _shown(port)))
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    elif ":" in host:
+        raise ServersError(place + ": an IPv6 address needs brackets: [ADDRESS]:PORT")
+    if not host or _SPACES.search(host):
+        raise ServersError(place + ": no host; write one HOST:PORT")
+    canonical = _canonical_host(host)
+    if canonical is None:
+        advice = "write a name, or an IPv4 address as four decimal numbers"
+        raise ServersError('%s: "%s" is not a valid host; %s' % (place, _shown(host), advice))
+    return canonical, int(digits)
+
+
+def _canonical_host(host: str) -> Optional[str]:
+    """Drops the leading zeros of an IPv4 address, which a resolver reads as octal. None for other numeric forms."""
+    if _shown(host) != host:
+        return None
+    # An IPv6 address may end in an IPv4 one.
+    prefix, colon, tail = host.rpartition(":")
+    if not _NUMERIC.fullmatch(tail) or (colon and "." not in tail):
+        return host
+    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){3}", tail):
+        return None
+    octets = [int(part) for part in tail.split(".")]
+    if 255 < max(octets) or (octets[0] == 0 and any(octets)):
+        return None
+    return prefix + colon + ".".join(map(str, octets))
+
+
+def _read(path: Union[str, "os.PathLike[str]"], bytes_max: int) -> bytes:
+    """Reads a file of limited size; "-" is standard input."""
+    with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+        data = file.read(bytes_max + 1)
+    if bytes_max < len(data):
+        raise OSError(errno.EFBIG, "exceeds the size limit of %d KiB" % (bytes_max >> 10))
+    return data
+
+
+# Access control
+
+
+def _client_key(path: Union[None, str, "os.PathLike[str]"], contents: Optional[Text]) -> Optional[bytes]:
+    """The key in a file or in its contents, without a UTF-8 byte order mark and trailing whitespace."""
+    place = ""
+    if path is not None:
+        if contents is not None:
+            raise ClientKeyError("give client_key_file or client_key, not both")
+        place = _shown(os.fsdecode(path)) + ": "
+        try:
+            contents = _read(path, 2 * _CLIENT_KEY_BYTES_MAX)
+        except OSError as error:
+            raise ClientKeyError("cannot read client key %s%s" % (place, error.strerror)) from error
+    if contents is None:
+        return None
+    key = re.sub(b"^\xef\xbb\xbf", b"", _bytes(contents)).rstrip(b" \t\n\f\r")
+    if not _CLIENT_KEY_BYTES_MIN <= len(key) <= _CLIENT_KEY_BYTES_MAX:
+        allowed = "allowed: %d to %d" % (_CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX)
+        raise ClientKeyError("%sthe client key has %d bytes; %s" % (place, len(key), allowed))
+    return key
+
+
+def _seal(key: Optional[bytes], counter: int, age_ms: int, cookie: bytes, request: bytes) -> bytes:
+    """Prefixes a request with the header that proves its source address and, if given, the client key."""
+    header = _SEAL_MAGIC + struct.pack(">BIIB", key is not None, counter, age_ms, 0x2A) + cookie
+    mac = bytes(16) if key is None else hmac.digest(key, header + request, "sha256")[:16]
+    return header + mac + request
+
+
+# Encryption
+
+
+class _Secret:
+    """The client key, and the cipher for the keys that derive from it."""
+
+    def __init__(self, client_key: Optional[bytes]) -> None:
+        if client_key is None:
+            raise ClientKeyError("encryption needs a client key")
+        try:
+            from cryptography.exceptions import InvalidTag
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+        except ImportError as error:
+            advice = "pip install cryptography, or install violet-client[encryption]"
+            raise ImportError("encryption needs the cryptography package; " + advice) from error
+        self.aes_gcm, self.invalid_tag = AESGCM, InvalidTag
+        self.client_key, self.key_id = client_key, _key_id(client_key)
+
+
+def _derive(client_key: bytes, info: bytes) -> bytes:
+    """32 bytes of HKDF-SHA-256."""
+    return hmac.digest(hmac.digest(b"violet client encryption 1", client_key, "sha256"), info + b"\x01", "sha256")
+
+
+def _key_id(client_key: bytes) -> bytes:
+    return _derive(client_key, b"key id")[:8]
+
+
+# Its length differs in a forked process even if that has the PID of an ancestor, by reuse or in a new namespace.
+_FORKS: List[None] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
+
+
+def _process() -> Tuple[int, int]:
+    return os.getpid(), len(_FORKS)
+
+
+class _Cipher:
+    """An AES-256-GCM key. Only the process that derived it encrypts with it, because a fork copies the counters."""
+
+    def __init__(self, secret: _Secret, info: bytes) -> None:
+        self.process = _process()
+        self.aes_gcm, self.invalid_tag = secret.aes_gcm(_derive(secret.client_key, info)), secret.invalid_tag
+
+    def is_inherited(self) -> bool:
+        return self.process != _process()
+
+    def encrypt(self, nonce: int, associated: bytes, plaintext: bytes) -> bytes:
+        """Returns the ciphertext, followed by the tag."""
+        if self.is_inherited():
+            raise VioletError("the process forked during an encrypted call, which only the parent can continue")
+        return self.aes_gcm.encrypt(nonce.to_bytes(12, "big"), plaintext, associated)
+
+    def decrypt(self, nonce: int, associated: bytes, encrypted: bytes) -> Optional[bytes]:
+        try:
+            return self.aes_gcm.decrypt(nonce.to_bytes(12, "big"), encrypted, associated)
+        except self.invalid_tag:
+            return None
+
+
+class _Reply(NamedTuple):
+    """A reply, and the server that sent it."""
+
+    id: bytes
+    status: int = Status.SUCCESS
+    value: Optional[bytes] = None
+    overload_wait_ms: Optional[int] = None
+    server: str = ""
+
+
+# For the hot path: the constructor of a named tuple is written in Python.
+_new_tuple: Callable[[Any, Any], _Reply] = tuple.__new__
+
+
+class _BareValue(_Reply):
+    """The reply to a read on a stream, without the item's metadata. That saves a copy of the value."""
+
+
+class _AuthenticRefusal(_Reply):
+    """A refusal that arrived encrypted."""
+
+
+def _malformed(reply: _Reply) -> VioletError:
+    return VioletError("%s sent a malformed reply" % reply.server)
+
+
+# Many requests in one datagram
+
+
+def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
+    return magic + struct.pack(">H", datagram_bytes) + os.urandom(8)
+
+
+def _plain_id() -> bytes:
+    return _PLAIN_MAGIC + os.urandom(_ID_BYTES - len(_PLAIN_MAGIC))
+
+
+def _read_id(packet_bytes: int) -> bytes:
+    """A new ID for a read whose reply comes in datagrams of this size; 0 sets no limit."""
+    return _limited_id(_READ_MAGIC, packet_bytes) if packet_bytes else _plain_id()
+
+
+def _read_id_of(id: bytes) -> bytes:
+    """The ID of the lone read whose reply arrives in pieces under this one."""
+    return _READ_MAGIC + id[len(_SPLIT_MAGIC) :]
+
+
+def _batch_datagram(id: bytes, value: bytes) -> bytes:
+    return _envelope(id, _payload(_BATCH, b"pieces", value))
+
+
+def _piece_datagrams(id: bytes, value: bytes, room: int) -> List[bytes]:
+    """Cuts the value of a batch into the fewest equal pieces of at most `room` bytes."""
+    count = math.ceil(len(value) / room)
+    length, checksum, datagrams = math.ceil(len(value) / count), binascii.crc32(value), []
+    for index in range(count):
+        head = _REQUEST_PIECE.pack(checksum, len(value), index, count)
+        part = value[index * length : (index + 1) * length].ljust(length, b"\0")
+        datagrams.append(_envelope(id, _payload(_BATCH_PIECE, None, head + part)))
+    return datagrams
+
+
+def _batched_replies(value: bytes, pieces: _Partials, read_id: bytes) -> List[Tuple[int, bytes]]:
+    """The replies of a batch with the places of their requests. Omitted ones are empty; 0xFF starts padding."""
+    replies, at, last = [], 0, len(value) - 3
+    while at <= last:
+        place, start = value[at], at + 3
+        at = start + value[at + 1] + 256 * value[at + 2]
+        if place < 0x80:
+            replies.append((place, value[start:at]))
+        elif place == 0xFF:
+            break
+        else:
+            whole = _join_piece(value[start:at], pieces, read_id)
+            if whole is not None:
+                replies.append((place - 0x80, whole))
+    return replies
+
+
+def _join_piece(piece: bytes, pieces: _Partials, read_id: bytes = b"") -> Optional[bytes]:
+    """Files a piece under its entry's checksum and length, and its offset. Returns the entry once it is complete.
+
+    The ID of a lone read replaces the checksum. A TTL changes that in each attempt, but only the first and last piece.
+    """
+    if len(piece) <= _PIECE.size:
+        return None
+    checksum, length, offset = _PIECE.unpack_from(piece)
+    parts = pieces.setdefault((read_id or checksum, length), {})
+    if _PARTIALS_MAX < len(pieces):
+        del pieces[next(iter(pieces))]
+    # Different attempts may cut an entry differently.
+    parts[offset] = max(piece[_PIECE.size :], parts.get(offset, b""), key=len)
+    if sum(map(len, parts.values())) < length:
+        return None
+    whole = bytearray()
+    for offset, part in sorted(parts.items()):
+        if len(whole) < offset:
+            return None
+        whole[offset : offset + len(part)] = part
+    if len(whole) < length or binascii.crc32(whole) != checksum:
+        return None
+    del pieces[read_id or checksum, length]
+    return bytes(whole)
+
+
+# Datagrams: ../proto/violet.proto describes them.
+
+
+def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] = None) -> bytes:
+    if command == _ITEM and key is None and value is not None:
+        return b"\x08%c\x1a%b%b" % (command, _varint(len(value)), value)
+    payload = b"\x08" + _varint(command)
+    if key is not None:
+        payload += b"\x12" + _varint(len(key)) + key
+    if value is not None:
+        payload += b"\x1a" + _varint(len(value)) + value
+    if command == _PUT:
+        # The version, which this client does not use.
+        payload += b"\x20\x00"
+    return payload
+
+
+def _envelope(id: bytes, payload: bytes) -> bytes:
+    checksum = _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))
+    return b"".join((b"\x0a", _ONE_BYTE[len(id)], id, b"\x12", _varint(len(payload)), payload, b"\x19", checksum))
+
+
+def _item_datagram(id: bytes, command: bytes) -> bytes:
+    """A shortcut for the envelope of a short item command."""
+    if 0x80 <= len(command) + 4:
+        return _envelope(id, _payload(_ITEM, None, command))
+    payload = b"\x08%c\x1a%c%b" % (_ITEM, len(command), command)
+    return b"\x0a\x10%b\x12%c%b\x19%b" % (id, len(payload), payload, _CHECKSUM.pack(binascii.crc32(id + payload)))
+
+
+def _varint(number: int) -> bytes:
+    """A number as protobuf writes it: seven bits a byte, the lowest first."""
+    if number < 0x80:
+        return _ONE_BYTE[number]
+    if number < 0x4000:
+        return bytes((number & 0x7F | 0x80, number >> 7))
+    out = bytearray()
+    while 0x80 <= number:
+        out.append(number & 0x7F | 0x80)
+        number >>= 7
+    out.append(number)
+    return bytes(out)
+
+
+@functools.lru_cache(maxsize=2_048)
+def _hit_head(datagram_bytes: int) -> bytes:
+    """What is between the ID and the value in a success of this length, as Violet encodes it; or nothing."""
+    for head_bytes in range(6, 11):
+        value_bytes = datagram_bytes - 2 - _ID_BYTES - head_bytes - 11
+        before_value = _HIT + _varint(max(value_bytes, 0))
+        head = b"\x12" + _varint(len(before_value) + max(value_bytes, 0) + 2) + before_value
+        if 0 <= value_bytes and len(head) == head_bytes:
+            return head
+    return b""
+
+
+def _decode_common(datagram: bytes, server: str) -> Optional[_Reply]:
+    """A shortcut for a success with a value, and for a bare status; None for any other reply."""
+    id = datagram[2:18]
+    if len(datagram) == _SHORTEST_REPLY_BYTES:
+        code = datagram[21] & 0x7F
+        is_bare = datagram == _envelope(id, b"\x08" + _ONE_BYTE[code])
+        return _Reply(id, _STATUSES.get(code, code), None, None, server) if is_bare else None
+    head = _hit_head(len(datagram))
+    if not head or not datagram.startswith(head, 18) or not datagram.startswith(b"\x0a\x10"):
+        return None
+    payload = datagram[18 + head.index(_HIT, 2) : -9]
+    # The version 0 follows the value.
+    if datagram.endswith(b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))):
+        return _new_tuple(_Reply, (id, _SUCCESS, datagram[18 + len(head) : -11], None, server))
+    return None
+
+
+def _decode_wrong_cluster(datagram: bytes) -> Optional[_Reply]:
+    """The refusal of a tag, with the header as its ID. An older node gives it another code, and 0x2a is an echo."""
+    if datagram.startswith(_CLUSTER_MAGIC) and datagram[_ID_BYTES : _ID_BYTES + 1] not in (b"", b"\x2a"):
+        return _Reply(datagram[:_ID_BYTES], _WRONG_CLUSTER)
+    return None
+
+
+@functools.lru_cache(maxsize=1_024)
+def _sender_name(sender: Tuple[Any, ...]) -> str:
+    return _joined(sender[0].replace("::ffff:", ""), sender[1])
+
+
+def _decode_reply(datagram: bytes, server: str = "") -> Optional[_Reply]:
+    """Reads a reply; None when the datagram is damaged or something else."""
+    common = _decode_common(datagram, server)
+    if common is not None:
+        return common
+    try:
+        envelope = _fields(datagram)
+        id, payload, checksum = envelope.get(1), envelope.get(2, b""), envelope.get(3, 0)
+        if not isinstance(id, bytes) or not isinstance(payload, bytes):
+            return None
+        if binascii.crc32(payload, binascii.crc32(id)) != checksum:
+            return None
+        fields = _fields(payload)
+    except (ValueError, IndexError, struct.error):
+        return None
+    code, value, wait = fields.get(1, 0), fields.get(2), fields.get(5)
+    if not isinstance(code, int) or isinstance(value, int) or isinstance(wait, bytes):
+        return None
+    code &= 0xFFFF_FFFF
+    if wait is not None:
+        # It has 32 bits and a sign.
+        wait = (wait + 0x8000_0000) % 0x1_0000_0000 - 0x8000_0000
+    return _Reply(id, _STATUSES.get(code, code), value, wait, server)
+
+
+def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
+    """The fields of a protobuf message by their numbers. The last of a number counts."""
+    fields: Dict[int, Union[int, bytes]] = {}
+    content: Union[int, bytes]
+    at = 0
+    while at < len(message):
+        tag, at = _read_varint(message, at)
+        kind = tag & 7
+        if kind == 0:
+            content, at = _read_varint(message, at)
+        elif kind in (1, 5):
+            length = 8 if kind == 1 else 4
+            content = int.from_bytes(_slice(message, at, length), "little")
+            at += length
+        elif kind == 2:
+            length, at = _read_varint(message, at)
+            content = _slice(message, at, length)
+            at += length
+        else:
+            raise ValueError("no field of the protocol has this type")
+        fields[tag >> 3] = content
+    return fields
+
+
+def _read_varint(message: bytes, at: int) -> Tuple[int, int]:
+    """A number, and where the next byte is."""
+    number = 0
+    for place in range(10):
+        byte = message[at + place]
+        number |= (byte & 0x7F) << 7 * place
+        if byte < 0x80:
+            return number & 0xFFFF_FFFF_FFFF_FFFF, at + place + 1
+    raise ValueError("a number has at most 10 bytes")
+
+
+def _slice(message: bytes, at: int, length: int) -> bytes:
+    if len(message) < at + length:
+        raise ValueError("the message ends too early")
+    return message[at : at + length]
+
+
 class Op(Generic[Answer]):
     """An entry of `batch`. Each static method checks the arguments of the `Client` method that has its name."""
 
@@ -626,6 +1242,386 @@ class Op(Generic[Answer]):
 
     def _request(self) -> "_Request":
         return _Request(self)
+
+
+class _Request:
+    """A request for one key. It keeps its ID in and out of batches, so that it is executed once."""
+
+    # These defaults are class attributes to keep a million queued requests small.
+    id = b""
+    datagram = b""
+    answer: Union[None, _Reply, VioletError] = None
+    # The next write of the same key, which waits for this one.
+    successor: Optional["_Request"] = None
+    flight: Optional["_Flight"] = None
+    # The servers in the order in which they are tried, and the index of the current one.
+    servers: Sequence[_Server] = ()
+    turn = 0
+    # Timeouts since it was first sent alone, or since the last overload pause.
+    timeouts = 0
+    sent = 0
+    pauses = 0
+    send_by = math.inf
+    is_alone = False
+    # It is a write with an attempt that timed out.
+    may_have_executed = False
+    # An earlier flight carried its bytes and was not refused, so a refusal now does not tell its outcome.
+    is_in_doubt = False
+    # The server that did not answer its last batch.
+    silent_batch_server: Optional[_Server] = None
+    batch_timeouts = 0
+    first_sent_at = last_sent_at = 0.0
+    # The socket from which it last left.
+    socket: Any = None
+    # The replica to try first.
+    route: Optional[_Server] = None
+    # It is a write that exceeds a datagram, so it travels in a batch in pieces even when alone.
+    needs_pieces = False
+    # The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts.
+    batch_id = b""
+    is_streamed = False
+    # Datagrams can carry it, but it takes a stream that is ready: a write only if it has not left yet.
+    prefers_stream = False
+    # Attempts on streams, and those of them that are known not to have been executed.
+    streamed = too_late = 0
+    # It travels in IP fragments, because neither pieces nor a stream can carry it.
+    has_fallen_back = False
+    # It was resent early because the server list changed.
+    was_redirected = False
+    # It is a read that has changed its command or transport.
+    was_restarted = False
+
+    def __init__(self, operation: Op[Any]) -> None:
+        self.command, self.key, self.value = operation._command, operation._key, operation._value
+        self.conclude, self.is_write = operation._conclude, operation._is_write
+
+    def operation(self) -> Op[Any]:
+        """What it is now, because a read can change its command."""
+        return Op(self.command, self.key, self.value, self.conclude)
+
+    def may_take_stream(self) -> bool:
+        return self.prefers_stream and not (self.is_write and self.sent)
+
+    def item_value_bytes(self) -> int:
+        return len(self.value or b"") - _ITEM_REQUEST.size - len(self.key)
+
+    def server(self) -> _Server:
+        return self.servers[self.turn % len(self.servers)]
+
+    def result(self) -> _Reply:
+        if isinstance(self.answer, _Reply):
+            return self.answer
+        assert self.answer is not None, "the call has ended"
+        # Many requests can share one error, whose traceback must not grow with each.
+        raise self.answer.with_traceback(None)
+
+
+def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
+    key = text.encode() if type(text) is str else _bytes(text)
+    if not 1 <= len(key) <= bytes_max:
+        raise _wrong_key_length(len(key), bytes_max)
+    return key
+
+
+def _wrong_key_length(length: int, bytes_max: int) -> LengthError:
+    return LengthError("the key has %d bytes; 1 to %d are allowed" % (length, bytes_max))
+
+
+def _keys(texts: Iterable[Text]) -> List[bytes]:
+    if isinstance(texts, (str, bytes, bytearray, memoryview)):
+        raise TypeError("this takes a list of keys, not one key")
+    keys = [text.encode() if type(text) is str else _bytes(text) for text in texts]
+    for length in sorted(set(map(len, keys))):
+        if not 1 <= length <= ITEM_KEY_BYTES_MAX:
+            raise _wrong_key_length(length, ITEM_KEY_BYTES_MAX)
+    return keys
+
+
+def _pairs(values: Pairs) -> Iterable[Tuple[Text, Text]]:
+    if isinstance(values, Mapping):
+        return values.items()
+    pairs = list(values)
+    # A text of two characters would unpack as a pair.
+    if any(issubclass(kind, (str, bytes, bytearray, memoryview)) for kind in set(map(type, pairs))):
+        raise TypeError("this takes a mapping or (key, value) pairs")
+    return pairs
+
+
+def _outcome(result_at: Callable[[int], Any], count: int) -> _Outcome:
+    results: List[Any] = []
+    errors: Dict[int, VioletError] = {}
+    for place in range(count):
+        try:
+            results.append(result_at(place))
+        except VioletError as error:
+            results.append(None)
+            errors[place] = error
+    return results, errors
+
+
+def _results(outcome: _Outcome) -> List[Any]:
+    results, errors = outcome
+    if errors:
+        raise SomeFailed(results, errors)
+    return results
+
+
+def _results_or_errors(outcome: _Outcome) -> List[Any]:
+    results, errors = outcome
+    return [errors.get(place, result) for place, result in enumerate(results)]
+
+
+def _checked_value(text: Text, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
+    value = _bytes(text)
+    if bytes_max < len(value):
+        raise LengthError("the %s has %d bytes; at most %d are allowed" % (what, len(value), bytes_max))
+    return value
+
+
+def _succeed(reply: _Reply) -> None:
+    if reply.status != Status.SUCCESS:
+        raise Refused(reply.server, reply.status)
+
+
+def _was_there(reply: _Reply) -> bool:
+    if reply.status == Status.NO_SUCH_KEY:
+        return False
+    _succeed(reply)
+    return True
+
+
+def _value(reply: _Reply) -> Optional[bytes]:
+    # Some servers leave an empty value out.
+    return (reply.value or b"") if not reply.status or _was_there(reply) else None
+
+
+# Items and siblings
+
+
+def _item_op(
+    verb: _Verb,
+    conclude: Callable[[_Reply], Answer],
+    key: Text,
+    value: Text = b"",
+    *,
+    ttl: Ttl = None,
+    flags: int = 0,
+    token: int = 0,
+    delta: int = 0,
+    initial: Optional[int] = None,
+) -> Op[Answer]:
+    key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, LARGE_VALUE_BYTES_MAX)
+    head = _ITEM_REQUEST.pack(
+        verb,
+        (0 if initial is None else _HAS_INITIAL) | (0 if ttl is None else _HAS_TTL),
+        len(key),
+        _unsigned("flags", flags, 32),
+        0 if ttl is None else _ttl_ms(ttl),
+        token,
+        _unsigned("delta", delta, 64),
+        0 if initial is None else _unsigned("initial", initial, 64),
+    )
+    return Op(_ITEM, key, head + key + value, conclude)
+
+
+def _ttl_ms(ttl: Union[float, datetime.timedelta]) -> int:
+    seconds = ttl.total_seconds() if isinstance(ttl, datetime.timedelta) else ttl
+    try:
+        if 0 < seconds <= _TTL_MAX:
+            return math.ceil(seconds * 1000)
+    except TypeError:
+        raise TypeError("ttl is a number of seconds, a timedelta or None, not %s" % type(ttl).__name__) from None
+    raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
+
+
+def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
+    if token is None:
+        # Python hides a DeprecationWarning by default, and this call may be releasing another owner's lock.
+        warnings.warn(
+            "remove_item(key, None) is deprecated: it removes the item whoever owns it. "
+            "Check the result of add() first, or omit the token to remove unconditionally",
+            FutureWarning,
+            stacklevel=3,
+        )
+    return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None or token is _OMITTED else _token(token))
+
+
+# What precedes the key in an item's Get, by the length of the key.
+_GET_HEADS = [_ITEM_REQUEST.pack(_GET_VERB, 0, length, 0, 0, 0, 0, 0) for length in range(ITEM_KEY_BYTES_MAX + 1)]
+
+
+def _item_command(key: bytes, value: Optional[bytes]) -> bytes:
+    """What a stream carries for an item command with this value field, or for a plain GET, which has none."""
+    return value or _GET_HEADS[len(key)] + key
+
+
+def _item_get_op(text: Text) -> Op[Optional[bytes]]:
+    key = _key(text, ITEM_KEY_BYTES_MAX)
+    return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
+
+
+def _unsigned(name: str, number: int, bits: int) -> int:
+    if not isinstance(number, int):
+        raise TypeError("%s is an int, not %s" % (name, type(number).__name__))
+    if not 0 <= number < 1 << bits:
+        raise ValueError("%s is %d; allowed: 0 to 2**%d - 1" % (name, number, bits))
+    return number
+
+
+def _token(token: int) -> int:
+    # On the wire, 0 would make the write unconditional.
+    if _unsigned("token", token, 64) == 0:
+        raise ValueError("token is 0, which no item has")
+    return token
+
+
+def _has_matched(reply: _Reply) -> bool:
+    return reply.status != CONFLICT and _was_there(reply)
+
+
+def _item(reply: _Reply) -> Item:
+    _succeed(reply)
+    if reply.value is None or len(reply.value) < _ITEM_REPLY.size:
+        raise _malformed(reply)
+    token, ttl_ms, flags = _ITEM_REPLY.unpack_from(reply.value)
+    return Item(reply.value[_ITEM_REPLY.size :], flags, token, ttl_ms / 1000 if ttl_ms else None)
+
+
+def _found_item(reply: _Reply) -> Optional[Item]:
+    return _item(reply) if _was_there(reply) else None
+
+
+def _item_value(reply: _Reply) -> Optional[bytes]:
+    if isinstance(reply, _BareValue):
+        return _value(reply)
+    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
+        return reply.value[_ITEM_REPLY.size :]
+    return _item(reply).value if _was_there(reply) else None
+
+
+def _new_token(reply: _Reply) -> int:
+    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
+        return int.from_bytes(reply.value[:8], "little")
+    return _item(reply).token
+
+
+def _token_if_added(reply: _Reply) -> Optional[int]:
+    return None if reply.status == CONFLICT else _new_token(reply)
+
+
+def _token_if_replaced(reply: _Reply) -> Optional[int]:
+    return _new_token(reply) if _was_there(reply) else None
+
+
+def _cas_result(reply: _Reply) -> CasResult:
+    if reply.status == CONFLICT:
+        return CasResult(Cas.CHANGED)
+    return CasResult(Cas.STORED, _new_token(reply)) if _was_there(reply) else CasResult(Cas.MISSING)
+
+
+def _number(reply: _Reply) -> Optional[int]:
+    if not _was_there(reply):
+        return None
+    digits = _item(reply).value if reply.value else b""
+    if not digits:
+        raise NumberLost("%s applied the change, but the counter's new value was lost" % reply.server)
+    if not re.fullmatch(b"[0-9]{1,20}", digits):
+        raise _malformed(reply)
+    return int(digits)
+
+
+def _siblings(reply: _Reply) -> Siblings:
+    field, values = reply.value or b"", []
+    try:
+        context = _slice(field, 2, struct.unpack_from("<H", field)[0])
+        at = 2 + len(context) + 1
+        for _ in range(field[at - 1]):
+            # A value follows its length and its version, which this client does not use.
+            values.append(_slice(field, at + 6, struct.unpack_from("<H", field, at)[0]))
+            at += 6 + len(values[-1])
+    except (ValueError, IndexError, struct.error):
+        raise _malformed(reply) from None
+    return Siblings(values, context)
+
+
+def _found_siblings(reply: _Reply) -> Siblings:
+    return _siblings(reply) if _was_there(reply) else Siblings([], b"")
+
+
+def _put_with_context_op(key: Text, value: Text, context: bytes) -> Op[bytes]:
+    context = _checked_value(context, _CONTEXT_BYTES_MAX, "context")
+    value = _checked_value(value, VALUE_BYTES_MAX - 2 - len(context))
+    return Op(_PUT_WITH_CONTEXT, _key(key), struct.pack("<H", len(context)) + context + value, _new_context)
+
+
+def _new_context(reply: _Reply) -> bytes:
+    _succeed(reply)
+    return _siblings(reply).context if reply.value else b""
+
+
+# Scans
+
+
+def _scan_op(prefix: Text, cursor: bytes) -> Op[Tuple[bytes, ScanPage]]:
+    return Op(_SCAN, b"", bytes([len(cursor)]) + cursor + _checked_value(prefix, ITEM_KEY_BYTES_MAX, "prefix"), _page)
+
+
+def _page(reply: _Reply) -> Tuple[bytes, ScanPage]:
+    """The next cursor, which is empty at the end, and the page."""
+    if reply.status == SCAN_INCOMPLETE:
+        raise ScanIncomplete(reply.server, reply.status)
+    if reply.status == Status.UNKNOWN_COMMAND:
+        raise _ScanUnknown(reply.server, reply.status)
+    _succeed(reply)
+    value, at, fields = reply.value or b"", 0, []
+    while at < len(value):
+        fields.append(value[at + 1 : at + 1 + value[at]])
+        at += 1 + value[at]
+    if not fields or at != len(value):
+        raise _malformed(reply)
+    if b"" not in fields[1:]:
+        return fields[0], ScanPage(fields[1:], None)
+    end = fields.index(b"", 1)
+    report = fields[end + 1 :]
+    if not report or len(report[0]) != 1:
+        raise _malformed(reply)
+    unreachable = [member.decode(errors="replace") for member in report[1:]]
+    if report[0][0]:
+        error = ScanIncomplete(reply.server, SCAN_INCOMPLETE)
+        error.unreachable = unreachable
+        raise error
+    return fields[0], ScanPage(fields[1:end], unreachable)
+
+
+@functools.lru_cache(maxsize=None)
+def _read_template(key_bytes: int) -> Tuple[bytes, bytes, bytes, int]:
+    """For a batched read: the bytes before its ID, before its payload and before its key; and its length."""
+    read = Op.get(bytes(key_bytes))
+    payload = _payload(read._command, None if read._value else read._key, read._value)
+    length = len(_envelope(bytes(_ID_BYTES), payload))
+    return struct.pack("<H", length) + b"\x0a\x10", b"\x12" + _varint(len(payload)), payload[:-key_bytes], 2 + length
+
+
+def _read_entries(id_prefix: bytes, keys: List[bytes], room: int) -> Tuple[List[bytes], bytes]:
+    """The IDs and the batch value for reads of as many of these keys as fit."""
+    ids: List[bytes] = []
+    parts: List[bytes] = []
+    crc32, pack, key_bytes = binascii.crc32, _CHECKSUM.pack, 0
+    for number, key in zip(_ONE_BYTE, keys):
+        if len(key) != key_bytes:
+            key_bytes = len(key)
+            before_id, before_payload, before_key, length = _read_template(key_bytes)
+        room -= length
+        if room < 0:
+            break
+        id, payload = id_prefix + number, before_key + key
+        ids.append(id)
+        parts += (before_id, id, before_payload, payload, b"\x19", pack(crc32(id + payload)))
+    return ids, b"".join(parts)
+
+
+def _batch_value(requests: List[_Request]) -> bytes:
+    return b"".join(struct.pack("<H", len(request.datagram)) + request.datagram for request in requests)
 
 
 class _BaseClient:
@@ -1783,304 +2779,6 @@ class _Engine:
             pass
 
 
-def _resolve(future: Any) -> None:
-    if not future.done():
-        future.set_result(None)
-
-
-# First attempts
-#
-# Nearly every call is answered at once, and needs none of the tables and timers of a `_Call`. So it starts as a `_Shot`
-# in one datagram, or as a `_Run` on a stream. After anything but a final reply, `hand_over` lets a `_Call` continue as
-# if that had sent the attempt itself.
-
-
-class _Shot:
-    """The first attempt of a single call in one datagram."""
-
-    __slots__ = ("id", "servers", "started_at", "sent_at", "received")
-
-    def __init__(self, id: bytes, servers: List["_Server"], started_at: float, sent_at: float) -> None:
-        self.id, self.servers, self.started_at, self.sent_at = id, servers, started_at, sent_at
-        # What has arrived since, with the senders.
-        self.received: List[Tuple[_Reply, Any]] = []
-
-    @staticmethod
-    def fire(
-        client: _BaseClient, channel: "_Channel", session: "_Session", operation: Op[Any], started_at: float
-    ) -> Optional["_Shot"]:
-        """Sends the request. Returns None if it has not left."""
-        command, router, now = operation._command, client._router, time.monotonic()
-        if command not in (_ITEM, _GET, _PUT, _REMOVE) or started_at + client._deadline <= now or client._is_closed:
-            return None
-        route = router.replica(client, operation._key, operation._is_write) if router else None
-        servers, tag = client._routine_turns, b""
-        if route is not None or client._routine_until <= now or client._silent:
-            servers = client._turns_from(route)
-            tag = client._tag_for(servers[0])
-        if channel.hello and channel.needs_hello(servers[0].address, now):
-            return None
-        if _NEW_SOCKET_AFTER <= channel.silent_attempts:
-            return None
-        id = session.next_id(0) if operation._is_write else channel.next_read_id(client._packet_bytes(now))
-        if command == _ITEM and operation._value is not None:
-            datagram = _item_datagram(id, operation._value)
-        else:
-            datagram = _envelope(id, _payload(command, operation._key, operation._value))
-        if client._distances.round_at < math.inf and client._distances.needs_probe_with_call(servers[0]):
-            client._send_background(channel, client._distances.new_probe(now, servers[0], with_call=True), servers[0])
-        try:
-            channel.send(datagram, servers[0], now, tag)
-        except OSError as error:
-            if _is_interrupt(error):
-                raise
-            return None
-        return _Shot(id, servers, started_at, now)
-
-    def block(self, client: _BaseClient, channel: "_Channel") -> None:
-        """Waits briefly for one datagram."""
-        received = channel.receive(client._short_wait)
-        if received is not None:
-            reply = channel.decode(*received)
-            if reply is not None:
-                self.received.append((reply, received[1]))
-
-    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
-        if not self.received:
-            return None
-        reply, sender = self.received[0]
-        if reply.id != self.id or reply.status not in _FINAL:
-            return None
-        client._answered_at = now = time.monotonic()
-        if operation._command == _ITEM:
-            client._has_items = True
-        if client._routine_until <= now or operation._is_write or client._silent:
-            self.measure(client, operation._is_write, sender, now)
-        return reply
-
-    def measure(self, client: _BaseClient, is_write: bool, sender: Any, now: float) -> None:
-        client._link.add(now - self.sent_at)
-        client._distances.on_answer(self.servers[0], self.sent_at, is_write, True)
-        if sender == self.servers[0].address or not client._is_adaptive:
-            client._silent.pop(sender, None)
-        if client._routine_until <= now < self.sent_at + _PAUSE and not client._silent:
-            turns = client._turns()
-            if turns[0].address in client._listed:
-                client._routine_turns, client._routine_until = turns, now + _ROUTINE_FOR
-
-    def hand_over(self, call: "_Call") -> None:
-        request = call.queue.popleft()
-        request.servers = self.servers
-        call.identify(request, self.id)
-        if request.is_write:
-            call.unacknowledged.append(request)
-        flight = call.new_flight([request], self.sent_at)
-        call.start_timer(flight, self.sent_at)
-        flight.left_to, request.socket = flight.server, call.channel.socket
-        for reply, sender in self.received:
-            call.on_reply(reply, sender)
-
-
-class _Run:
-    """Item commands that one stream sends in order, and their replies: a call's first attempt, or one of a request."""
-
-    stream: Optional["_Stream"] = None
-    # Who is told when it has all replies, or one that is not final.
-    user: Optional["_StreamUser"] = None
-    # The longest value that it writes.
-    value_bytes = 0
-    # What is cut off the start of each reply, for reads that want only the value.
-    skipped_bytes = 0
-    is_troubled = is_abandoned = False
-    # For the attempt of a request: its ID, and the limits on when the node may start it.
-    id = b""
-    start_within, start_by = _START_WITHIN, math.inf
-    # For a hand-over: the places of the commands that are not settled.
-    unsettled: Sequence[int] = (0,)
-
-    def __init__(self, commands: List[bytes], lane: int, weight: int, deadline: float) -> None:
-        """`weight` is the bytes that each command is expected to move."""
-        self.commands, self.lane, self.weight, self.deadline = commands, lane, weight or 1, deadline
-        # How many commands are to be sent. The ID and time of those that were, and the code and rest of each reply.
-        self.count = len(commands)
-        self.ids: List[bytes] = []
-        self.sent_at: List[float] = []
-        self.codes: List[int] = []
-        self.values: List[bytes] = []
-
-    def withdraw(self) -> None:
-        """Sends no more. The stream still collects the replies to what has left."""
-        self.count, self.user = len(self.sent_at), None
-        # An interrupt may have ended the stream while it framed these.
-        del self.ids[self.count :]
-
-    def is_new(self) -> bool:
-        """Whether it was neither given to a stream nor withdrawn."""
-        return self.stream is None and 0 < self.count
-
-    def is_settled(self) -> bool:
-        return len(self.values) == len(self.commands) and not self.is_troubled
-
-    def reply(self, place: int, command: int) -> "_Reply":
-        """A reply, in the form that this command of a datagram would have got."""
-        assert self.stream is not None, "it has a reply"
-        code, value = self.codes[place], self.values[place]
-        if command == _GET and not self.skipped_bytes:
-            value = value[_ITEM_REPLY.size :]
-        kind = _BareValue if self.skipped_bytes else _Reply
-        return _new_tuple(kind, (self.ids[place], _STATUSES.get(code, code), value, None, self.stream.server.name))
-
-    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
-        if not self.values or self.is_troubled:
-            return None
-        self.on_success(client)
-        return self.reply(0, operation._command)
-
-    def on_success(self, client: _BaseClient) -> None:
-        client._has_items = True
-        if _LOCAL_RTT_MAX < client._link.stream_heard_at - self.sent_at[0]:
-            # The duration of a transfer does not show whether its server is near.
-            client._distances.start_probing()
-
-    def part(self, place: int) -> "_Run":
-        """One command that has left, as a run of its own."""
-        part, one = _Run([self.commands[place]], self.lane, self.weight, self.deadline), slice(place, place + 1)
-        part.stream, part.ids, part.sent_at = self.stream, self.ids[one], self.sent_at[one]
-        part.codes, part.values, part.skipped_bytes = self.codes[one], self.values[one], self.skipped_bytes
-        return part
-
-    def hand_over(self, call: "_Call") -> None:
-        if self.lane != _SMALL_READS or call.expects_long_value():
-            if self.ids or call.client._link.streams_from <= time.monotonic():
-                call.prefer_streams(call.requests)
-            if self.ids:
-                streams = call.use_streams()
-                streams.pool.run(functools.partial(streams.adopt, self))
-        elif self.stream is None:
-            # Small reads wait for no stream, but open one for later calls.
-            call.use_streams().want(time.monotonic())
-        else:
-            self.is_abandoned = True
-
-
-class _Many:
-    """A multi-key call: its lane, its first attempt if it should use a stream, and what that leaves to a `_Call`."""
-
-    lane = _SMALL_READS
-    # It has no commands if only a `_Call` can send them.
-    run: Optional[_Run] = None
-
-    def __init__(self, client: _BaseClient, count: int) -> None:
-        self.client, self.count, self.started_at = client, count, time.monotonic()
-
-    def operation(self, place: int) -> Op[Any]:
-        raise NotImplementedError
-
-    def plan(self, has_write: bool, weight: int, is_streamable: bool) -> bool:
-        """Chooses the lane for requests of this mean size. Returns whether they should use a stream."""
-        total_bytes, small_bytes = weight * self.count, self.client._small_bytes(self.started_at)
-        if total_bytes <= small_bytes:
-            self.lane = _SMALL_WRITES if has_write else _SMALL_READS
-        elif total_bytes <= _TURN_BYTES:
-            self.lane = _WRITES if has_write else _READS
-        else:
-            self.lane = _BULK_WRITES if has_write else _BULK_READS
-        if not is_streamable or self.lane == _SMALL_WRITES:
-            return False
-        return self.client._prefers_stream(has_write, small_bytes < weight, total_bytes, self.started_at, False)
-
-    def is_settled(self) -> bool:
-        return not self.count or (self.run is not None and bool(self.run.commands) and self.run.is_settled())
-
-    def remainder(self, channel: "_Channel") -> "_Call":
-        places: Sequence[int] = range(self.count)
-        if self.run is not None:
-            codes = self.run.codes[: len(self.run.values)]
-            places = self.run.unsettled = [at for at in places if len(codes) <= at or codes[at] not in _FINAL]
-        requests = [self.operation(place)._request() for place in places]
-        return _Call(self.client, channel, requests, self.lane, self.started_at)
-
-    def outcome(self, call: Optional["_Call"]) -> _Outcome:
-        run = self.run
-        if run is None or not run.ids:
-            return call.conclude() if call else ([], {})
-        if call is None:
-            run.on_success(self.client)
-        retried = dict(zip(run.unsettled, call.requests)) if call else {}
-
-        def result(place: int) -> Any:
-            if place in retried:
-                return retried[place].conclude(retried[place].result())
-            operation = self.operation(place)
-            return operation._conclude(run.reply(place, operation._command))
-
-        return _outcome(result, self.count)
-
-
-class _ManyOperations(_Many):
-    """Any mix of operations."""
-
-    def __init__(self, client: _BaseClient, operations: Iterable[Op[Any]]) -> None:
-        self.operations = ops = list(operations)
-        for one in ops:
-            if not isinstance(one, Op):
-                raise TypeError("a batch takes operations such as Op.get(key), not %s" % type(one).__name__)
-        super().__init__(client, len(ops))
-        if not ops:
-            return
-        kinds = {one._command for one in ops}
-        written = [len(one._value or b"") - len(one._key) for one in ops if one._is_write]
-        read_bytes = sum([client._lengths.classify(one._key)[1] for one in ops if not one._is_write])
-        weight = (max(sum(written), 0) + read_bytes) // len(ops) + len(ops[0]._key) + _ITEM_OVERHEAD_BYTES
-        if not self.plan(bool(written), weight, _ITEM in kinds or (_GET in kinds and client._is_violet())):
-            return
-        deadline = self.started_at + client._deadline
-        # A retry could reorder the requests of one key, so each must wait for the one before.
-        if kinds <= {_GET, _ITEM} and (not written or len({one._key for one in ops}) == len(ops)):
-            self.run = _Run([_item_command(one._key, one._value) for one in ops], self.lane, weight, deadline)
-            self.run.value_bytes = max(written, default=0) - _ITEM_REQUEST.size
-        elif client._small_bytes(self.started_at) < weight:
-            self.run = _Run([], self.lane, weight, deadline)
-
-    def operation(self, place: int) -> Op[Any]:
-        return self.operations[place]
-
-
-class _ManyReads(_Many):
-    """A `get_many`. It expects values as long as those of the last one that began with the same key."""
-
-    def __init__(self, client: _BaseClient, keys: List[bytes]) -> None:
-        super().__init__(client, len(keys))
-        self.keys = keys
-        if not keys:
-            return
-        weight = client._lengths.mean_of_many(keys[0]) + len(keys[0]) + _ITEM_REQUEST.size + _ITEM_OVERHEAD_BYTES
-        if self.plan(False, weight, client._is_violet() or KEY_BYTES_MAX < len(keys[0])):
-            commands = [_GET_HEADS[len(key)] + key for key in keys]
-            self.run = _Run(commands, self.lane, weight, self.started_at + client._deadline)
-            self.run.skipped_bytes = _ITEM_REPLY.size
-
-    def operation(self, place: int) -> Op[Any]:
-        return Op.get(self.keys[place])
-
-    def remainder(self, channel: "_Channel") -> "_Call":
-        if self.run is not None and self.run.ids:
-            return super().remainder(channel)
-        return _ReadCall(self.client, channel, self.keys, self.lane, self.started_at)
-
-    def outcome(self, call: Optional["_Call"]) -> _Outcome:
-        run = self.run
-        if call is None and run is not None and max(run.codes) <= Status.NO_SUCH_KEY:
-            run.on_success(self.client)
-            outcome: _Outcome = [None if code else value for code, value in zip(run.codes, run.values)], {}
-        else:
-            outcome = super().outcome(call)
-        answered = self.count - len(outcome[1])
-        if answered:
-            self.client._lengths.record_many(self.keys[0], sum(map(len, filter(None, outcome[0]))) // answered)
-        return outcome
-
-
 class _Lengths:
     """Predicts the lengths of values, so that a read starts on the right transport. Racing threads may lose one."""
 
@@ -2218,44 +2916,6 @@ def _schedule(timeout_centiseconds: int, floor_ms: int, deadline: float) -> Tupl
         wait *= 2
     waits[-1] -= max(sum(waits) - sum(WAITS), 0.0)
     return tuple(waits)
-
-
-class _Host:
-    """An entry of the list, and its addresses at the last successful lookup."""
-
-    def __init__(self, name: str, host: str, port: int) -> None:
-        self.name, self.host, self.port = name, host, port
-        self.servers: List[_Server] = []
-
-    def is_name(self) -> bool:
-        return ":" not in self.host and not _NUMERIC.fullmatch(self.host)
-
-    def look_up(self) -> None:
-        # The IDNA codec turns other digits into ASCII ones, which the resolver could read as octal.
-        if not self.host.isascii() and _NUMERIC.fullmatch(self.host.encode("idna").decode()):
-            raise UnicodeError("the address is not ASCII")
-        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_DGRAM)
-        # `localhost` is often both, and servers mostly listen on IPv4.
-        family = socket.AF_INET if any(one[0] == socket.AF_INET for one in found) else socket.AF_INET6
-        addresses = {ipaddress.ip_address(str(one[4][0]).split("%")[0]): one[4] for one in found if one[0] == family}
-        if not addresses:
-            raise OSError("the host has no address")
-        self.servers = [
-            _Server(self.name if len(addresses) == 1 else _joined(str(ip), self.port), family, address, ip.is_loopback)
-            for ip, address in sorted(addresses.items())
-        ]
-
-
-class _Server(NamedTuple):
-    """One server of the list."""
-
-    name: str
-    family: int
-    address: Tuple[Any, ...]
-    is_loopback: bool
-
-    def __str__(self) -> str:
-        return self.name
 
 
 class _Channel:
@@ -2539,98 +3199,20 @@ class _Session:
         return id
 
 
-class _Reply(NamedTuple):
-    """A reply, and the server that sent it."""
-
-    id: bytes
-    status: int = Status.SUCCESS
-    value: Optional[bytes] = None
-    overload_wait_ms: Optional[int] = None
-    server: str = ""
+def _poll_interval(waited: float) -> float:
+    """On an overloaded host, frequent checks by many waiting calls would take the time that their replies need."""
+    return min(max(waited / 2, _POLL_INTERVAL), _POLL_INTERVAL_MAX)
 
 
-# For the hot path: the constructor of a named tuple is written in Python.
-_new_tuple: Callable[[Any, Any], _Reply] = tuple.__new__
-
-
-class _BareValue(_Reply):
-    """The reply to a read on a stream, without the item's metadata. That saves a copy of the value."""
-
-
-class _AuthenticRefusal(_Reply):
-    """A refusal that arrived encrypted."""
-
-
-class _Request:
-    """A request for one key. It keeps its ID in and out of batches, so that it is executed once."""
-
-    # These defaults are class attributes to keep a million queued requests small.
-    id = b""
-    datagram = b""
-    answer: Union[None, _Reply, VioletError] = None
-    # The next write of the same key, which waits for this one.
-    successor: Optional["_Request"] = None
-    flight: Optional["_Flight"] = None
-    # The servers in the order in which they are tried, and the index of the current one.
-    servers: Sequence[_Server] = ()
-    turn = 0
-    # Timeouts since it was first sent alone, or since the last overload pause.
-    timeouts = 0
-    sent = 0
-    pauses = 0
-    send_by = math.inf
-    is_alone = False
-    # It is a write with an attempt that timed out.
-    may_have_executed = False
-    # An earlier flight carried its bytes and was not refused, so a refusal now does not tell its outcome.
-    is_in_doubt = False
-    # The server that did not answer its last batch.
-    silent_batch_server: Optional[_Server] = None
-    batch_timeouts = 0
-    first_sent_at = last_sent_at = 0.0
-    # The socket from which it last left.
-    socket: Any = None
-    # The replica to try first.
-    route: Optional[_Server] = None
-    # It is a write that exceeds a datagram, so it travels in a batch in pieces even when alone.
-    needs_pieces = False
-    # The ID of such a batch that has just timed out. The retry reuses it, so that a late refusal counts.
-    batch_id = b""
-    is_streamed = False
-    # Datagrams can carry it, but it takes a stream that is ready: a write only if it has not left yet.
-    prefers_stream = False
-    # Attempts on streams, and those of them that are known not to have been executed.
-    streamed = too_late = 0
-    # It travels in IP fragments, because neither pieces nor a stream can carry it.
-    has_fallen_back = False
-    # It was resent early because the server list changed.
-    was_redirected = False
-    # It is a read that has changed its command or transport.
-    was_restarted = False
-
-    def __init__(self, operation: Op[Any]) -> None:
-        self.command, self.key, self.value = operation._command, operation._key, operation._value
-        self.conclude, self.is_write = operation._conclude, operation._is_write
-
-    def operation(self) -> Op[Any]:
-        """What it is now, because a read can change its command."""
-        return Op(self.command, self.key, self.value, self.conclude)
-
-    def may_take_stream(self) -> bool:
-        return self.prefers_stream and not (self.is_write and self.sent)
-
-    def item_value_bytes(self) -> int:
-        return len(self.value or b"") - _ITEM_REQUEST.size - len(self.key)
-
-    def server(self) -> _Server:
-        return self.servers[self.turn % len(self.servers)]
-
-    def result(self) -> _Reply:
-        if isinstance(self.answer, _Reply):
-            return self.answer
-        assert self.answer is not None, "the call has ended"
-        # Many requests can share one error, whose traceback must not grow with each.
-        raise self.answer.with_traceback(None)
+def _wait(readers: List[int], writers: List[int], timeout: float) -> List[int]:
+    """Blocks until one of these descriptors is ready, and returns those that are. All writers are readers too."""
+    if not hasattr(select, "poll"):
+        # Windows reports a failed connection as an exception.
+        return [ready for kind in select.select(readers, writers, writers, timeout) for ready in kind]
+    poll = select.poll()
+    for descriptor in readers:
+        poll.register(descriptor, select.POLLIN | select.POLLOUT if descriptor in writers else select.POLLIN)
+    return [descriptor for descriptor, _ in poll.poll(timeout * 1000)]
 
 
 class _Flight:
@@ -3561,11 +4143,6 @@ class _Call:
         self.flights.clear()
 
 
-def _poll_interval(waited: float) -> float:
-    """On an overloaded host, frequent checks by many waiting calls would take the time that their replies need."""
-    return min(max(waited / 2, _POLL_INTERVAL), _POLL_INTERVAL_MAX)
-
-
 class _ReadGroup(_Flight):
     """A batch of reads that have no request objects yet."""
 
@@ -3733,6 +4310,93 @@ class _ReadCall(_Call):
 
 
 # Streams
+
+
+def _resolve(future: Any) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+class _Run:
+    """Item commands that one stream sends in order, and their replies: a call's first attempt, or one of a request."""
+
+    stream: Optional["_Stream"] = None
+    # Who is told when it has all replies, or one that is not final.
+    user: Optional["_StreamUser"] = None
+    # The longest value that it writes.
+    value_bytes = 0
+    # What is cut off the start of each reply, for reads that want only the value.
+    skipped_bytes = 0
+    is_troubled = is_abandoned = False
+    # For the attempt of a request: its ID, and the limits on when the node may start it.
+    id = b""
+    start_within, start_by = _START_WITHIN, math.inf
+    # For a hand-over: the places of the commands that are not settled.
+    unsettled: Sequence[int] = (0,)
+
+    def __init__(self, commands: List[bytes], lane: int, weight: int, deadline: float) -> None:
+        """`weight` is the bytes that each command is expected to move."""
+        self.commands, self.lane, self.weight, self.deadline = commands, lane, weight or 1, deadline
+        # How many commands are to be sent. The ID and time of those that were, and the code and rest of each reply.
+        self.count = len(commands)
+        self.ids: List[bytes] = []
+        self.sent_at: List[float] = []
+        self.codes: List[int] = []
+        self.values: List[bytes] = []
+
+    def withdraw(self) -> None:
+        """Sends no more. The stream still collects the replies to what has left."""
+        self.count, self.user = len(self.sent_at), None
+        # An interrupt may have ended the stream while it framed these.
+        del self.ids[self.count :]
+
+    def is_new(self) -> bool:
+        """Whether it was neither given to a stream nor withdrawn."""
+        return self.stream is None and 0 < self.count
+
+    def is_settled(self) -> bool:
+        return len(self.values) == len(self.commands) and not self.is_troubled
+
+    def reply(self, place: int, command: int) -> "_Reply":
+        """A reply, in the form that this command of a datagram would have got."""
+        assert self.stream is not None, "it has a reply"
+        code, value = self.codes[place], self.values[place]
+        if command == _GET and not self.skipped_bytes:
+            value = value[_ITEM_REPLY.size :]
+        kind = _BareValue if self.skipped_bytes else _Reply
+        return _new_tuple(kind, (self.ids[place], _STATUSES.get(code, code), value, None, self.stream.server.name))
+
+    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
+        if not self.values or self.is_troubled:
+            return None
+        self.on_success(client)
+        return self.reply(0, operation._command)
+
+    def on_success(self, client: _BaseClient) -> None:
+        client._has_items = True
+        if _LOCAL_RTT_MAX < client._link.stream_heard_at - self.sent_at[0]:
+            # The duration of a transfer does not show whether its server is near.
+            client._distances.start_probing()
+
+    def part(self, place: int) -> "_Run":
+        """One command that has left, as a run of its own."""
+        part, one = _Run([self.commands[place]], self.lane, self.weight, self.deadline), slice(place, place + 1)
+        part.stream, part.ids, part.sent_at = self.stream, self.ids[one], self.sent_at[one]
+        part.codes, part.values, part.skipped_bytes = self.codes[one], self.values[one], self.skipped_bytes
+        return part
+
+    def hand_over(self, call: "_Call") -> None:
+        if self.lane != _SMALL_READS or call.expects_long_value():
+            if self.ids or call.client._link.streams_from <= time.monotonic():
+                call.prefer_streams(call.requests)
+            if self.ids:
+                streams = call.use_streams()
+                streams.pool.run(functools.partial(streams.adopt, self))
+        elif self.stream is None:
+            # Small reads wait for no stream, but open one for later calls.
+            call.use_streams().want(time.monotonic())
+        else:
+            self.is_abandoned = True
 
 
 # The error of a stream while its state is being changed. After an interrupt it could otherwise repeat bytes or a nonce.
@@ -4124,17 +4788,6 @@ _READ_HEADS = [
     _REQUEST_HEAD.pack(_ID_BYTES + 4 + length, _STREAM_READ_ID, _NO_START_BY)
     for length in range(_ITEM_REQUEST.size + ITEM_KEY_BYTES_MAX + 1)
 ]
-
-
-def _wait(readers: List[int], writers: List[int], timeout: float) -> List[int]:
-    """Blocks until one of these descriptors is ready, and returns those that are. All writers are readers too."""
-    if not hasattr(select, "poll"):
-        # Windows reports a failed connection as an exception.
-        return [ready for kind in select.select(readers, writers, writers, timeout) for ready in kind]
-    poll = select.poll()
-    for descriptor in readers:
-        poll.register(descriptor, select.POLLIN | select.POLLOUT if descriptor in writers else select.POLLIN)
-    return [descriptor for descriptor, _ in poll.poll(timeout * 1000)]
 
 
 class _StreamPool:
@@ -4928,9 +5581,215 @@ def _too_long(value_bytes: int, stream: _Stream) -> LengthError:
     return LengthError("the value has %d bytes; %s" % (value_bytes, allowed))
 
 
-def _is_interrupt(error: OSError) -> bool:
-    """Whether a signal handler raised this, typically as a TimeoutError, and not the socket."""
-    return error.errno is None and error.args != ("timed out",)
+# First attempts
+#
+# Nearly every call is answered at once, and needs none of the tables and timers of a `_Call`. So it starts as a `_Shot`
+# in one datagram, or as a `_Run` on a stream. After anything but a final reply, `hand_over` lets a `_Call` continue as
+# if that had sent the attempt itself.
+
+
+class _Shot:
+    """The first attempt of a single call in one datagram."""
+
+    __slots__ = ("id", "servers", "started_at", "sent_at", "received")
+
+    def __init__(self, id: bytes, servers: List["_Server"], started_at: float, sent_at: float) -> None:
+        self.id, self.servers, self.started_at, self.sent_at = id, servers, started_at, sent_at
+        # What has arrived since, with the senders.
+        self.received: List[Tuple[_Reply, Any]] = []
+
+    @staticmethod
+    def fire(
+        client: _BaseClient, channel: "_Channel", session: "_Session", operation: Op[Any], started_at: float
+    ) -> Optional["_Shot"]:
+        """Sends the request. Returns None if it has not left."""
+        command, router, now = operation._command, client._router, time.monotonic()
+        if command not in (_ITEM, _GET, _PUT, _REMOVE) or started_at + client._deadline <= now or client._is_closed:
+            return None
+        route = router.replica(client, operation._key, operation._is_write) if router else None
+        servers, tag = client._routine_turns, b""
+        if route is not None or client._routine_until <= now or client._silent:
+            servers = client._turns_from(route)
+            tag = client._tag_for(servers[0])
+        if channel.hello and channel.needs_hello(servers[0].address, now):
+            return None
+        if _NEW_SOCKET_AFTER <= channel.silent_attempts:
+            return None
+        id = session.next_id(0) if operation._is_write else channel.next_read_id(client._packet_bytes(now))
+        if command == _ITEM and operation._value is not None:
+            datagram = _item_datagram(id, operation._value)
+        else:
+            datagram = _envelope(id, _payload(command, operation._key, operation._value))
+        if client._distances.round_at < math.inf and client._distances.needs_probe_with_call(servers[0]):
+            client._send_background(channel, client._distances.new_probe(now, servers[0], with_call=True), servers[0])
+        try:
+            channel.send(datagram, servers[0], now, tag)
+        except OSError as error:
+            if _is_interrupt(error):
+                raise
+            return None
+        return _Shot(id, servers, started_at, now)
+
+    def block(self, client: _BaseClient, channel: "_Channel") -> None:
+        """Waits briefly for one datagram."""
+        received = channel.receive(client._short_wait)
+        if received is not None:
+            reply = channel.decode(*received)
+            if reply is not None:
+                self.received.append((reply, received[1]))
+
+    def final_reply(self, client: _BaseClient, operation: Op[Any]) -> Optional["_Reply"]:
+        if not self.received:
+            return None
+        reply, sender = self.received[0]
+        if reply.id != self.id or reply.status not in _FINAL:
+            return None
+        client._answered_at = now = time.monotonic()
+        if operation._command == _ITEM:
+            client._has_items = True
+        if client._routine_until <= now or operation._is_write or client._silent:
+            self.measure(client, operation._is_write, sender, now)
+        return reply
+
+    def measure(self, client: _BaseClient, is_write: bool, sender: Any, now: float) -> None:
+        client._link.add(now - self.sent_at)
+        client._distances.on_answer(self.servers[0], self.sent_at, is_write, True)
+        if sender == self.servers[0].address or not client._is_adaptive:
+            client._silent.pop(sender, None)
+        if client._routine_until <= now < self.sent_at + _PAUSE and not client._silent:
+            turns = client._turns()
+            if turns[0].address in client._listed:
+                client._routine_turns, client._routine_until = turns, now + _ROUTINE_FOR
+
+    def hand_over(self, call: "_Call") -> None:
+        request = call.queue.popleft()
+        request.servers = self.servers
+        call.identify(request, self.id)
+        if request.is_write:
+            call.unacknowledged.append(request)
+        flight = call.new_flight([request], self.sent_at)
+        call.start_timer(flight, self.sent_at)
+        flight.left_to, request.socket = flight.server, call.channel.socket
+        for reply, sender in self.received:
+            call.on_reply(reply, sender)
+
+
+class _Many:
+    """A multi-key call: its lane, its first attempt if it should use a stream, and what that leaves to a `_Call`."""
+
+    lane = _SMALL_READS
+    # It has no commands if only a `_Call` can send them.
+    run: Optional[_Run] = None
+
+    def __init__(self, client: _BaseClient, count: int) -> None:
+        self.client, self.count, self.started_at = client, count, time.monotonic()
+
+    def operation(self, place: int) -> Op[Any]:
+        raise NotImplementedError
+
+    def plan(self, has_write: bool, weight: int, is_streamable: bool) -> bool:
+        """Chooses the lane for requests of this mean size. Returns whether they should use a stream."""
+        total_bytes, small_bytes = weight * self.count, self.client._small_bytes(self.started_at)
+        if total_bytes <= small_bytes:
+            self.lane = _SMALL_WRITES if has_write else _SMALL_READS
+        elif total_bytes <= _TURN_BYTES:
+            self.lane = _WRITES if has_write else _READS
+        else:
+            self.lane = _BULK_WRITES if has_write else _BULK_READS
+        if not is_streamable or self.lane == _SMALL_WRITES:
+            return False
+        return self.client._prefers_stream(has_write, small_bytes < weight, total_bytes, self.started_at, False)
+
+    def is_settled(self) -> bool:
+        return not self.count or (self.run is not None and bool(self.run.commands) and self.run.is_settled())
+
+    def remainder(self, channel: "_Channel") -> "_Call":
+        places: Sequence[int] = range(self.count)
+        if self.run is not None:
+            codes = self.run.codes[: len(self.run.values)]
+            places = self.run.unsettled = [at for at in places if len(codes) <= at or codes[at] not in _FINAL]
+        requests = [self.operation(place)._request() for place in places]
+        return _Call(self.client, channel, requests, self.lane, self.started_at)
+
+    def outcome(self, call: Optional["_Call"]) -> _Outcome:
+        run = self.run
+        if run is None or not run.ids:
+            return call.conclude() if call else ([], {})
+        if call is None:
+            run.on_success(self.client)
+        retried = dict(zip(run.unsettled, call.requests)) if call else {}
+
+        def result(place: int) -> Any:
+            if place in retried:
+                return retried[place].conclude(retried[place].result())
+            operation = self.operation(place)
+            return operation._conclude(run.reply(place, operation._command))
+
+        return _outcome(result, self.count)
+
+
+class _ManyOperations(_Many):
+    """Any mix of operations."""
+
+    def __init__(self, client: _BaseClient, operations: Iterable[Op[Any]]) -> None:
+        self.operations = ops = list(operations)
+        for one in ops:
+            if not isinstance(one, Op):
+                raise TypeError("a batch takes operations such as Op.get(key), not %s" % type(one).__name__)
+        super().__init__(client, len(ops))
+        if not ops:
+            return
+        kinds = {one._command for one in ops}
+        written = [len(one._value or b"") - len(one._key) for one in ops if one._is_write]
+        read_bytes = sum([client._lengths.classify(one._key)[1] for one in ops if not one._is_write])
+        weight = (max(sum(written), 0) + read_bytes) // len(ops) + len(ops[0]._key) + _ITEM_OVERHEAD_BYTES
+        if not self.plan(bool(written), weight, _ITEM in kinds or (_GET in kinds and client._is_violet())):
+            return
+        deadline = self.started_at + client._deadline
+        # A retry could reorder the requests of one key, so each must wait for the one before.
+        if kinds <= {_GET, _ITEM} and (not written or len({one._key for one in ops}) == len(ops)):
+            self.run = _Run([_item_command(one._key, one._value) for one in ops], self.lane, weight, deadline)
+            self.run.value_bytes = max(written, default=0) - _ITEM_REQUEST.size
+        elif client._small_bytes(self.started_at) < weight:
+            self.run = _Run([], self.lane, weight, deadline)
+
+    def operation(self, place: int) -> Op[Any]:
+        return self.operations[place]
+
+
+class _ManyReads(_Many):
+    """A `get_many`. It expects values as long as those of the last one that began with the same key."""
+
+    def __init__(self, client: _BaseClient, keys: List[bytes]) -> None:
+        super().__init__(client, len(keys))
+        self.keys = keys
+        if not keys:
+            return
+        weight = client._lengths.mean_of_many(keys[0]) + len(keys[0]) + _ITEM_REQUEST.size + _ITEM_OVERHEAD_BYTES
+        if self.plan(False, weight, client._is_violet() or KEY_BYTES_MAX < len(keys[0])):
+            commands = [_GET_HEADS[len(key)] + key for key in keys]
+            self.run = _Run(commands, self.lane, weight, self.started_at + client._deadline)
+            self.run.skipped_bytes = _ITEM_REPLY.size
+
+    def operation(self, place: int) -> Op[Any]:
+        return Op.get(self.keys[place])
+
+    def remainder(self, channel: "_Channel") -> "_Call":
+        if self.run is not None and self.run.ids:
+            return super().remainder(channel)
+        return _ReadCall(self.client, channel, self.keys, self.lane, self.started_at)
+
+    def outcome(self, call: Optional["_Call"]) -> _Outcome:
+        run = self.run
+        if call is None and run is not None and max(run.codes) <= Status.NO_SUCH_KEY:
+            run.on_success(self.client)
+            outcome: _Outcome = [None if code else value for code, value in zip(run.codes, run.values)], {}
+        else:
+            outcome = super().outcome(call)
+        answered = self.count - len(outcome[1])
+        if answered:
+            self.client._lengths.record_many(self.keys[0], sum(map(len, filter(None, outcome[0]))) // answered)
+        return outcome
 
 
 # Routing
@@ -5305,862 +6164,6 @@ class _Router:
             self.placement, client._probe_from = None, -math.inf
         for address in old - new:
             client._silent.pop(address, None)
-
-
-_MASK_32, _MASK_64 = (1 << 32) - 1, (1 << 64) - 1
-# The start of XXH3's default secret, as 64-bit words.
-_XXH3_SECRET: Tuple[int, ...] = struct.unpack(
-    "<7Q",
-    bytes.fromhex(
-        "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
-        "cb79e64eccc0e578825ad07dccff7221b8084674f743248e"
-    ),
-)
-_BLAKE3_IV = (0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19)
-_BLAKE3_PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
-_BLAKE3_COLUMNS = ((0, 4, 8, 12), (1, 5, 9, 13), (2, 6, 10, 14), (3, 7, 11, 15))
-_BLAKE3_DIAGONALS = ((0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14))
-_BLAKE3_CHUNK_START, _BLAKE3_CHUNK_END_AND_ROOT = 1, 2 | 8
-
-
-def _xxh3(key: bytes) -> int:
-    """XXH3-64 with seed 0, of 1 to 32 bytes."""
-    length, secret = len(key), _XXH3_SECRET
-    if length <= 3:
-        mixed = key[0] << 16 | key[length >> 1] << 24 | key[-1] | length << 8
-        mixed = (mixed ^ (secret[0] ^ secret[0] >> 32) & _MASK_32) * 0xC2B2AE3D27D4EB4F & _MASK_64
-        mixed = (mixed ^ mixed >> 29) * 0x165667B19E3779F9 & _MASK_64
-        return mixed ^ mixed >> 32
-    if length <= 8:
-        mixed = int.from_bytes(key[-4:] + key[:4], "little") ^ secret[1] ^ secret[2]
-        mixed ^= (mixed << 49 | mixed >> 15) ^ (mixed << 24 | mixed >> 40)
-        mixed = mixed * 0x9FB21C651E98DF25 & _MASK_64
-        mixed = (mixed ^ (mixed >> 35) + length) * 0x9FB21C651E98DF25 & _MASK_64
-        return mixed ^ mixed >> 28
-    if length <= 16:
-        low = int.from_bytes(key[:8], "little") ^ secret[3] ^ secret[4]
-        high = int.from_bytes(key[-8:], "little") ^ secret[5] ^ secret[6]
-        product = low * high
-        mixed = length + int.from_bytes(low.to_bytes(8, "little"), "big") + high + (product ^ product >> 64)
-    else:
-        words = struct.unpack("<4Q", key[:16] + key[-16:])
-        front, back = (words[0] ^ secret[0]) * (words[1] ^ secret[1]), (words[2] ^ secret[2]) * (words[3] ^ secret[3])
-        mixed = length * 0x9E3779B185EBCA87 + (front ^ front >> 64) + (back ^ back >> 64)
-    mixed &= _MASK_64
-    mixed = (mixed ^ mixed >> 37) * 0x165667919E3779F9 & _MASK_64
-    return mixed ^ mixed >> 32
-
-
-def _blake3(name: bytes) -> bytes:
-    """BLAKE3 of one chunk: 1 to 1,024 bytes."""
-    chain: Sequence[int] = _BLAKE3_IV
-    for at in range(0, len(name), 64):
-        block = name[at : at + 64]
-        flags = (_BLAKE3_CHUNK_START if at == 0 else 0) | (_BLAKE3_CHUNK_END_AND_ROOT if len(name) <= at + 64 else 0)
-        state = [*chain, *_BLAKE3_IV[:4], 0, 0, len(block), flags]
-        words: Sequence[int] = struct.unpack("<16I", block.ljust(64, b"\0"))
-        for _ in range(7):
-            _blake3_round(state, iter(words))
-            words = [words[index] for index in _BLAKE3_PERMUTATION]
-        chain = [low ^ high for low, high in zip(state, state[8:])]
-    return struct.pack("<8I", *chain)
-
-
-def _blake3_round(state: List[int], words: Iterator[int]) -> None:
-    for i, j, k, m in _BLAKE3_COLUMNS + _BLAKE3_DIAGONALS:
-        a, b, c, d = state[i], state[j], state[k], state[m]
-        for d_rotation, b_rotation in ((16, 12), (8, 7)):
-            # The multiplication puts two copies of a word side by side, so that a shift rotates it.
-            a = (a + b + next(words)) & _MASK_32
-            d = (d ^ a) * 0x1_0000_0001 >> d_rotation & _MASK_32
-            c = (c + d) & _MASK_32
-            b = (b ^ c) * 0x1_0000_0001 >> b_rotation & _MASK_32
-        state[i], state[j], state[k], state[m] = a, b, c, d
-
-
-# Arguments and results
-
-
-def _bytes(text: Text) -> bytes:
-    if isinstance(text, str):
-        return text.encode()
-    if isinstance(text, (bytes, bytearray, memoryview)):
-        return bytes(text)
-    raise TypeError("keys and values are str or bytes, not %s" % type(text).__name__)
-
-
-def _key(text: Text, bytes_max: int = KEY_BYTES_MAX) -> bytes:
-    key = text.encode() if type(text) is str else _bytes(text)
-    if not 1 <= len(key) <= bytes_max:
-        raise _wrong_key_length(len(key), bytes_max)
-    return key
-
-
-def _wrong_key_length(length: int, bytes_max: int) -> LengthError:
-    return LengthError("the key has %d bytes; 1 to %d are allowed" % (length, bytes_max))
-
-
-def _keys(texts: Iterable[Text]) -> List[bytes]:
-    if isinstance(texts, (str, bytes, bytearray, memoryview)):
-        raise TypeError("this takes a list of keys, not one key")
-    keys = [text.encode() if type(text) is str else _bytes(text) for text in texts]
-    for length in sorted(set(map(len, keys))):
-        if not 1 <= length <= ITEM_KEY_BYTES_MAX:
-            raise _wrong_key_length(length, ITEM_KEY_BYTES_MAX)
-    return keys
-
-
-def _pairs(values: Pairs) -> Iterable[Tuple[Text, Text]]:
-    if isinstance(values, Mapping):
-        return values.items()
-    pairs = list(values)
-    # A text of two characters would unpack as a pair.
-    if any(issubclass(kind, (str, bytes, bytearray, memoryview)) for kind in set(map(type, pairs))):
-        raise TypeError("this takes a mapping or (key, value) pairs")
-    return pairs
-
-
-def _outcome(result_at: Callable[[int], Any], count: int) -> _Outcome:
-    results: List[Any] = []
-    errors: Dict[int, VioletError] = {}
-    for place in range(count):
-        try:
-            results.append(result_at(place))
-        except VioletError as error:
-            results.append(None)
-            errors[place] = error
-    return results, errors
-
-
-def _results(outcome: _Outcome) -> List[Any]:
-    results, errors = outcome
-    if errors:
-        raise SomeFailed(results, errors)
-    return results
-
-
-def _results_or_errors(outcome: _Outcome) -> List[Any]:
-    results, errors = outcome
-    return [errors.get(place, result) for place, result in enumerate(results)]
-
-
-def _checked_value(text: Text, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
-    value = _bytes(text)
-    if bytes_max < len(value):
-        raise LengthError("the %s has %d bytes; at most %d are allowed" % (what, len(value), bytes_max))
-    return value
-
-
-def _succeed(reply: _Reply) -> None:
-    if reply.status != Status.SUCCESS:
-        raise Refused(reply.server, reply.status)
-
-
-def _was_there(reply: _Reply) -> bool:
-    if reply.status == Status.NO_SUCH_KEY:
-        return False
-    _succeed(reply)
-    return True
-
-
-def _value(reply: _Reply) -> Optional[bytes]:
-    # Some servers leave an empty value out.
-    return (reply.value or b"") if not reply.status or _was_there(reply) else None
-
-
-# Items and siblings
-
-
-def _item_op(
-    verb: _Verb,
-    conclude: Callable[[_Reply], Answer],
-    key: Text,
-    value: Text = b"",
-    *,
-    ttl: Ttl = None,
-    flags: int = 0,
-    token: int = 0,
-    delta: int = 0,
-    initial: Optional[int] = None,
-) -> Op[Answer]:
-    key, value = _key(key, ITEM_KEY_BYTES_MAX), _checked_value(value, LARGE_VALUE_BYTES_MAX)
-    head = _ITEM_REQUEST.pack(
-        verb,
-        (0 if initial is None else _HAS_INITIAL) | (0 if ttl is None else _HAS_TTL),
-        len(key),
-        _unsigned("flags", flags, 32),
-        0 if ttl is None else _ttl_ms(ttl),
-        token,
-        _unsigned("delta", delta, 64),
-        0 if initial is None else _unsigned("initial", initial, 64),
-    )
-    return Op(_ITEM, key, head + key + value, conclude)
-
-
-def _ttl_ms(ttl: Union[float, datetime.timedelta]) -> int:
-    seconds = ttl.total_seconds() if isinstance(ttl, datetime.timedelta) else ttl
-    try:
-        if 0 < seconds <= _TTL_MAX:
-            return math.ceil(seconds * 1000)
-    except TypeError:
-        raise TypeError("ttl is a number of seconds, a timedelta or None, not %s" % type(ttl).__name__) from None
-    raise ValueError("ttl is %r; it must be positive and at most %d seconds, or None" % (ttl, _TTL_MAX))
-
-
-def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
-    if token is None:
-        # Python hides a DeprecationWarning by default, and this call may be releasing another owner's lock.
-        warnings.warn(
-            "remove_item(key, None) is deprecated: it removes the item whoever owns it. "
-            "Check the result of add() first, or omit the token to remove unconditionally",
-            FutureWarning,
-            stacklevel=3,
-        )
-    return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None or token is _OMITTED else _token(token))
-
-
-# What precedes the key in an item's Get, by the length of the key.
-_GET_HEADS = [_ITEM_REQUEST.pack(_GET_VERB, 0, length, 0, 0, 0, 0, 0) for length in range(ITEM_KEY_BYTES_MAX + 1)]
-
-
-def _item_command(key: bytes, value: Optional[bytes]) -> bytes:
-    """What a stream carries for an item command with this value field, or for a plain GET, which has none."""
-    return value or _GET_HEADS[len(key)] + key
-
-
-def _item_get_op(text: Text) -> Op[Optional[bytes]]:
-    key = _key(text, ITEM_KEY_BYTES_MAX)
-    return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
-
-
-def _unsigned(name: str, number: int, bits: int) -> int:
-    if not isinstance(number, int):
-        raise TypeError("%s is an int, not %s" % (name, type(number).__name__))
-    if not 0 <= number < 1 << bits:
-        raise ValueError("%s is %d; allowed: 0 to 2**%d - 1" % (name, number, bits))
-    return number
-
-
-def _token(token: int) -> int:
-    # On the wire, 0 would make the write unconditional.
-    if _unsigned("token", token, 64) == 0:
-        raise ValueError("token is 0, which no item has")
-    return token
-
-
-def _has_matched(reply: _Reply) -> bool:
-    return reply.status != CONFLICT and _was_there(reply)
-
-
-def _malformed(reply: _Reply) -> VioletError:
-    return VioletError("%s sent a malformed reply" % reply.server)
-
-
-def _item(reply: _Reply) -> Item:
-    _succeed(reply)
-    if reply.value is None or len(reply.value) < _ITEM_REPLY.size:
-        raise _malformed(reply)
-    token, ttl_ms, flags = _ITEM_REPLY.unpack_from(reply.value)
-    return Item(reply.value[_ITEM_REPLY.size :], flags, token, ttl_ms / 1000 if ttl_ms else None)
-
-
-def _found_item(reply: _Reply) -> Optional[Item]:
-    return _item(reply) if _was_there(reply) else None
-
-
-def _item_value(reply: _Reply) -> Optional[bytes]:
-    if isinstance(reply, _BareValue):
-        return _value(reply)
-    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
-        return reply.value[_ITEM_REPLY.size :]
-    return _item(reply).value if _was_there(reply) else None
-
-
-def _new_token(reply: _Reply) -> int:
-    if not reply.status and reply.value and _ITEM_REPLY.size <= len(reply.value):
-        return int.from_bytes(reply.value[:8], "little")
-    return _item(reply).token
-
-
-def _token_if_added(reply: _Reply) -> Optional[int]:
-    return None if reply.status == CONFLICT else _new_token(reply)
-
-
-def _token_if_replaced(reply: _Reply) -> Optional[int]:
-    return _new_token(reply) if _was_there(reply) else None
-
-
-def _cas_result(reply: _Reply) -> CasResult:
-    if reply.status == CONFLICT:
-        return CasResult(Cas.CHANGED)
-    return CasResult(Cas.STORED, _new_token(reply)) if _was_there(reply) else CasResult(Cas.MISSING)
-
-
-def _number(reply: _Reply) -> Optional[int]:
-    if not _was_there(reply):
-        return None
-    digits = _item(reply).value if reply.value else b""
-    if not digits:
-        raise NumberLost("%s applied the change, but the counter's new value was lost" % reply.server)
-    if not re.fullmatch(b"[0-9]{1,20}", digits):
-        raise _malformed(reply)
-    return int(digits)
-
-
-def _siblings(reply: _Reply) -> Siblings:
-    field, values = reply.value or b"", []
-    try:
-        context = _slice(field, 2, struct.unpack_from("<H", field)[0])
-        at = 2 + len(context) + 1
-        for _ in range(field[at - 1]):
-            # A value follows its length and its version, which this client does not use.
-            values.append(_slice(field, at + 6, struct.unpack_from("<H", field, at)[0]))
-            at += 6 + len(values[-1])
-    except (ValueError, IndexError, struct.error):
-        raise _malformed(reply) from None
-    return Siblings(values, context)
-
-
-def _found_siblings(reply: _Reply) -> Siblings:
-    return _siblings(reply) if _was_there(reply) else Siblings([], b"")
-
-
-def _put_with_context_op(key: Text, value: Text, context: bytes) -> Op[bytes]:
-    context = _checked_value(context, _CONTEXT_BYTES_MAX, "context")
-    value = _checked_value(value, VALUE_BYTES_MAX - 2 - len(context))
-    return Op(_PUT_WITH_CONTEXT, _key(key), struct.pack("<H", len(context)) + context + value, _new_context)
-
-
-def _new_context(reply: _Reply) -> bytes:
-    _succeed(reply)
-    return _siblings(reply).context if reply.value else b""
-
-
-# Scans
-
-
-def _scan_op(prefix: Text, cursor: bytes) -> Op[Tuple[bytes, ScanPage]]:
-    return Op(_SCAN, b"", bytes([len(cursor)]) + cursor + _checked_value(prefix, ITEM_KEY_BYTES_MAX, "prefix"), _page)
-
-
-def _page(reply: _Reply) -> Tuple[bytes, ScanPage]:
-    """The next cursor, which is empty at the end, and the page."""
-    if reply.status == SCAN_INCOMPLETE:
-        raise ScanIncomplete(reply.server, reply.status)
-    if reply.status == Status.UNKNOWN_COMMAND:
-        raise _ScanUnknown(reply.server, reply.status)
-    _succeed(reply)
-    value, at, fields = reply.value or b"", 0, []
-    while at < len(value):
-        fields.append(value[at + 1 : at + 1 + value[at]])
-        at += 1 + value[at]
-    if not fields or at != len(value):
-        raise _malformed(reply)
-    if b"" not in fields[1:]:
-        return fields[0], ScanPage(fields[1:], None)
-    end = fields.index(b"", 1)
-    report = fields[end + 1 :]
-    if not report or len(report[0]) != 1:
-        raise _malformed(reply)
-    unreachable = [member.decode(errors="replace") for member in report[1:]]
-    if report[0][0]:
-        error = ScanIncomplete(reply.server, SCAN_INCOMPLETE)
-        error.unreachable = unreachable
-        raise error
-    return fields[0], ScanPage(fields[1:end], unreachable)
-
-
-# Many requests in one datagram
-
-
-def _limited_id(magic: bytes, datagram_bytes: int) -> bytes:
-    return magic + struct.pack(">H", datagram_bytes) + os.urandom(8)
-
-
-def _plain_id() -> bytes:
-    return _PLAIN_MAGIC + os.urandom(_ID_BYTES - len(_PLAIN_MAGIC))
-
-
-def _read_id(packet_bytes: int) -> bytes:
-    """A new ID for a read whose reply comes in datagrams of this size; 0 sets no limit."""
-    return _limited_id(_READ_MAGIC, packet_bytes) if packet_bytes else _plain_id()
-
-
-def _read_id_of(id: bytes) -> bytes:
-    """The ID of the lone read whose reply arrives in pieces under this one."""
-    return _READ_MAGIC + id[len(_SPLIT_MAGIC) :]
-
-
-def _batch_datagram(id: bytes, value: bytes) -> bytes:
-    return _envelope(id, _payload(_BATCH, b"pieces", value))
-
-
-def _piece_datagrams(id: bytes, value: bytes, room: int) -> List[bytes]:
-    """Cuts the value of a batch into the fewest equal pieces of at most `room` bytes."""
-    count = math.ceil(len(value) / room)
-    length, checksum, datagrams = math.ceil(len(value) / count), binascii.crc32(value), []
-    for index in range(count):
-        head = _REQUEST_PIECE.pack(checksum, len(value), index, count)
-        part = value[index * length : (index + 1) * length].ljust(length, b"\0")
-        datagrams.append(_envelope(id, _payload(_BATCH_PIECE, None, head + part)))
-    return datagrams
-
-
-@functools.lru_cache(maxsize=None)
-def _read_template(key_bytes: int) -> Tuple[bytes, bytes, bytes, int]:
-    """For a batched read: the bytes before its ID, before its payload and before its key; and its length."""
-    read = Op.get(bytes(key_bytes))
-    payload = _payload(read._command, None if read._value else read._key, read._value)
-    length = len(_envelope(bytes(_ID_BYTES), payload))
-    return struct.pack("<H", length) + b"\x0a\x10", b"\x12" + _varint(len(payload)), payload[:-key_bytes], 2 + length
-
-
-def _read_entries(id_prefix: bytes, keys: List[bytes], room: int) -> Tuple[List[bytes], bytes]:
-    """The IDs and the batch value for reads of as many of these keys as fit."""
-    ids: List[bytes] = []
-    parts: List[bytes] = []
-    crc32, pack, key_bytes = binascii.crc32, _CHECKSUM.pack, 0
-    for number, key in zip(_ONE_BYTE, keys):
-        if len(key) != key_bytes:
-            key_bytes = len(key)
-            before_id, before_payload, before_key, length = _read_template(key_bytes)
-        room -= length
-        if room < 0:
-            break
-        id, payload = id_prefix + number, before_key + key
-        ids.append(id)
-        parts += (before_id, id, before_payload, payload, b"\x19", pack(crc32(id + payload)))
-    return ids, b"".join(parts)
-
-
-def _batch_value(requests: List[_Request]) -> bytes:
-    return b"".join(struct.pack("<H", len(request.datagram)) + request.datagram for request in requests)
-
-
-def _batched_replies(value: bytes, pieces: _Partials, read_id: bytes) -> List[Tuple[int, bytes]]:
-    """The replies of a batch with the places of their requests. Omitted ones are empty; 0xFF starts padding."""
-    replies, at, last = [], 0, len(value) - 3
-    while at <= last:
-        place, start = value[at], at + 3
-        at = start + value[at + 1] + 256 * value[at + 2]
-        if place < 0x80:
-            replies.append((place, value[start:at]))
-        elif place == 0xFF:
-            break
-        else:
-            whole = _join_piece(value[start:at], pieces, read_id)
-            if whole is not None:
-                replies.append((place - 0x80, whole))
-    return replies
-
-
-def _join_piece(piece: bytes, pieces: _Partials, read_id: bytes = b"") -> Optional[bytes]:
-    """Files a piece under its entry's checksum and length, and its offset. Returns the entry once it is complete.
-
-    The ID of a lone read replaces the checksum. A TTL changes that in each attempt, but only the first and last piece.
-    """
-    if len(piece) <= _PIECE.size:
-        return None
-    checksum, length, offset = _PIECE.unpack_from(piece)
-    parts = pieces.setdefault((read_id or checksum, length), {})
-    if _PARTIALS_MAX < len(pieces):
-        del pieces[next(iter(pieces))]
-    # Different attempts may cut an entry differently.
-    parts[offset] = max(piece[_PIECE.size :], parts.get(offset, b""), key=len)
-    if sum(map(len, parts.values())) < length:
-        return None
-    whole = bytearray()
-    for offset, part in sorted(parts.items()):
-        if len(whole) < offset:
-            return None
-        whole[offset : offset + len(part)] = part
-    if len(whole) < length or binascii.crc32(whole) != checksum:
-        return None
-    del pieces[read_id or checksum, length]
-    return bytes(whole)
-
-
-# Access control
-
-
-def _client_key(path: Union[None, str, "os.PathLike[str]"], contents: Optional[Text]) -> Optional[bytes]:
-    """The key in a file or in its contents, without a UTF-8 byte order mark and trailing whitespace."""
-    place = ""
-    if path is not None:
-        if contents is not None:
-            raise ClientKeyError("give client_key_file or client_key, not both")
-        place = _shown(os.fsdecode(path)) + ": "
-        try:
-            contents = _read(path, 2 * _CLIENT_KEY_BYTES_MAX)
-        except OSError as error:
-            raise ClientKeyError("cannot read client key %s%s" % (place, error.strerror)) from error
-    if contents is None:
-        return None
-    key = re.sub(b"^\xef\xbb\xbf", b"", _bytes(contents)).rstrip(b" \t\n\f\r")
-    if not _CLIENT_KEY_BYTES_MIN <= len(key) <= _CLIENT_KEY_BYTES_MAX:
-        allowed = "allowed: %d to %d" % (_CLIENT_KEY_BYTES_MIN, _CLIENT_KEY_BYTES_MAX)
-        raise ClientKeyError("%sthe client key has %d bytes; %s" % (place, len(key), allowed))
-    return key
-
-
-def _seal(key: Optional[bytes], counter: int, age_ms: int, cookie: bytes, request: bytes) -> bytes:
-    """Prefixes a request with the header that proves its source address and, if given, the client key."""
-    header = _SEAL_MAGIC + struct.pack(">BIIB", key is not None, counter, age_ms, 0x2A) + cookie
-    mac = bytes(16) if key is None else hmac.digest(key, header + request, "sha256")[:16]
-    return header + mac + request
-
-
-# Encryption
-
-
-class _Secret:
-    """The client key, and the cipher for the keys that derive from it."""
-
-    def __init__(self, client_key: Optional[bytes]) -> None:
-        if client_key is None:
-            raise ClientKeyError("encryption needs a client key")
-        try:
-            from cryptography.exceptions import InvalidTag
-            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-        except ImportError as error:
-            advice = "pip install cryptography, or install violet-client[encryption]"
-            raise ImportError("encryption needs the cryptography package; " + advice) from error
-        self.aes_gcm, self.invalid_tag = AESGCM, InvalidTag
-        self.client_key, self.key_id = client_key, _key_id(client_key)
-
-
-def _derive(client_key: bytes, info: bytes) -> bytes:
-    """32 bytes of HKDF-SHA-256."""
-    return hmac.digest(hmac.digest(b"violet client encryption 1", client_key, "sha256"), info + b"\x01", "sha256")
-
-
-def _key_id(client_key: bytes) -> bytes:
-    return _derive(client_key, b"key id")[:8]
-
-
-# Its length differs in a forked process even if that has the PID of an ancestor, by reuse or in a new namespace.
-_FORKS: List[None] = []
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
-
-
-def _process() -> Tuple[int, int]:
-    return os.getpid(), len(_FORKS)
-
-
-class _Cipher:
-    """An AES-256-GCM key. Only the process that derived it encrypts with it, because a fork copies the counters."""
-
-    def __init__(self, secret: _Secret, info: bytes) -> None:
-        self.process = _process()
-        self.aes_gcm, self.invalid_tag = secret.aes_gcm(_derive(secret.client_key, info)), secret.invalid_tag
-
-    def is_inherited(self) -> bool:
-        return self.process != _process()
-
-    def encrypt(self, nonce: int, associated: bytes, plaintext: bytes) -> bytes:
-        """Returns the ciphertext, followed by the tag."""
-        if self.is_inherited():
-            raise VioletError("the process forked during an encrypted call, which only the parent can continue")
-        return self.aes_gcm.encrypt(nonce.to_bytes(12, "big"), plaintext, associated)
-
-    def decrypt(self, nonce: int, associated: bytes, encrypted: bytes) -> Optional[bytes]:
-        try:
-            return self.aes_gcm.decrypt(nonce.to_bytes(12, "big"), encrypted, associated)
-        except self.invalid_tag:
-            return None
-
-
-# Datagrams: ../proto/violet.proto describes them.
-
-
-def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] = None) -> bytes:
-    if command == _ITEM and key is None and value is not None:
-        return b"\x08%c\x1a%b%b" % (command, _varint(len(value)), value)
-    payload = b"\x08" + _varint(command)
-    if key is not None:
-        payload += b"\x12" + _varint(len(key)) + key
-    if value is not None:
-        payload += b"\x1a" + _varint(len(value)) + value
-    if command == _PUT:
-        # The version, which this client does not use.
-        payload += b"\x20\x00"
-    return payload
-
-
-def _envelope(id: bytes, payload: bytes) -> bytes:
-    checksum = _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))
-    return b"".join((b"\x0a", _ONE_BYTE[len(id)], id, b"\x12", _varint(len(payload)), payload, b"\x19", checksum))
-
-
-def _item_datagram(id: bytes, command: bytes) -> bytes:
-    """A shortcut for the envelope of a short item command."""
-    if 0x80 <= len(command) + 4:
-        return _envelope(id, _payload(_ITEM, None, command))
-    payload = b"\x08%c\x1a%c%b" % (_ITEM, len(command), command)
-    return b"\x0a\x10%b\x12%c%b\x19%b" % (id, len(payload), payload, _CHECKSUM.pack(binascii.crc32(id + payload)))
-
-
-def _varint(number: int) -> bytes:
-    """A number as protobuf writes it: seven bits a byte, the lowest first."""
-    if number < 0x80:
-        return _ONE_BYTE[number]
-    if number < 0x4000:
-        return bytes((number & 0x7F | 0x80, number >> 7))
-    out = bytearray()
-    while 0x80 <= number:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
-@functools.lru_cache(maxsize=2_048)
-def _hit_head(datagram_bytes: int) -> bytes:
-    """What is between the ID and the value in a success of this length, as Violet encodes it; or nothing."""
-    for head_bytes in range(6, 11):
-        value_bytes = datagram_bytes - 2 - _ID_BYTES - head_bytes - 11
-        before_value = _HIT + _varint(max(value_bytes, 0))
-        head = b"\x12" + _varint(len(before_value) + max(value_bytes, 0) + 2) + before_value
-        if 0 <= value_bytes and len(head) == head_bytes:
-            return head
-    return b""
-
-
-def _decode_common(datagram: bytes, server: str) -> Optional[_Reply]:
-    """A shortcut for a success with a value, and for a bare status; None for any other reply."""
-    id = datagram[2:18]
-    if len(datagram) == _SHORTEST_REPLY_BYTES:
-        code = datagram[21] & 0x7F
-        is_bare = datagram == _envelope(id, b"\x08" + _ONE_BYTE[code])
-        return _Reply(id, _STATUSES.get(code, code), None, None, server) if is_bare else None
-    head = _hit_head(len(datagram))
-    if not head or not datagram.startswith(head, 18) or not datagram.startswith(b"\x0a\x10"):
-        return None
-    payload = datagram[18 + head.index(_HIT, 2) : -9]
-    # The version 0 follows the value.
-    if datagram.endswith(b"\x20\x00\x19" + _CHECKSUM.pack(binascii.crc32(payload, binascii.crc32(id)))):
-        return _new_tuple(_Reply, (id, _SUCCESS, datagram[18 + len(head) : -11], None, server))
-    return None
-
-
-def _decode_wrong_cluster(datagram: bytes) -> Optional[_Reply]:
-    """The refusal of a tag, with the header as its ID. An older node gives it another code, and 0x2a is an echo."""
-    if datagram.startswith(_CLUSTER_MAGIC) and datagram[_ID_BYTES : _ID_BYTES + 1] not in (b"", b"\x2a"):
-        return _Reply(datagram[:_ID_BYTES], _WRONG_CLUSTER)
-    return None
-
-
-@functools.lru_cache(maxsize=1_024)
-def _sender_name(sender: Tuple[Any, ...]) -> str:
-    return _joined(sender[0].replace("::ffff:", ""), sender[1])
-
-
-def _decode_reply(datagram: bytes, server: str = "") -> Optional[_Reply]:
-    """Reads a reply; None when the datagram is damaged or something else."""
-    common = _decode_common(datagram, server)
-    if common is not None:
-        return common
-    try:
-        envelope = _fields(datagram)
-        id, payload, checksum = envelope.get(1), envelope.get(2, b""), envelope.get(3, 0)
-        if not isinstance(id, bytes) or not isinstance(payload, bytes):
-            return None
-        if binascii.crc32(payload, binascii.crc32(id)) != checksum:
-            return None
-        fields = _fields(payload)
-    except (ValueError, IndexError, struct.error):
-        return None
-    code, value, wait = fields.get(1, 0), fields.get(2), fields.get(5)
-    if not isinstance(code, int) or isinstance(value, int) or isinstance(wait, bytes):
-        return None
-    code &= 0xFFFF_FFFF
-    if wait is not None:
-        # It has 32 bits and a sign.
-        wait = (wait + 0x8000_0000) % 0x1_0000_0000 - 0x8000_0000
-    return _Reply(id, _STATUSES.get(code, code), value, wait, server)
-
-
-def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
-    """The fields of a protobuf message by their numbers. The last of a number counts."""
-    fields: Dict[int, Union[int, bytes]] = {}
-    content: Union[int, bytes]
-    at = 0
-    while at < len(message):
-        tag, at = _read_varint(message, at)
-        kind = tag & 7
-        if kind == 0:
-            content, at = _read_varint(message, at)
-        elif kind in (1, 5):
-            length = 8 if kind == 1 else 4
-            content = int.from_bytes(_slice(message, at, length), "little")
-            at += length
-        elif kind == 2:
-            length, at = _read_varint(message, at)
-            content = _slice(message, at, length)
-            at += length
-        else:
-            raise ValueError("no field of the protocol has this type")
-        fields[tag >> 3] = content
-    return fields
-
-
-def _read_varint(message: bytes, at: int) -> Tuple[int, int]:
-    """A number, and where the next byte is."""
-    number = 0
-    for place in range(10):
-        byte = message[at + place]
-        number |= (byte & 0x7F) << 7 * place
-        if byte < 0x80:
-            return number & 0xFFFF_FFFF_FFFF_FFFF, at + place + 1
-    raise ValueError("a number has at most 10 bytes")
-
-
-def _slice(message: bytes, at: int, length: int) -> bytes:
-    if len(message) < at + length:
-        raise ValueError("the message ends too early")
-    return message[at : at + length]
-
-
-# Lists of servers
-
-
-# Unicode's White_Space. Python's \s has four more characters.
-_SPACES = re.compile(r"[^\S\x1c-\x1f]+")
-# What a resolver may take for an IPv4 address in decimal, octal, hex or short form.
-_NUMERIC = re.compile(r"([0-9]*|0[xX][0-9a-fA-F]*)(\.([0-9]*|0[xX][0-9a-fA-F]*))*")
-
-
-def _find_hosts(given: object) -> List[_Host]:
-    hosts: List[_Host] = []
-    unknown: List[str] = []
-    for place, name, entry in _entries(given):
-        hosts.append(_Host(name, *_parted(entry, place)))
-        try:
-            hosts[-1].look_up()
-        except (OSError, UnicodeError) as error:
-            unknown.append("%s: cannot look up the host: %s" % (place, _shown(str(error))))
-    if len(unknown) == len(hosts):
-        raise ServersError(unknown[0] if unknown else "the server list is empty")
-    for text in unknown:
-        warnings.warn("left out: " + text, stacklevel=3)
-    return hosts
-
-
-def _servers_of(hosts: List[_Host]) -> List[_Server]:
-    """One server per address. A name yields only those that no IP address and no earlier name provides."""
-    listed = {server.address for host in hosts if not host.is_name() for server in host.servers}
-    servers: List[_Server] = []
-    for host in hosts:
-        kept = [server for server in host.servers if not host.is_name() or server.address not in listed]
-        listed.update(server.address for server in kept)
-        servers += kept
-    return servers
-
-
-def _in_one_family(servers: List[_Server]) -> List[_Server]:
-    """Maps the IPv4 addresses of a mixed list to IPv6, so that one socket reaches all servers."""
-    ipv4 = [server for server in servers if server.family == socket.AF_INET]
-    if len(ipv4) == len(servers):
-        return servers
-    mapped = {one: ("::ffff:" + one.address[0], one.address[1], 0, 0) for one in ipv4}
-    return [one._replace(family=socket.AF_INET6, address=mapped.get(one, one.address)) for one in servers]
-
-
-def _entries(given: object) -> Iterator[Tuple[str, str, str]]:
-    """For each server of a list: where it is written, its name as written, and its HOST:PORT."""
-    if isinstance(given, os.PathLike) or isinstance(given, str) and (given == "-" or os.path.exists(given)):
-        yield from _lines(os.fspath(given))
-        return
-    if isinstance(given, str):
-        if given and ":" not in given:
-            raise ServersError('"%s" is neither an existing file nor HOST:PORT' % _shown(given))
-        given = given.split(",")
-    for one in given:  # type: ignore[attr-defined]
-        entry = one.strip() if isinstance(one, str) else _joined(*one)
-        if entry:
-            yield 'server "%s"' % _shown(entry), entry, entry
-
-
-def _lines(path: str) -> Iterator[Tuple[str, str, str]]:
-    try:
-        data = _read(path, _LIST_BYTES_MAX)
-        is_utf16 = data[:2] in (b"\xff\xfe", b"\xfe\xff")
-        # Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
-        text = data[: len(data) & ~1].decode("utf-16") if is_utf16 else data.decode("utf-8-sig", "replace")
-    except (OSError, UnicodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "invalid UTF-16; save the file as UTF-8"
-        raise ServersError("cannot read server list %s: %s" % (_shown(path), why)) from error
-    lines = re.split("\r\n|\r|\n", text)
-    rows = [[column for column in _SPACES.split(line.split("#")[0]) if column] for line in lines]
-    if not any(rows):
-        raise ServersError("server list %s has no servers in it" % _shown(path))
-    # One line without a port among others is a mistake.
-    port = "" if any(":" in column for columns in rows for column in columns) else ":%d" % _DEFAULT_PORT
-    for number, (line, columns) in enumerate(zip(lines, rows), 1):
-        if not columns:
-            continue
-        place = _shown('%s line %d: "%s"' % (path, number, line.strip()))
-        # The second column names the site of a server.
-        if 2 < len(columns) or ":" in "".join(columns[1:]):
-            raise ServersError(place + ": write one HOST:PORT and at most one SITE (without a colon)")
-        yield place, columns[0], columns[0] + port
-
-
-def _parted(entry: str, place: str) -> Tuple[str, int]:
-    """Splits HOST:PORT."""
-    host, colon, port = entry.rpartition(":")
-    if not colon:
-        raise ServersError(place + ": no port; write HOST:PORT")
-    digits = port.lstrip("0")
-    if not re.fullmatch("[0-9]{1,5}", digits) or 65_535 < int(digits):
-        raise ServersError('%s: port "%s" is not a number from 1 to 65535' % (place, _shown(port)))
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        raise ServersError(place + ": an IPv6 address needs brackets: [ADDRESS]:PORT")
-    if not host or _SPACES.search(host):
-        raise ServersError(place + ": no host; write one HOST:PORT")
-    canonical = _canonical_host(host)
-    if canonical is None:
-        advice = "write a name, or an IPv4 address as four decimal numbers"
-        raise ServersError('%s: "%s" is not a valid host; %s' % (place, _shown(host), advice))
-    return canonical, int(digits)
-
-
-def _canonical_host(host: str) -> Optional[str]:
-    """Drops the leading zeros of an IPv4 address, which a resolver reads as octal. None for other numeric forms."""
-    if _shown(host) != host:
-        return None
-    # An IPv6 address may end in an IPv4 one.
-    prefix, colon, tail = host.rpartition(":")
-    if not _NUMERIC.fullmatch(tail) or (colon and "." not in tail):
-        return host
-    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){3}", tail):
-        return None
-    octets = [int(part) for part in tail.split(".")]
-    if 255 < max(octets) or (octets[0] == 0 and any(octets)):
-        return None
-    return prefix + colon + ".".join(map(str, octets))
-
-
-def _read(path: Union[str, "os.PathLike[str]"], bytes_max: int) -> bytes:
-    """Reads a file of limited size; "-" is standard input."""
-    with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-        data = file.read(bytes_max + 1)
-    if bytes_max < len(data):
-        raise OSError(errno.EFBIG, "exceeds the size limit of %d KiB" % (bytes_max >> 10))
-    return data
-
-
-def _shown(text: str) -> str:
-    """Escapes the characters that would control a terminal."""
-    controls = "[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
-    return re.sub(controls, lambda found: "\\u{%x}" % ord(found.group()), text)
-
-
-def _joined(host: str, port: int) -> str:
-    return "[%s]:%s" % (host, port) if ":" in host else "%s:%s" % (host, port)
 
 
 def _main() -> int:

@@ -88,6 +88,7 @@ def stages(profile: str) -> Iterator[Check]:
     mypy = "MYPYPATH=client/python $LINTERS/mypy --strict --follow-imports=silent --cache-dir $LINTERS/../cache"
     yield Check("mypy", f"{mypy} tests/runner {scripts('*.py', outside=('tests/', 'client/tests/'))}", ("mypy",))
     yield Check("shellcheck", f"shellcheck .ci/run {scripts('*.sh')}", ("shellcheck",))
+    yield Check("scripts::single-files", "python3 -B client/amalgamate.py --check")
     for path in sorted(Path("tests").glob("*_test.py")):
         command = f"PYTHONPATH=tests:testclient:client/python python3 -B -m unittest {path.stem}"
         needs = ("git",) if path.stem == "release_test" else ()
