@@ -434,8 +434,8 @@ fn headings_that_code_names_exist() {
                     page.unwrap_or_else(|| panic!("{} names a page that is not there", path.display()));
                 let text = fs::read_to_string(&page).expect("readable");
                 let mut headings = text.lines().filter(|line| line.starts_with('#'));
-                let is_there = headings.any(|line| line.trim_start_matches(['#', ' ']) == heading);
-                assert!(is_there, "{} names \"{heading}\", which {} lacks", path.display(), page.display());
+                let is_present = headings.any(|line| line.trim_start_matches(['#', ' ']) == heading);
+                assert!(is_present, "{} names \"{heading}\", which {} lacks", path.display(), page.display());
             }
         }
     }

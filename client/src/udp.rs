@@ -48,7 +48,7 @@ fn request_buffer(mut set: impl FnMut(usize) -> io::Result<()>) {
 }
 
 /// Whether an error is transient: a timeout, a signal, a full buffer, or an ICMP error for an earlier datagram.
-pub(crate) fn is_passing(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     error.raw_os_error() == Some(ENOBUFS)
         || matches!(
             error.kind(),

@@ -409,7 +409,7 @@ mod ports;
 mod tests {
     use super::*;
     use violet_cli_support::signals::uninterrupted;
-    use violet_link::{Endpoint, Ends};
+    use violet_link::{Endpoint, EndpointSet};
 
     fn socket(address: &str) -> UdpSocket {
         let socket = UdpSocket::bind(address).expect("free");
@@ -448,7 +448,7 @@ mod tests {
             (&buffer[..length], from.to_string()),
             (&b"n2 answers"[..], format!("127.128.0.2:{port}"))
         );
-        let isolate = Control::Isolate(Ends::one(Endpoint(2)));
+        let isolate = Control::Isolate(EndpointSet::one(Endpoint(2)));
         lock(&shared).links.apply(&isolate).expect("few changes");
         first.send_to(b"lost", format!("127.128.0.2:{port}")).expect("sent");
         client.send_to(b"after it", format!("127.128.0.1:{port}")).expect("sent");

@@ -73,7 +73,7 @@ impl OwnAddress {
 }
 
 /// What makes two datagrams the same request: the client's id *and* all other bytes. Real clients reuse
-/// ids (some draw them from 16 bits), and repeats of one request are identical to the byte. A hash of
+/// ids (some draw them from 16 bits), and retries of one request are identical to the byte. A hash of
 /// 128 bits over the whole datagram, the same on every machine.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestKey(pub u128);
@@ -133,7 +133,7 @@ impl Form {
     /// Whether it is a set.
     #[must_use]
     #[inline]
-    pub fn is_set(self) -> bool {
+    pub fn is_siblings(self) -> bool {
         self == Self::Set
     }
 }

@@ -78,14 +78,14 @@ pub struct Bugs {
     pub retired_requests_run_again: bool,
     /// A holder reports no record of a request that its session has acknowledged.
     pub completion_checks_ignore_sessions: bool,
-    /// A minority that has evicted the majority behaves as if that had crashed.
-    pub evicted_majority_is_forgotten: bool,
+    /// A minority that has removed the majority behaves as if that had crashed.
+    pub removed_majority_is_forgotten: bool,
     /// `fence-after-ms` applies even above a peer's `suspect-after-ms`.
     pub fence_timeout_is_not_lowered: bool,
     /// A write skips a responsive replica after a timeout, without fencing it.
     pub late_replicas_are_not_fenced: bool,
-    /// A member that was evicted without noticing it keeps serving its old copies.
-    pub evicted_members_are_not_told: bool,
+    /// A member that was removed without noticing it keeps serving its old copies.
+    pub removed_members_are_not_told: bool,
     /// A peer that sends but never replies is not bypassed.
     pub any_frame_proves_liveness: bool,
     /// A REMOVE that finds no value writes no new tombstone.
@@ -275,13 +275,13 @@ pub struct Bugs {
     /// New members join while all their peers wait for members with newer data.
     pub new_members_skip_barrier: bool,
     /// Heartbeats of a member that replays its log are ignored.
-    pub loading_members_are_evicted: bool,
+    pub loading_members_are_removed: bool,
     /// `await-members-s` expires although a member is replaying its log.
     pub loading_members_are_not_awaited: bool,
-    /// Heartbeats keep a member in the layout although another member has evicted it.
-    pub eviction_is_deferred_without_agreement: bool,
-    /// A node that evicted a loading member during its own pause or isolation does not follow its peers.
-    pub resumed_nodes_evict_loading_members: bool,
+    /// Heartbeats keep a member in the layout although another member has removed it.
+    pub removal_is_deferred_without_agreement: bool,
+    /// A node that removed a loading member during its own pause or isolation does not follow its peers.
+    pub resumed_nodes_remove_loading_members: bool,
     /// The first holder in a chain acknowledges the write without forwarding it.
     pub chains_end_early: bool,
     /// A node attributes its own queueing delay to replicas.
@@ -556,7 +556,7 @@ pub struct Bugs {
     pub scans_list_one_copy: bool,
     /// Scan: a cursor continues in a copy that has changed hands.
     pub scans_ignore_stamps: bool,
-    /// Scan: a node that is cut off lists its own copies.
+    /// Scan: a node that is isolated lists its own copies.
     pub scans_need_no_other_member: bool,
     /// Scan: the start of a copy that was listed ahead counts as all of it.
     pub scans_take_parts_for_copies: bool,
@@ -685,8 +685,8 @@ pub struct Bugs {
     /// A member of a chain lists a copy with unconfirmed writes.
     pub scans_see_unconfirmed_writes: bool,
     /// A lost site leaves the layout although its copies do not fit.
-    pub lost_sites_are_evicted: bool,
-    /// A node keeps a lost site in its layout although another member has evicted it.
+    pub lost_sites_are_removed: bool,
+    /// A node keeps a lost site in its layout although another member has removed it.
     pub sites_are_retained_without_agreement: bool,
     /// A turn stays valid through a stall, a fence and a new view.
     pub turns_never_expire: bool,

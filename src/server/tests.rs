@@ -445,7 +445,7 @@ fn a_server_starts_leaves_and_stops() {
             now: clock.now(),
             pid: 1,
             seed: 1,
-            accord: crate::peer::greeting::Accord::new([1; 32], Vec::new()),
+            cluster_config: crate::peer::greeting::ClusterConfig::new([1; 32], Vec::new()),
             members: vec![],
             log: None,
             huge_pages: false,

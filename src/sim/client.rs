@@ -1,7 +1,7 @@
 //! Clients: the real retry logic of the client library, driven by scripts or by habit.
 //!
 //! Each logical client has its own address and one request in progress. Retries are the exchange's;
-//! beside them a client may send *repeats*: the same bytes from another port to another front end, up
+//! beside them a client may send *late retries*: the same bytes from another port to another front end, up
 //! to eight seconds later, as networks and impatient users do. A client that *needs its front end*
 //! takes replies only from the address it asked, as a connected socket does.
 
@@ -20,10 +20,10 @@ use violet_client::{
 };
 use violet_link::Rng;
 
-/// The port of a client's exchange; repeats leave from others.
+/// The port of a client's exchange; late retries leave from others.
 const PORT: u16 = 5000;
-/// A repeat comes at most this long after the request was first sent: what a server must recognise.
-pub const REPEAT_WITHIN: Duration = Duration::from_secs(8);
+/// A late retry comes at most this long after the request was first sent: what a server must recognise.
+pub const LATE_RETRY_WITHIN: Duration = Duration::from_secs(8);
 
 /// A datagram that a client wants sent.
 #[derive(Clone, Debug)]
@@ -51,8 +51,8 @@ pub struct Habits {
     pub put: u32,
     /// REMOVEs; the rest is GETs.
     pub remove: u32,
-    /// Repeats of a request.
-    pub repeat: u32,
+    /// Late retries of a request.
+    pub late_retry: u32,
     /// PUTs of a key of its own, which is then read.
     pub unique: u32,
     /// Rounds of wipe-outs over all nodes.
@@ -82,7 +82,7 @@ struct Running {
 }
 
 #[derive(Debug)]
-struct Repeat {
+struct LateRetry {
     at: Instant,
     op: OpId,
     datagram: ClientDatagram,
@@ -97,7 +97,7 @@ pub struct Client {
     nodes: usize,
     rng: Rng,
     running: Option<Running>,
-    repeats: Vec<Repeat>,
+    late_retries: Vec<LateRetry>,
     /// Mutations by id, with the first answer to each.
     answers: BTreeMap<MessageId, (OpId, Option<Status>)>,
     count: u64,
@@ -138,7 +138,7 @@ impl Client {
             nodes,
             rng: Rng::of_part(seed, "client", number as u64),
             running: None,
-            repeats: Vec::new(),
+            late_retries: Vec::new(),
             answers: BTreeMap::new(),
             count: 0,
             idle_until: BEGIN,
@@ -179,7 +179,7 @@ impl Client {
     /// Whether it waits for nothing.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.running.is_none() && self.repeats.is_empty()
+        self.running.is_none() && self.late_retries.is_empty()
     }
 
     /// Starts a request; the next turn sends it.
@@ -238,20 +238,20 @@ impl Client {
         datagrams: &mut Vec<ClientDatagram>,
     ) {
         loop {
-            self.send_repeats(now, history, datagrams);
-            let next_repeat = self.repeats.iter().map(|repeat| repeat.at).min().unwrap_or(Instant::FAR);
+            self.send_late_retries(now, history, datagrams);
+            let next_retry = self.late_retries.iter().map(|retry| retry.at).min().unwrap_or(Instant::FAR);
             let Some(running) = &mut self.running else {
                 let next = self.start_something(now, history, hosts);
                 if next == now {
                     continue;
                 }
-                self.next_at = next.min(next_repeat);
+                self.next_at = next.min(next_retry);
                 return;
             };
             match running.exchange.poll(now.since(BEGIN)) {
                 Step::Send => self.send(now, history, hosts, datagrams),
                 Step::WaitUntil(time) => {
-                    self.next_at = (BEGIN + time).min(next_repeat);
+                    self.next_at = (BEGIN + time).min(next_retry);
                     return;
                 }
                 Step::Done => self.end(now, history, hosts),
@@ -285,9 +285,9 @@ impl Client {
             running.node = pick(&mut self.rng, hosts);
         }
         if running.id != running.exchange.id() {
-            // Refused for overload, the request starts over as another one. Repeats of the old one must not run late.
+            // Refused for overload, the request starts over as another one. Late retries of the old one must not run late.
             let op = running.op;
-            self.repeats.retain(|repeat| repeat.op != op);
+            self.late_retries.retain(|retry| retry.op != op);
             history.ops[op].abandon_id();
             running.id = running.exchange.id();
             if history.ops[op].action != Action::Get {
@@ -314,15 +314,15 @@ impl Client {
             bytes,
         }));
         if is_first && !is_wipe {
-            self.plan_repeats(now, hosts);
+            self.plan_late_retries(now, hosts);
         }
     }
 
-    fn plan_repeats(&mut self, now: Instant, hosts: &[Host]) {
+    fn plan_late_retries(&mut self, now: Instant, hosts: &[Host]) {
         const SHORTLY: Duration = Duration::from_millis(60);
         let (Some(habits), Some(running)) = (&self.habits, &self.running) else { return };
-        while self.rng.chance(habits.repeat) {
-            let within = if self.rng.chance(600_000) { SHORTLY } else { REPEAT_WITHIN };
+        while self.rng.chance(habits.late_retry) {
+            let within = if self.rng.chance(600_000) { SHORTLY } else { LATE_RETRY_WITHIN };
             let datagram = ClientDatagram {
                 op: Some(running.op),
                 node: pick(&mut self.rng, hosts),
@@ -330,19 +330,24 @@ impl Client {
                 bytes: running.exchange.datagram().to_vec(),
             };
             let at = now + self.rng.time(Duration::ZERO, within);
-            self.repeats.push(Repeat { at, op: running.op, datagram });
+            self.late_retries.push(LateRetry { at, op: running.op, datagram });
         }
     }
 
-    fn send_repeats(&mut self, now: Instant, history: &mut History, datagrams: &mut Vec<ClientDatagram>) {
-        let due = |repeat: &mut Repeat| repeat.at <= now;
-        for repeat in self.repeats.extract_if(.., due) {
-            let op = &mut history.ops[repeat.op];
+    fn send_late_retries(
+        &mut self,
+        now: Instant,
+        history: &mut History,
+        datagrams: &mut Vec<ClientDatagram>,
+    ) {
+        let due = |retry: &mut LateRetry| retry.at <= now;
+        for retry in self.late_retries.extract_if(.., due) {
+            let op = &mut history.ops[retry.op];
             op.last_sent = op.last_sent.max(now);
             if op.returned.is_none() {
-                op.front_ends.insert(repeat.datagram.node);
+                op.front_ends.insert(retry.datagram.node);
             }
-            datagrams.push(repeat.datagram);
+            datagrams.push(retry.datagram);
         }
     }
 

@@ -77,7 +77,7 @@ pub struct Partition {
     /// When the links were cut.
     pub since: Instant,
     /// When a node first lacked a running node of the other side in its layout.
-    pub evicted: Instant,
+    pub removed: Instant,
     /// When the links were restored.
     pub healed: Instant,
     /// When the failure detectors had noticed that.
@@ -91,7 +91,7 @@ impl Partition {
     #[must_use]
     pub fn new(blocked: BTreeSet<(usize, usize)>, since: Instant) -> Self {
         let never = Instant::FAR;
-        Self { blocked, since, evicted: never, healed: never, reconnected: never, recovered: never }
+        Self { blocked, since, removed: never, healed: never, reconnected: never, recovered: never }
     }
 
     /// The window from its start until one of its stages.

@@ -116,8 +116,8 @@ impl Fault {
             }
             Self::CutPower(nodes) => {
                 tally.power_cuts += 1;
-                let is_there = |node: &usize| world.hosts[*node].has_process();
-                let nodes: Vec<usize> = nodes.iter().copied().filter(is_there).collect();
+                let is_present = |node: &usize| world.hosts[*node].has_process();
+                let nodes: Vec<usize> = nodes.iter().copied().filter(is_present).collect();
                 world.cut_power(&nodes);
             }
             Self::SlowDisk(node, time) => world.hosts[*node].slow_disk_down(*time),
@@ -351,7 +351,7 @@ pub fn plan(
 
 type Faults = Vec<(Instant, Fault)>;
 
-/// Nodes are away for long, one at a time or several at once, stopped or dead or cut off.
+/// Nodes are away for long, one at a time or several at once, stopped or dead or isolated.
 fn plan_absences(nodes: usize, plan: &mut Faults, (from, until): (Instant, Instant), rng: &mut Rng) {
     let longest = until.since(from) / 4 + Duration::from_secs(rng.below(20));
     match rng.below(4) {

@@ -203,7 +203,7 @@ pub struct History {
     requests: BTreeMap<RequestKey, OpId>,
     /// For each key its acknowledged writes that are not lost.
     kept: Vec<Vec<(Version, OpId)>>,
-    /// For each key the versions of removals, those of repeats included.
+    /// For each key the versions of removals, those of retries included.
     removals: BTreeMap<usize, BTreeSet<Version>>,
 }
 
@@ -295,7 +295,7 @@ impl History {
         let is_known = |host: &Host, durable_within: Duration| {
             !(host.came_at..host.came_at + KNOWN_AFTER + durable_within).contains(&power_cut_at)
         };
-        let is_there = |host: &Host| match host.state {
+        let is_present = |host: &Host| match host.state {
             State::Up => {
                 let is_awaited = host.durable_within().is_none_or(|within| is_known(host, within));
                 host.resumed_at + BACK_AFTER < now
@@ -314,7 +314,7 @@ impl History {
                         !process.node.states().is_current(process.node.view().partition_of(key.as_bytes()))
                     })
             };
-            is_there(&hosts[*node])
+            is_present(&hosts[*node])
                 && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
                 && !is_stuck()
                 && !is_stray_copy(hosts, *node, key, now)
@@ -359,7 +359,7 @@ impl History {
         self.note_write(&Write { key, version, value, form: crate::ids::Form::Plain, request });
     }
 
-    /// Whether a removal of a key, perhaps a repeat of an old one, came after this version and before then.
+    /// Whether a removal of a key, perhaps a retry of an old one, came after this version and before then.
     #[must_use]
     pub fn is_removed_after(&self, key: usize, version: Option<Version>, until: Instant) -> bool {
         let removals = self.removals.get(&key).into_iter().flatten();

@@ -9,7 +9,7 @@ use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use violet_link::presets::Preset;
-use violet_link::{Counts, Endpoint, Ends, Settings};
+use violet_link::{Counts, Endpoint, EndpointSet, Settings};
 
 const NODE_PORT: u16 = 4410;
 
@@ -130,7 +130,7 @@ impl Network {
     /// # Errors
     /// The word that is wrong, and what is allowed.
     pub fn worsen(&mut self, place: Place, change: &str) -> Result<(), String> {
-        let (change, ends) = (Settings::parse_change(change)?, Ends::one(place.endpoint()));
+        let (change, ends) = (Settings::parse_change(change)?, EndpointSet::one(place.endpoint()));
         violet_link::Control::Bad(ends, change).apply(&mut self.links).map_err(|error| error.to_string())
     }
 
@@ -139,8 +139,8 @@ impl Network {
     /// # Errors
     /// The word that is wrong, and what is allowed.
     pub fn change_between(&mut self, from: &[usize], to: &[usize], change: &str) -> Result<(), String> {
-        let [from, to] =
-            [from, to].map(|nodes| Ends::Only(nodes.iter().map(|it| Place::Node(*it).endpoint()).collect()));
+        let [from, to] = [from, to]
+            .map(|nodes| EndpointSet::Only(nodes.iter().map(|it| Place::Node(*it).endpoint()).collect()));
         violet_link::Control::Set(from, to, Settings::parse_change(change)?)
             .apply(&mut self.links)
             .map_err(|error| error.to_string())
@@ -148,7 +148,8 @@ impl Network {
 
     /// Cuts the links between two groups, in one direction or both.
     pub fn cut(&mut self, some: &[Place], others: &[Place], both_ways: bool) {
-        let ends = |places: &[Place]| Ends::Only(places.iter().map(|place| place.endpoint()).collect());
+        let ends =
+            |places: &[Place]| EndpointSet::Only(places.iter().map(|place| place.endpoint()).collect());
         let (some, others) = (ends(some), ends(others));
         self.links.cut(&some, &others);
         if both_ways {

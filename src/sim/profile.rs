@@ -83,7 +83,7 @@ pub enum FaultProfile {
 /// Faults that only some seeds of a profile have.
 #[derive(Clone, Copy, Debug)]
 pub struct Variant {
-    /// The first network partition outlasts eviction.
+    /// The first network partition outlasts member removal.
     pub long_partition: bool,
     /// Peer links drop large datagrams.
     pub size_loss: bool,

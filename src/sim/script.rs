@@ -3,7 +3,7 @@
 //! [`play`] runs the commands of a script and returns the script with the output that they had, so a
 //! test compares whole files and `UPDATE_EXPECT=1` rewrites them. A node is named `n1`, or by its place
 //! on the preference list of a key: `k.0` coordinates `k`, `k.1` is the next replica. The commands are
-//! listed at [`Script::obey`]. A check that fails adds a line with `FAILED` to the output of the current command.
+//! listed at [`Script::execute`]. A check that fails adds a line with `FAILED` to the output of the current command.
 
 mod backups;
 mod batch;
@@ -43,8 +43,8 @@ use violet_link::Settings;
 
 /// A request without an answer is given up by then.
 const PATIENCE: Duration = Duration::from_secs(12);
-/// How long a repeat is waited for.
-const REPEAT_WAIT: Duration = Duration::from_millis(400);
+/// How long a retry is waited for.
+const RETRY_WAIT: Duration = Duration::from_millis(400);
 /// Requests that take no longer are not worth a word.
 const SLOW: Duration = Duration::from_millis(50);
 /// The same for one alone, which may be repeated once or twice.
@@ -107,7 +107,7 @@ pub fn run(text: &str, bugs: Bugs, is_traced: bool) -> Result<Played, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let output = script.obey(line).map_err(|why| format!("line {}: {line}: {why}", number + 1))?;
+        let output = script.execute(line).map_err(|why| format!("line {}: {line}: {why}", number + 1))?;
         for line in output {
             played.push_str(&format!("  {line}\n"));
         }
@@ -251,7 +251,7 @@ impl Script {
     /// acknowledged                         how many of each node's tombstones are acknowledged
     /// holders k, place k, members NODE, hints, fenced, who, ledger, gone, lost, tombstones
     /// ```
-    fn obey(&mut self, line: &str) -> Output {
+    fn execute(&mut self, line: &str) -> Output {
         let line = &line.replace("$refused", &self.refused);
         let (command, rest) = line.split_once(' ').unwrap_or((line, ""));
         match command {

@@ -58,15 +58,15 @@ const CONTENTION_LEAD: Duration = Duration::from_millis(50);
 const SETTLE: Duration = Duration::from_millis(1_500);
 /// The same when messages between them take as long as in the wide area.
 const SETTLE_FAR: Duration = Duration::from_secs(10);
-/// After everything is mended the nodes must come to rest within this time: owners compare what they
+/// After everything is mended the nodes must come to rest within this time: replicas compare what they
 /// hold every ten seconds, and a difference may need to go round.
 const REST_WITHIN: Duration = Duration::from_secs(60);
-/// Marks of removals go at most this long after their grace: owners must have agreed, with a margin.
+/// Marks of removals go at most this long after their grace: replicas must have agreed, with a margin.
 const TOMBSTONES_WITHIN: Duration = Duration::from_secs(40);
 /// Clients go on for this long after everything was mended.
 const AFTERMATH: Duration = Duration::from_secs(9);
 /// From this long after the mending no read may miss anything: members that were called down are back, and a node that
-/// was cut off without knowing it has got its hints.
+/// was isolated without knowing it has got its hints.
 const MENDED_WITHIN: Duration = Duration::from_secs(4);
 /// Final reads, at most; with more keys and nodes not every key is read through every node.
 const PROBES_MAX: usize = 20_000;
@@ -150,7 +150,7 @@ pub fn run(options: &Options) -> Run {
     }
     let mut stage = Stage::new(options, profile, nodes, rng);
     let trouble = options.timeline.as_ref().map_or(options.trouble, |timeline| timeline.time());
-    stage.suffer(trouble.max(stage.trouble_min()));
+    stage.inject_faults(trouble.max(stage.trouble_min()));
     let rested_after = stage.rest();
     stage.check_idle();
     stage.look();
@@ -348,7 +348,7 @@ impl Stage {
     }
 
     /// Clients work while things go wrong.
-    fn suffer(&mut self, trouble: Duration) {
+    fn inject_faults(&mut self, trouble: Duration) {
         for node in 0..self.first {
             self.world.start(node);
             self.world.run_for(self.rng.time(Duration::ZERO, Duration::from_millis(100)));

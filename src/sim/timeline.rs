@@ -80,7 +80,7 @@ impl Timeline {
             world.run_until(begin + at);
             while let Some(control) = timeline.take_due(at) {
                 count(&control, tally);
-                if let Err(why) = world.obey(&control) {
+                if let Err(why) = world.execute(&control) {
                     return Some(Violation {
                         claim: "the timeline is valid",
                         story: format!("{control}: {why}"),
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
     use violet_link::Cause;
 
-    /// The coast is cut off and healed, a node is bad, another one stands still, a third one dies.
+    /// The coast is isolated and healed, a node is bad, another one stands still, a third one dies.
     const FILE: &str = r#"
         preset = "us"
         nodes = 10

@@ -2,7 +2,7 @@
 
 use super::network::Place;
 use crate::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
-use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, glance};
+use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, peek};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use violet_client::wire::{self, Accept};
@@ -60,7 +60,7 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
     if !bytes.starts_with(&PEER_MAGIC) {
         return Kind::Request;
     }
-    match glance(bytes).next() {
+    match peek(bytes).next() {
         Some((_, Message::Forward { .. } | Message::Forwards { .. })) => Kind::Forward,
         Some((
             _,
@@ -102,8 +102,8 @@ pub fn datagram(from: SocketAddr, to: SocketAddr, bytes: &[u8]) -> String {
     let result = if bytes.starts_with(&GOSSIP_MAGIC) {
         write!(line, "gossip, {} bytes", bytes.len())
     } else if bytes.starts_with(&PEER_MAGIC) {
-        line += if glance(bytes).next().is_none() { "damaged frame" } else { "" };
-        glance(bytes).enumerate().try_for_each(|(number, message)| {
+        line += if peek(bytes).next().is_none() { "damaged frame" } else { "" };
+        peek(bytes).enumerate().try_for_each(|(number, message)| {
             line += if number == 0 { "" } else { " + " };
             describe(&mut line, message)
         })

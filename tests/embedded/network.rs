@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use violet::config::Config;
 use violet::metrics::Metric;
 use violet::node::Boot;
-use violet::peer::greeting::Accord;
+use violet::peer::greeting::ClusterConfig;
 use violet::server::{Clock, Server};
 use violet_cli_support::signals::uninterrupted;
 use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Status, Value};
@@ -95,7 +95,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
         now: clock.now(),
         pid: std::process::id(),
         seed: 1,
-        accord: Accord::new([7; 32], config.shared()),
+        cluster_config: ClusterConfig::new([7; 32], config.shared()),
         members: members.to_vec(),
         log: None,
         huge_pages: false,

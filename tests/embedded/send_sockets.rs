@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use violet::config::Config;
 use violet::metrics::Metric;
 use violet::node::Boot;
-use violet::peer::greeting::Accord;
+use violet::peer::greeting::ClusterConfig;
 use violet::server::{Clock, Server};
 use violet_client::{Client, Format};
 
@@ -30,7 +30,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             now: clock.now(),
             pid: std::process::id(),
             seed: index as u64,
-            accord: Accord::new([7; 32], config.shared()),
+            cluster_config: ClusterConfig::new([7; 32], config.shared()),
             members: members.clone(),
             log: None,
             huge_pages: false,

@@ -81,12 +81,13 @@ fn what_was_acknowledged_outlives_every_kill() {
         let node = start(directory.path(), address);
         for (key, values) in &mut written {
             let found = get(&mut client, &format!("k{key}")).unwrap_or_default();
-            let safe = values.iter().rposition(|(at, _)| PROMISED_AFTER <= killed - *at).unwrap_or_default();
+            let durable =
+                values.iter().rposition(|(at, _)| PROMISED_AFTER <= killed - *at).unwrap_or_default();
             let place = values.iter().rposition(|(_, value)| *value == found);
-            let kept = place.is_some_and(|place| safe <= place) || (found.is_empty() && safe == 0);
+            let kept = place.is_some_and(|place| durable <= place) || (found.is_empty() && durable == 0);
             assert!(
                 kept,
-                "life {life}: k{key} has {} bytes, {} writes, {safe} of them safe",
+                "life {life}: k{key} has {} bytes, {} writes, {durable} of them safe",
                 found.len(),
                 values.len()
             );
@@ -97,7 +98,7 @@ fn what_was_acknowledged_outlives_every_kill() {
 }
 
 #[test]
-fn a_wipe_out_and_the_end_by_command_are_kept_and_repeats_are_known() {
+fn a_wipe_out_and_the_end_by_command_are_kept_and_retries_are_known() {
     let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
     let mut client = client(address);
     let node = start(directory.path(), address);

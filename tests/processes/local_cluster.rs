@@ -101,8 +101,8 @@ fn data_outlives_nodes_that_are_killed_all_at_once() {
     let client = || Client::new(vec![(Ipv4Addr::LOCALHOST, port).into()]).expect("a client");
     let found = || {
         let mut client = client();
-        let is_there = |number: &u32| client.get(&number.to_le_bytes()).expect("it answers").is_some();
-        (0..200_u32).filter(is_there).count()
+        let is_present = |number: &u32| client.get(&number.to_le_bytes()).expect("it answers").is_some();
+        (0..200_u32).filter(is_present).count()
     };
     let mut cluster = Standing::start(&mut violet(NODES + 1, &["--data"]));
     let mut writer = client();

@@ -281,7 +281,7 @@ fn a_wipe_out_is_kept_by_all_and_reaches_who_was_away() {
 }
 
 #[test]
-fn what_was_removed_elsewhere_does_not_come_back_with_its_old_owner() {
+fn what_was_removed_elsewhere_does_not_come_back_with_its_old_replica() {
     // scylladb/scylladb#14823: data moved to a new node and was removed there; the old owner crashed, and its log had it still.
     let directory = tempfile::tempdir().expect("a directory");
     let mut nodes = cluster(directory.path(), 3, &["--replicas", "1"]);

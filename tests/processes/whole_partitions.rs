@@ -58,12 +58,12 @@ fn what_was_read_comes_back_and_replaces_nothing_newer() {
     }
     assert!(read_all(&mut members, placement.partitions()).is_empty());
     client.put(b"k4", b"newer", 0).expect("stored");
-    let copied = |(name, (version, number, bytes, is_set)): (&Vec<u8>, &Read)| {
+    let copied = |(name, (version, number, bytes, is_structured)): (&Vec<u8>, &Read)| {
         let partition = placement.partition_of(name) as u16;
         let key = violet_client::Key::parse(name).expect("a key");
         // The bytes live as long as what was read.
         let value = Some(Value { bytes: Box::leak(bytes.clone().into_boxed_slice()), version: *number });
-        Copied { partition, key, version: *version, value, is_set: *is_set }
+        Copied { partition, key, version: *version, value, is_set: *is_structured }
     };
     let records: Vec<Copied<'_>> = before.iter().map(copied).collect();
     let kept = members.store(&records).expect("all answer");

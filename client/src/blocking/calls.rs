@@ -17,7 +17,7 @@ use crate::ids::{MessageIds, random_number};
 use crate::servers::ServerList;
 use crate::servers::list::POLL_INTERVAL;
 use crate::timing::answers_retry;
-use crate::udp::{SILENT_ATTEMPTS_MAX, is_filtered, is_passing, is_too_large, open, too_large, unsent};
+use crate::udp::{SILENT_ATTEMPTS_MAX, is_filtered, is_too_large, is_transient, open, too_large, unsent};
 use crate::wire::access::RefusalReply;
 use crate::wire::cluster::ClusterTag;
 use crate::wire::{self, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request};
@@ -139,7 +139,7 @@ impl Call {
                 Step::WaitUntil(time) => return Some(time),
                 Step::Done => return None,
                 Step::Send => {
-                    self.repeat_previous(now, sender);
+                    self.retry_previous(now, sender);
                     self.send(now, sender);
                 }
             }
@@ -149,11 +149,12 @@ impl Call {
 
     /// Before an attempt moves on from a server that got the request only once, sends it there again. That server then relays
     /// the reply itself, which gets through NAT.
-    fn repeat_previous(&mut self, now: Duration, sender: &mut Sender<'_>) {
+    fn retry_previous(&mut self, now: Duration, sender: &mut Sender<'_>) {
         let server_of = |attempt: usize| self.servers[attempt % self.servers.len()];
         let Some(last) = self.sent.checked_sub(1) else { return };
-        let was_repeated = last.checked_sub(1).is_some_and(|before| server_of(before) == server_of(last));
-        if !was_repeated && server_of(last) != server_of(self.sent) {
+        let was_retried_there =
+            last.checked_sub(1).is_some_and(|before| server_of(before) == server_of(last));
+        if !was_retried_there && server_of(last) != server_of(self.sent) {
             // Only the attempt itself reports errors.
             let server = server_of(last);
             let _ = self.send_to(now, server, sender);
@@ -169,7 +170,7 @@ impl Call {
             match self.send_to(now, self.server(), sender) {
                 Ok(_) => return self.unsent = None,
                 // A datagram that the system could not take now is as good as lost; the retries see to it.
-                Err(error) if is_passing(&error) => return self.unsent = None,
+                Err(error) if is_transient(&error) => return self.unsent = None,
                 Err(error) if is_too_large(&error) => {
                     return self.failure = Some(too_large(self.exchange.datagram().len()));
                 }
@@ -406,7 +407,7 @@ impl Sockets {
             socket.set_read_timeout(Some(wait))?;
             let (bytes, from) = match socket.recv_from(&mut self.buffer) {
                 Ok((length, from)) => (&self.buffer[..length], from),
-                Err(error) if is_passing(&error) => continue,
+                Err(error) if is_transient(&error) => continue,
                 Err(error) => return Err(error),
             };
             let now = self.started.elapsed();

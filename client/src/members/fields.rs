@@ -38,8 +38,8 @@ pub fn push_value(out: &mut Vec<u8>, value: Value<'_>) {
 
 /// Appends a record's content: a tombstone (`None`), a value or a sibling set.
 #[inline]
-pub fn push_content(out: &mut Vec<u8>, value: Option<Value<'_>>, is_set: bool) {
-    out.push(u8::from(value.is_some()) + u8::from(value.is_some() && is_set));
+pub fn push_content(out: &mut Vec<u8>, value: Option<Value<'_>>, is_structured: bool) {
+    out.push(u8::from(value.is_some()) + u8::from(value.is_some() && is_structured));
     if let Some(value) = value {
         push_value(out, value);
     }

@@ -90,7 +90,7 @@ fn invisible_part(bytes: &[u8]) -> Option<&'static str> {
         (text.contains('\r'), "a carriage return between its lines"),
         (text.contains(['\u{a0}', '\u{200b}', '\u{feff}']), "an invisible character"),
     ];
-    parts.into_iter().find_map(|(is_there, part)| is_there.then_some(part))
+    parts.into_iter().find_map(|(is_present, part)| is_present.then_some(part))
 }
 
 #[cfg(test)]

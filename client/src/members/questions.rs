@@ -270,8 +270,8 @@ pub(super) fn each_record(mut reader: Reader<'_>, mut each: impl FnMut(&Copied<'
         let partition = reader.u16()?;
         let version = reader.version()?;
         let key = reader.key()?;
-        let (value, is_set) = reader.content()?;
-        each(&Copied { partition, key, version, value, is_set });
+        let (value, is_structured) = reader.content()?;
+        each(&Copied { partition, key, version, value, is_set: is_structured });
     }
     Some(())
 }

@@ -224,7 +224,7 @@ struct Attempts {
     /// The server and the socket number of the last attempt.
     last_path: Option<(usize, u32)>,
     /// The attempt before it had the same.
-    is_repeated: bool,
+    is_retry_on_same_path: bool,
     /// The value is known to exceed a datagram.
     is_long: bool,
     backoff: Backoff,

@@ -12,7 +12,7 @@ use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
 use super::Datagrams;
-use crate::udp::{self, is_filtered, is_passing, is_too_large};
+use crate::udp::{self, is_filtered, is_too_large, is_transient};
 use crate::wire::DATAGRAM_BYTES_MAX;
 
 /// The limit of older kernels on the segments in one send.
@@ -179,7 +179,7 @@ impl Sockets {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // Windows reports ICMP errors here, with datagrams queued behind them.
-                Err(error) => self.is_drained &= !is_passing(&error),
+                Err(error) => self.is_drained &= !is_transient(&error),
             }
         }
         !self.is_drained
@@ -229,7 +229,7 @@ fn run_length(lengths: &[usize]) -> usize {
 /// Treats a transient send error as packet loss, which retries repair.
 fn ignore_loss(result: io::Result<usize>) -> io::Result<()> {
     match result {
-        Err(error) if !is_passing(&error) => Err(error),
+        Err(error) if !is_transient(&error) => Err(error),
         _ => Ok(()),
     }
 }

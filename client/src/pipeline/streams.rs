@@ -95,7 +95,7 @@ struct Failure {
     at: Duration,
     fault: Fault,
     /// Another stream to the server may work.
-    is_passing: bool,
+    is_transient: bool,
 }
 
 /// The time of the current run, and of the next.
@@ -195,7 +195,7 @@ impl<S: Read + Write> Streams<S> {
         let has_failed = self
             .failures
             .get(&server)
-            .is_some_and(|failure| !failure.is_passing && now < failure.at + FAILURE_MEMORY);
+            .is_some_and(|failure| !failure.is_transient && now < failure.at + FAILURE_MEMORY);
         if !has_failed && !self.connections.contains_key(&server) {
             self.open(now, server, connect);
         }
@@ -212,7 +212,7 @@ impl<S: Read + Write> Streams<S> {
             }
             Err(error) => {
                 self.failures
-                    .insert(server, Failure { at: now, fault: Fault::Io(error.kind()), is_passing: false });
+                    .insert(server, Failure { at: now, fault: Fault::Io(error.kind()), is_transient: false });
                 false
             }
         }
@@ -310,10 +310,10 @@ impl<S: Read + Write> Streams<S> {
             // The node responded, but the caller stopped polling during the handshake.
             let has_responded = connection.progress_at == now || fault != Fault::Io(ErrorKind::TimedOut);
             let was_cut_short = at < now && has_responded;
-            let is_passing = was_cut_short || [CLOSED, Fault::Refused(Status::Overload)].contains(&fault);
-            self.failures.insert(server, Failure { at, fault, is_passing });
+            let is_transient = was_cut_short || [CLOSED, Fault::Refused(Status::Overload)].contains(&fault);
+            self.failures.insert(server, Failure { at, fault, is_transient });
         } else if !connection.awaited.is_empty() {
-            self.failures.insert(server, Failure { at: now, fault, is_passing: true });
+            self.failures.insert(server, Failure { at: now, fault, is_transient: true });
         }
         if connection.is_open() && !connection.was_used && matches!(fault, Fault::Io(_)) {
             let waiting = self.transfers.values_mut().filter(|transfer| {
@@ -393,7 +393,7 @@ impl<S: Read + Write> Streams<S> {
                 let retries_closed = now < transfer.waiting_since + CLOSED_STALLS_MAX * timeouts.stall
                     || (transfer.is_persistent() && transfer.refused_rounds < CLOSED_ROUNDS_MIN);
                 let may_pass =
-                    |failure: &Failure| failure.is_passing && (failure.fault != CLOSED || retries_closed);
+                    |failure: &Failure| failure.is_transient && (failure.fault != CLOSED || retries_closed);
                 if transfer.can_fall_back() || (transfer.attempts == 0 && !failures().any(may_pass)) {
                     return Some(End::NoStream(self.cause(transfer)));
                 }
@@ -435,7 +435,7 @@ impl<S: Read + Write> Streams<S> {
         let (now, mut choice) = (self.clock.now, Choice::AllFailed);
         let has_alternative = transfer.can_fall_back() || (transfer.job.is_offer && transfer.attempts == 0);
         let is_ruled_out =
-            |failure: &Failure| transfer.round_at <= failure.at || (has_alternative && !failure.is_passing);
+            |failure: &Failure| transfer.round_at <= failure.at || (has_alternative && !failure.is_transient);
         for &server in &transfer.job.servers {
             let Some(connection) = self.connections.get(&server) else {
                 if self.failures.get(&server).is_some_and(is_ruled_out) || !self.open(now, server, connect) {

@@ -48,9 +48,9 @@ impl Vector {
             fields.get(field).copied().unwrap_or("").split_whitespace().map(str::to_owned).collect()
         };
         let flagged = |mut words: Vec<String>, flag: &str| {
-            let is_there = words.first().is_some_and(|word| word == flag);
-            words.drain(..usize::from(is_there));
-            (words, is_there)
+            let is_present = words.first().is_some_and(|word| word == flag);
+            words.drain(..usize::from(is_present));
+            (words, is_present)
         };
         let (means, is_request_exact) = flagged(words("means"), "exactly");
         let (answers, is_response_read_only) = flagged(words("answers"), "read-only");

@@ -18,7 +18,7 @@
 
 use crate::error::{Error, invalid};
 use crate::network::{Network, Way};
-use crate::roster::{Endpoint, Ends, Roster};
+use crate::roster::{Endpoint, EndpointSet, Roster};
 use crate::settings::{Change, Settings};
 use crate::units;
 use std::fmt;
@@ -27,17 +27,17 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
     /// Nothing passes between the two.
-    Partition(Ends, Ends),
+    Partition(EndpointSet, EndpointSet),
     /// Nothing passes from the first to the second.
-    Oneway(Ends, Ends),
+    Oneway(EndpointSet, EndpointSet),
     /// Nothing passes between these and all others.
-    Isolate(Ends),
+    Isolate(EndpointSet),
     /// Joins all that was cut.
     Heal,
     /// Changes links.
-    Set(Ends, Ends, Change),
+    Set(EndpointSet, EndpointSet, Change),
     /// Changes all links to and from these.
-    Bad(Ends, Change),
+    Bad(EndpointSet, Change),
     /// What each of these may send or receive, in bits a second; `None` is no limit.
     Limit(Vec<Endpoint>, Vec<(Way, Option<u64>)>),
     /// Multiplies all delays.
@@ -115,8 +115,8 @@ impl Control {
             Self::Heal => network.heal(),
             Self::Set(from, to, change) => network.change(from, to, change)?,
             Self::Bad(ends, change) => {
-                network.change(ends, &Ends::all(), change)?;
-                network.change(&Ends::all(), ends, change)?;
+                network.change(ends, &EndpointSet::all(), change)?;
+                network.change(&EndpointSet::all(), ends, change)?;
             }
             Self::Limit(ends, rates) => {
                 for (end, (way, rate)) in
@@ -162,13 +162,17 @@ impl fmt::Display for Control {
 
 /// Two groups with a word between them, or with a sign, which a shell would take for its own. `*` on one side means all
 /// ends that are not on the other.
-fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(Ends, Ends), Error> {
+fn two_sides(
+    text: &str,
+    [word, sign]: [&str; 2],
+    roster: &Roster,
+) -> Result<(EndpointSet, EndpointSet), Error> {
     let (left, right) = text
         .split_once(sign)
         .or_else(|| text.split_once(&format!(" {word} ")))
         .ok_or_else(|| invalid!("'{text}' is missing '{word}'; allowed: A {word} B, A{sign}B"))?;
     let (left, right) = (roster.resolve(left)?, roster.resolve(right)?);
-    let (left, right) = match (left == Ends::all(), right == Ends::all()) {
+    let (left, right) = match (left == EndpointSet::all(), right == EndpointSet::all()) {
         (true, true) => {
             return Err(invalid!("'{text}' has '*' on both sides; name the endpoints of at least one side"));
         }
@@ -185,7 +189,7 @@ fn two_sides(text: &str, [word, sign]: [&str; 2], roster: &Roster) -> Result<(En
 
 fn isolate(text: &str, roster: &Roster) -> Result<Control, Error> {
     let ends = roster.resolve(text)?;
-    if ends == Ends::all() {
+    if ends == EndpointSet::all() {
         return Err(invalid!("cannot isolate '*'; name a subset of the endpoints"));
     }
     Ok(Control::Isolate(ends))

@@ -26,6 +26,6 @@ pub use control::Control;
 pub use error::Error;
 pub use network::{Cause, Counts, Delivery, Network, Outcome, Parcel, Way};
 pub use rng::Rng;
-pub use roster::{Endpoint, Ends, Roster};
+pub use roster::{Endpoint, EndpointSet, Roster};
 pub use scenario::{Scenario, Timeline};
 pub use settings::{Change, Jitter, Loss, Settings};

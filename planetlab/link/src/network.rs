@@ -11,7 +11,7 @@
 use crate::error::Error;
 use crate::link::{Link, Shaper};
 use crate::rng::Rng;
-use crate::roster::{Endpoint, Ends};
+use crate::roster::{Endpoint, EndpointSet};
 use crate::rules::Rules;
 use crate::settings::{Change, Settings};
 use crate::units;
@@ -280,7 +280,7 @@ impl Network {
     ///
     /// # Errors
     /// Too many changes are in force.
-    pub fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), Error> {
+    pub fn change(&mut self, from: &EndpointSet, to: &EndpointSet, change: &Change) -> Result<(), Error> {
         self.rules.change(from, to, change)
     }
 
@@ -296,18 +296,18 @@ impl Network {
     }
 
     /// Cuts the links from some ends to some others, in this direction. What is inside both groups stays whole.
-    pub fn cut(&mut self, from: &Ends, to: &Ends) {
+    pub fn cut(&mut self, from: &EndpointSet, to: &EndpointSet) {
         self.rules.cut(from, to);
     }
 
     /// Cuts both directions between some ends and some others.
-    pub fn partition(&mut self, some: &Ends, others: &Ends) {
+    pub fn partition(&mut self, some: &EndpointSet, others: &EndpointSet) {
         self.cut(some, others);
         self.cut(others, some);
     }
 
     /// Cuts some ends off from all others; among themselves they stay joined.
-    pub fn isolate(&mut self, ends: &Ends) {
+    pub fn isolate(&mut self, ends: &EndpointSet) {
         self.partition(ends, &ends.others());
     }
 

@@ -44,14 +44,14 @@ impl fmt::Display for Endpoint {
 
 /// Some ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ends {
+pub enum EndpointSet {
     /// These.
     Only(BTreeSet<Endpoint>),
     /// All others, also those that have not been named yet.
     Except(BTreeSet<Endpoint>),
 }
 
-impl Ends {
+impl EndpointSet {
     /// All ends.
     #[must_use]
     pub fn all() -> Self {
@@ -83,7 +83,7 @@ impl Ends {
     }
 }
 
-impl fmt::Display for Ends {
+impl fmt::Display for EndpointSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names =
             |ends: &BTreeSet<Endpoint>| ends.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",");
@@ -133,11 +133,11 @@ impl Roster {
     }
 
     /// The ends that `n1`, `c1`, `n1-n5`, a site, `@area` or `*` stands for, or several of them with commas or blanks
-    /// between; `!` before the first of them means all others. What is printed for [`Ends`] reads back as the same.
+    /// between; `!` before the first of them means all others. What is printed for [`EndpointSet`] reads back as the same.
     ///
     /// # Errors
     /// The word that stands for no end, and what would stand for one.
-    pub fn resolve(&self, text: &str) -> Result<Ends, Error> {
+    pub fn resolve(&self, text: &str) -> Result<EndpointSet, Error> {
         if let Some(rest) = text.trim().strip_prefix('!') {
             return Ok(self.resolve(rest)?.others());
         }
@@ -145,19 +145,19 @@ impl Roster {
         let words = text.split([',', ' ']).filter(|word| !word.is_empty());
         for word in words {
             if word == "*" {
-                return Ok(Ends::all());
+                return Ok(EndpointSet::all());
             }
             ends.extend(self.meant_by(word)?);
         }
         if ends.is_empty() {
             return Err(invalid!("missing target; allowed: {}", self.allowed()));
         }
-        Ok(Ends::Only(ends))
+        Ok(EndpointSet::Only(ends))
     }
 
     /// The ends of the roster that are among these.
     #[must_use]
-    pub fn members(&self, ends: &Ends) -> Vec<Endpoint> {
+    pub fn members(&self, ends: &EndpointSet) -> Vec<Endpoint> {
         self.entries.iter().map(|entry| entry.end).filter(|end| ends.contains(*end)).collect()
     }
 

@@ -4,7 +4,7 @@
 
 use crate::error::Error;
 use crate::link::Link;
-use crate::roster::{Endpoint, Ends};
+use crate::roster::{Endpoint, EndpointSet};
 use crate::settings::{Change, Settings};
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ pub(crate) const CHANGES_MAX: usize = 10_000;
 
 #[derive(Debug)]
 struct Rule {
-    from: Ends,
-    to: Ends,
+    from: EndpointSet,
+    to: EndpointSet,
     change: Change,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Rules {
     laid: BTreeMap<(Endpoint, Endpoint), Settings>,
     changes: Vec<Rule>,
     delay_scale: f64,
-    cuts: Vec<(Ends, Ends)>,
+    cuts: Vec<(EndpointSet, EndpointSet)>,
     /// Counts what was done to all of these.
     revision: u64,
 }
@@ -81,7 +81,12 @@ impl Rules {
         self.revision += 1;
     }
 
-    pub(crate) fn change(&mut self, from: &Ends, to: &Ends, change: &Change) -> Result<(), Error> {
+    pub(crate) fn change(
+        &mut self,
+        from: &EndpointSet,
+        to: &EndpointSet,
+        change: &Change,
+    ) -> Result<(), Error> {
         let is_replaced = |rule: &Rule| rule.from == *from && rule.to == *to && change.covers(&rule.change);
         self.changes.retain(|rule| !is_replaced(rule));
         self.revision += 1;
@@ -103,7 +108,7 @@ impl Rules {
         self.revision += 1;
     }
 
-    pub(crate) fn cut(&mut self, from: &Ends, to: &Ends) {
+    pub(crate) fn cut(&mut self, from: &EndpointSet, to: &EndpointSet) {
         let cut = (from.clone(), to.clone());
         if !self.cuts.contains(&cut) {
             self.cuts.push(cut);

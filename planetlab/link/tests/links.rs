@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 use std::time::Duration;
 use violet_link::settings::Settings;
-use violet_link::{Cause, Control, Delivery, Endpoint, Ends, Loss, Network, Outcome, Parcel, Roster, Way};
+use violet_link::{
+    Cause, Control, Delivery, Endpoint, EndpointSet, Loss, Network, Outcome, Parcel, Roster, Way,
+};
 
 const A: Endpoint = Endpoint(1);
 const B: Endpoint = Endpoint(2);
@@ -127,7 +129,7 @@ fn a_congested_link_recovers_when_its_rate_is_raised() {
     let set = |change: &'static str| {
         move |network: &mut Network| {
             let change = Settings::parse_change(change).expect("it is allowed");
-            network.change(&Ends::one(A), &Ends::one(B), &change).expect("room");
+            network.change(&EndpointSet::one(A), &EndpointSet::one(B), &change).expect("room");
         }
     };
     // What waits, up to 256 KiB, takes 32 s at 64 kbit/s, 21 ms at 100 Mbit/s, and no time without a limit.
@@ -158,7 +160,7 @@ fn what_a_driver_puts_back_leaves_at_the_rate_that_there_is_now() {
     let sent: Vec<Outcome> = (0..20).map(|_| network.send(Duration::ZERO, A, B, parcel)).collect();
     assert_eq!(arrivals(&sent)[19], Duration::from_secs(2));
     let faster = Settings::parse_change("rate=1Mbit").expect("it is allowed");
-    network.change(&Ends::one(A), &Ends::one(B), &faster).expect("room");
+    network.change(&EndpointSet::one(A), &EndpointSet::one(B), &faster).expect("room");
     network.empty_queues();
     let now = Duration::from_secs(1);
     let left: Vec<u128> = (0..10).map(|_| network.wait_again(now, A, B, 1_250).as_millis()).collect();
@@ -172,7 +174,11 @@ fn a_path_that_became_shorter_is_short_at_once() {
     let mut network = network(1, "delay=10s");
     network.send(Duration::ZERO, A, B, SMALL);
     network
-        .change(&Ends::all(), &Ends::all(), &Settings::parse_change("delay=1ms").expect("allowed"))
+        .change(
+            &EndpointSet::all(),
+            &EndpointSet::all(),
+            &Settings::parse_change("delay=1ms").expect("allowed"),
+        )
         .expect("room");
     assert_eq!(arrivals(&[network.send(Duration::ZERO, A, B, SMALL)]), [Duration::from_millis(1)]);
 }
@@ -238,11 +244,11 @@ fn cuts_are_one_way_or_both_and_heal() {
         assert_eq!(network.is_cut(Endpoint(from), Endpoint(to)), is_cut);
         !is_cut
     };
-    network.cut(&Ends::one(A), &Ends::one(B));
+    network.cut(&EndpointSet::one(A), &EndpointSet::one(B));
     assert!(!is_open(&mut network, 1, 2) && is_open(&mut network, 2, 1));
     network.heal();
     assert!(is_open(&mut network, 1, 2));
-    let some = Ends::Only([A, B].into());
+    let some = EndpointSet::Only([A, B].into());
     network.isolate(&some);
     assert!(is_open(&mut network, 1, 2) && is_open(&mut network, 3, 4) && is_open(&mut network, 3, 3));
     for (from, to) in [(1, 3), (3, 1), (99, 2)] {
@@ -272,13 +278,13 @@ fn who_is_paused_or_down_neither_sends_nor_receives() {
 fn changes_count_from_the_last_to_the_first_and_can_be_undone() {
     let mut network = network(1, "delay=10ms");
     let change = |text| Settings::parse_change(text).expect("it is allowed");
-    network.change(&Ends::all(), &Ends::all(), &change("loss=1% delay=5ms")).expect("room");
-    network.change(&Ends::one(A), &Ends::all(), &change("delay=20ms")).expect("room");
+    network.change(&EndpointSet::all(), &EndpointSet::all(), &change("loss=1% delay=5ms")).expect("room");
+    network.change(&EndpointSet::one(A), &EndpointSet::all(), &change("delay=20ms")).expect("room");
     network.scale_delays(3.0);
     let link = network.settings(A, B);
     assert_eq!((link.delay, link.loss), (Duration::from_millis(60), Loss::Each(10_000)));
     assert_eq!(network.settings(B, A).delay, Duration::from_millis(15));
-    network.change(&Ends::all(), &Ends::all(), &change("delay=1ms loss=0%")).expect("room");
+    network.change(&EndpointSet::all(), &EndpointSet::all(), &change("delay=1ms loss=0%")).expect("room");
     assert_eq!(network.settings(A, B).delay, Duration::from_millis(3), "the last one counts");
     network.reset();
     assert_eq!(network.settings(A, B).delay, Duration::from_millis(10));
@@ -321,14 +327,19 @@ fn the_same_change_again_and_again_takes_no_room() {
     let mut network = network(1, "delay=10ms");
     for number in 0..20_000 {
         let change = Settings::parse_change(&format!("delay={number}us")).expect("it is allowed");
-        network.change(&Ends::one(A), &Ends::one(B), &change).expect("it replaces the one before");
+        network
+            .change(&EndpointSet::one(A), &EndpointSet::one(B), &change)
+            .expect("it replaces the one before");
     }
     for number in 3..10_002 {
         let change = Settings::parse_change("delay=1ms").expect("it is allowed");
-        network.change(&Ends::one(A), &Ends::one(Endpoint(number)), &change).expect("there is room");
+        network
+            .change(&EndpointSet::one(A), &EndpointSet::one(Endpoint(number)), &change)
+            .expect("there is room");
     }
     let change = Settings::parse_change("delay=1ms").expect("it is allowed");
-    let full = network.change(&Ends::one(B), &Ends::one(A), &change).expect_err("that is too many");
+    let full =
+        network.change(&EndpointSet::one(B), &EndpointSet::one(A), &change).expect_err("that is too many");
     assert_eq!(full.to_string(), "reached the limit of 10000 active changes; clear them with 'reset'");
 }
 
@@ -337,7 +348,7 @@ fn a_loss_leaves_what_happens_to_other_packets_as_it_is() {
     let calm = outcomes(&mut network(3, "delay=1ms jitter=50us duplicate=5% reorder=5%"), 2_000);
     let lossy = outcomes(&mut network(3, "delay=1ms jitter=50us duplicate=5% reorder=5% loss=20%"), 2_000);
     let mut cut = network(3, "delay=1ms jitter=50us duplicate=5% reorder=5%");
-    cut.cut(&Ends::one(A), &Ends::one(B));
+    cut.cut(&EndpointSet::one(A), &EndpointSet::one(B));
     let mut after = outcomes(&mut cut, 1_000);
     cut.heal();
     after.extend((1_000..2_000).map(|number| cut.send(micros(100 * number), A, B, SMALL)));

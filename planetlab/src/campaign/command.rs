@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use violet_cli_support::text;
 
-use super::on_host::{self, Brought, Order};
+use super::on_host::{self, Order, RunOutput};
 use super::record::{Ending, From, LAYOUT, Run, Server};
 use super::zone;
 use crate::inventory::{self, Host, Inventory};
@@ -181,10 +181,10 @@ impl Campaign {
             Err(error) => return Ok(Ending::Failed(error.to_string())),
         }
         let tell = |line: &str| eprintln!("{}: {line}", host.name);
-        let brought =
+        let run_output =
             on_host::wait(fleet, host, &order.id, tell).and_then(|()| on_host::fetch(fleet, host, &order.id));
-        match brought {
-            Ok(Some(brought)) => Ok(keep(&self.directory, &order.id, &host.name, &brought)?),
+        match run_output {
+            Ok(Some(run_output)) => Ok(keep(&self.directory, &order.id, &host.name, &run_output)?),
             Ok(None) => Ok(Ending::Failed("the run's directory no longer exists on the host".to_owned())),
             Err(error) => Ok(lost(host, &error)),
         }
@@ -288,13 +288,13 @@ pub fn is_good(run: &Run) -> bool {
 ///
 /// # Errors
 /// The file that could not be written.
-pub fn keep(directory: &Path, id: &str, host: &str, brought: &Brought) -> Result<Ending> {
+pub fn keep(directory: &Path, id: &str, host: &str, run_output: &RunOutput) -> Result<Ending> {
     let folder = directory.join("runs").join(id).join(host);
-    files::write(&folder.join("out"), &brought.out)?;
-    if !brought.result.is_empty() {
-        files::write(&folder.join("result.json"), &brought.result)?;
+    files::write(&folder.join("out"), &run_output.out)?;
+    if !run_output.result.is_empty() {
+        files::write(&folder.join("result.json"), &run_output.result)?;
     }
-    Ok(brought.ending.clone())
+    Ok(run_output.ending.clone())
 }
 
 /// Says why a host was lost on the way.

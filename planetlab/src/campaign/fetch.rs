@@ -98,13 +98,13 @@ fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) 
             None => learn(&mut from.ending, "is no longer in the inventory"),
         }
     }
-    let brought = fleet.on_all(&hosts, hosts.len(), |host| on_host::fetch(fleet, host, &run.id));
-    tell_failures(&brought);
-    for (host, brought) in brought {
+    let run_output = fleet.on_all(&hosts, hosts.len(), |host| on_host::fetch(fleet, host, &run.id));
+    tell_failures(&run_output);
+    for (host, run_output) in run_output {
         let from =
             run.from.iter_mut().find(|from| from.name == host.name).expect("hosts come from this list");
-        match brought {
-            Ok(Some(brought)) => from.ending = keep(directory, &run.id, &host.name, &brought)?,
+        match run_output {
+            Ok(Some(run_output)) => from.ending = keep(directory, &run.id, &host.name, &run_output)?,
             Ok(None) => learn(&mut from.ending, "has no data for this run"),
             Err(_) => {}
         }

@@ -43,7 +43,7 @@ pub struct Order {
 
 /// What a host has of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Brought {
+pub struct RunOutput {
     /// How it ended; open while it runs.
     pub ending: Ending,
     /// The result, if one was written.
@@ -194,16 +194,16 @@ pub fn end(fleet: &Fleet, host: &Host, id: &str, why: &str) -> Result<bool, Host
 ///
 /// # Errors
 /// What is the matter with the host.
-pub fn fetch(fleet: &Fleet, host: &Host, id: &str) -> Result<Option<Brought>, HostError> {
+pub fn fetch(fleet: &Fleet, host: &Host, id: &str) -> Result<Option<RunOutput>, HostError> {
     if !list(fleet, host)?.iter().any(|other| other == id) {
         return Ok(None);
     }
     let output = fleet.run(host, &fetch_script(host, id), &[], FETCH_MAX)?;
-    let brought = parse(&output.stdout);
-    brought.map(Some).ok_or_else(|| HostError::Here(format!("cannot parse the host's data for run {id}")))
+    let run_output = parse(&output.stdout);
+    run_output.map(Some).ok_or_else(|| HostError::Here(format!("cannot parse the host's data for run {id}")))
 }
 
-fn parse(bytes: &[u8]) -> Option<Brought> {
+fn parse(bytes: &[u8]) -> Option<RunOutput> {
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
     let line = |bytes: &[u8]| Some(std::str::from_utf8(bytes).ok()?.trim().to_owned());
     let (state, length, rest) = (line(lines.next()?)?, line(lines.next()?)?, lines.next()?);
@@ -216,7 +216,7 @@ fn parse(bytes: &[u8]) -> Option<Brought> {
         status => Ending::Ended(status.parse().ok()?),
     };
     let (out, result) = rest.split_at_checked(length.parse().ok()?)?;
-    Some(Brought { ending, result: result.to_vec(), out: out.to_vec() })
+    Some(RunOutput { ending, result: result.to_vec(), out: out.to_vec() })
 }
 
 /// Runs that are going on on a host, each with its owner.
@@ -288,11 +288,11 @@ mod tests {
         let order = order();
         assert_eq!(sh(&start_script(&host, &order), &order.plan_text).0, 0);
         assert_eq!(sh(&watch_script(&host, &order.id), b""), (0, Vec::new()));
-        let brought = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
+        let run_output = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
         let expected = "run\nruns/1-it_s/plan.toml\n--servers\n127.0.0.1:1,127.0.0.2:1\n--json\n\
              runs/1-it_s/result.json\n--set\na='b c'\nname = 'x'\n";
-        assert_eq!(String::from_utf8(brought.out).unwrap(), expected);
-        assert_eq!((brought.ending, brought.result), (Ending::Ended(1), b"{}\n".to_vec()));
+        assert_eq!(String::from_utf8(run_output.out).unwrap(), expected);
+        assert_eq!((run_output.ending, run_output.result), (Ending::Ended(1), b"{}\n".to_vec()));
         // A second run on top of a first.
         assert_eq!(sh(&format!("exec 2>&1; {}", start_script(&host, &order)), &order.plan_text).0, 1);
     }
@@ -309,29 +309,29 @@ mod tests {
         let record = std::fs::read_to_string(&process).unwrap();
         // A record of another process with the same number: nothing is ended.
         let pid = record.split(' ').next().unwrap().parse().unwrap();
-        let is_there = || Status::of(pid).is_some_and(|status| !status.has_ended());
+        let is_present = || Status::of(pid).is_some_and(|status| !status.has_ended());
         let soon = |script: String| sh(&script.replace("-lt 20", "-lt 0"), b"");
         std::fs::write(&process, format!("{pid} 1 me\n")).unwrap();
         assert_eq!(sh(&end_script(&host, &order.id, "x"), b""), (0, Vec::new()));
-        assert!(is_there());
+        assert!(is_present());
         assert_eq!(soon(watch_script(&host, &order.id)), (0, Vec::new()));
         let gone = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap().ending;
         assert!(matches!(&gone, Ending::Failed(why) if why.contains("left no exit status")), "{gone:?}");
         std::fs::write(&process, &record).unwrap();
         await_output(directory.path());
         assert_eq!(soon(watch_script(&host, &order.id)), (0, b"running\nbegun\n".to_vec()));
-        let brought = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
-        assert_eq!(brought, Brought { out: b"begun\n".to_vec(), ..Brought::default() });
+        let run_output = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
+        assert_eq!(run_output, RunOutput { out: b"begun\n".to_vec(), ..RunOutput::default() });
         // Another one is refused while it goes on.
         let second = Order { id: "2".to_owned(), ..order.clone() };
         let refused = sh(&format!("exec 2>&1; {}", start_script(&host, &second)), b"");
         let expected = format!("run 1-it_s of {} is in progress\n", owner());
         assert_eq!((refused.0, String::from_utf8(refused.1).unwrap()), (1, expected));
         assert_eq!(sh(&end_script(&host, &order.id, "by me"), b""), (0, b"ended\n".to_vec()));
-        assert!(!is_there());
-        let brought = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
-        assert_eq!(brought.ending, Ending::Failed("was ended: by me".to_owned()));
-        assert_eq!(brought.result, b"{}\n");
+        assert!(!is_present());
+        let run_output = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
+        assert_eq!(run_output.ending, Ending::Failed("was ended: by me".to_owned()));
+        assert_eq!(run_output.result, b"{}\n");
         assert_eq!(sh(&runs_script(&host), b""), (0, Vec::new()));
     }
 
@@ -351,9 +351,9 @@ mod tests {
         let order = Order { limit: Duration::from_secs(1), ..order() };
         assert_eq!(sh(&start_script(&host, &order), &order.plan_text).0, 0);
         assert_eq!(sh(&watch_script(&host, &order.id), b""), (0, Vec::new()));
-        let brought = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
+        let run_output = parse(&sh(&fetch_script(&host, &order.id), b"").1).unwrap();
         let expected = "was ended: timed out after 1 s, see --limit";
-        assert_eq!(brought.ending, Ending::Failed(expected.to_owned()));
+        assert_eq!(run_output.ending, Ending::Failed(expected.to_owned()));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
 
-use violet_link::{Control, Endpoint, Ends};
+use violet_link::{Control, Endpoint, EndpointSet};
 use violet_world::{Links, Place, Session, Spread, namespaces, needs_root, packet};
 
 use crate::emulate::clean::directory_argument;
@@ -175,7 +175,7 @@ fn measure(session: &Session, plan: &Plan) -> Result<Measured> {
             scope.spawn(move || {
                 thread::sleep(wait);
                 let halves = [1..=half, half + 1..=nodes]
-                    .map(|half| Ends::Only(half.map(|node| Endpoint(node as u32)).collect()));
+                    .map(|half| EndpointSet::Only(half.map(|node| Endpoint(node as u32)).collect()));
                 let [some, others] = halves;
                 let cut = remote.change(Control::Partition(some, others));
                 if cut.is_ok() {

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
-use violet_world::made::Made;
 use violet_world::needs_root;
+use violet_world::resources::RunResources;
 
 /// Where a run keeps its things unless told otherwise.
 pub const DIRECTORY: &str = ".violet/testbed";
@@ -35,36 +35,37 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
     // A directory that is gone has no other name.
     let absolute = directory.canonicalize().or_else(|_| std::path::absolute(directory))?;
-    let here = Made::read(directory)?;
-    if let Some(made) = here.as_ref().filter(|made| made.emulator.is_alive()) {
-        let (run, pid) = (&made.run, made.emulator.pid);
+    let here = RunResources::read(directory)?;
+    if let Some(resources) = here.as_ref().filter(|resources| resources.emulator.is_alive()) {
+        let (run, pid) = (&resources.run, resources.emulator.pid);
         bail!("run {run} is still active, process {pid}; stop it and it will clean up on exit");
     }
-    let dead =
-        Made::copies().into_iter().filter(|made| !made.emulator.is_alive() && here.as_ref() != Some(made));
+    let dead = RunResources::copies()
+        .into_iter()
+        .filter(|resources| !resources.emulator.is_alive() && here.as_ref() != Some(resources));
     // The record that counts is the one in a run's directory; a copy does when that is gone.
-    let (elsewhere, lost): (Vec<Made>, Vec<Made>) = dead.partition(|made| {
-        made.directory != absolute
-            && Made::read(&made.directory).is_ok_and(|record| record.as_ref() == Some(made))
+    let (elsewhere, lost): (Vec<RunResources>, Vec<RunResources>) = dead.partition(|resources| {
+        resources.directory != absolute
+            && RunResources::read(&resources.directory).is_ok_and(|record| record.as_ref() == Some(resources))
     });
-    let left: Vec<Made> = here.into_iter().chain(lost).collect();
+    let left: Vec<RunResources> = here.into_iter().chain(lost).collect();
     if left.is_empty() {
         println!("nothing to remove: {} holds no record of a run", directory.display());
     } else {
         needs_root().map_err(anyhow::Error::msg)?;
     }
     let mut code = ExitCode::SUCCESS;
-    for made in left {
-        let removal = made.remove();
+    for resources in left {
+        let removal = resources.remove();
         removal.removed.iter().for_each(|thing| println!("removed {thing}"));
         removal.failed.iter().for_each(|thing| eprintln!("violet-testbed clean: {thing}"));
         if !removal.failed.is_empty() {
             code = ExitCode::from(1);
         }
     }
-    for made in elsewhere {
-        let place = made.directory.display();
-        println!("run {} was also killed; clean up with `violet-testbed clean --dir {place}`", made.run);
+    for resources in elsewhere {
+        let place = resources.directory.display();
+        println!("run {} was also killed; clean up with `violet-testbed clean --dir {place}`", resources.run);
     }
     Ok(code)
 }

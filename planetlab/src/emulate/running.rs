@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_link::scenario::Wishes;
-use violet_world::made::Removal;
+use violet_world::resources::Removal;
 use violet_world::{Links, Place, Report, Session, needs_root};
 
 use crate::emulate::clean::directory_argument;

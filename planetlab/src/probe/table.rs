@@ -32,8 +32,8 @@ pub fn text(probe: &Probe) -> String {
 fn line(probe: &Probe, at: usize) -> String {
     let Some(report) = &probe.hosts[at].report else { return "no report".to_owned() };
     // A host that is not there does not count as the others' loss.
-    let is_there = |other: &usize| *other != at && probe.hosts[*other].report.is_some();
-    let others: Vec<usize> = (0..probe.hosts.len()).filter(is_there).collect();
+    let is_present = |other: &usize| *other != at && probe.hosts[*other].report.is_some();
+    let others: Vec<usize> = (0..probe.hosts.len()).filter(is_present).collect();
     let trips: Vec<_> = others.iter().filter_map(|other| probe.round_trip(at, *other)).collect();
     let losses: Vec<_> = others.iter().filter_map(|other| probe.loss(at, *other)).collect();
     let ms = |value: Option<f64>| value.map_or("-".to_owned(), |ms| format!("{ms:.1} ms"));

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn some_area_is_cut_off_wherever_most_nodes_stay_together() {
+    fn some_area_is_isolated_wherever_most_nodes_stay_together() {
         let check = |areas: &str| {
             let node = |area: &str| Node { area: area.to_owned(), ..Node::default() };
             area_to_cut(&areas.split(' ').map(node).collect::<Vec<_>>())

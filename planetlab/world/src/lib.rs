@@ -4,7 +4,7 @@
 //! every packet between them as the link model says (`violet-link`). It is real IP: fragments, TCP and ssh go the same
 //! way. Nothing leaves the machine. Delay is made in user space, because the kernels this runs on need not have netem.
 //!
-//! [`Session`] is a world that is up; [`made`] removes what a killed program left. Deliberately not here: what runs in
+//! [`Session`] is a world that is up; [`resources`] removes what a killed program left. Deliberately not here: what runs in
 //! the world, and commands for users.
 //!
 //! A packet above a link's `mtu` is fragmented, or dropped with an ICMP error if its DF bit is set. After a link
@@ -24,8 +24,6 @@ mod link;
 #[cfg(target_os = "linux")]
 mod machines;
 #[cfg(target_os = "linux")]
-pub mod made;
-#[cfg(target_os = "linux")]
 pub mod namespaces;
 #[cfg(target_os = "linux")]
 mod oversize;
@@ -34,6 +32,8 @@ pub mod packet;
 mod pcap;
 #[cfg(target_os = "linux")]
 pub mod process;
+#[cfg(target_os = "linux")]
+pub mod resources;
 #[cfg(target_os = "linux")]
 mod router;
 #[cfg(target_os = "linux")]

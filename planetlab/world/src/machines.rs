@@ -12,8 +12,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use violet_link::{Control, Endpoint};
 
-use crate::made::Namespace;
 use crate::process::{self, Process};
+use crate::resources::Namespace;
 
 /// Names of programs that stand for the host; of `sshd` there are several, such as `sshd-session`.
 const HOST: [&str; 2] = ["sshd", "violet-testbed"];
@@ -43,7 +43,7 @@ impl Machines {
 
     /// Does such a command; says how many processes it reached. It takes as long as looking through all processes, so
     /// it is not for the router's thread.
-    pub fn obey(&self, control: &Control) -> Result<Value> {
+    pub fn execute(&self, control: &Control) -> Result<Value> {
         let (ends, signal) = match control {
             Control::Pause(ends) => (ends, Signal::SIGSTOP),
             Control::Resume(ends) => (ends, Signal::SIGCONT),

@@ -16,8 +16,8 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::made::{self, Made, NAMED, Namespace};
 use crate::packet::{self, Places};
+use crate::resources::{self, NAMED, Namespace, RunResources};
 use crate::system::{self, Device};
 
 /// The device's name in every namespace.
@@ -25,21 +25,23 @@ pub const DEVICE: &str = "wan0";
 /// Packets that wait for the router in a device. Fewer are lost in a burst, many more would hide seconds of delay.
 const QUEUE_PACKETS: u32 = 2_000;
 
-/// Makes what `made` names and returns the devices in the same order, nodes first, then the clients'. `made` must have
+/// Makes what `resources` names and returns the devices in the same order, nodes first, then the clients'. `resources` must have
 /// been written; it is written again with what was found. On failure the caller removes by the record.
-pub fn build(made: &mut Made, places: Places, mtus: Vec<u32>) -> Result<Vec<File>> {
-    let alone = made::hold_names().context("/run")?;
-    prepare_named_directory(made).context(NAMED)?;
-    reserve_names(made)?;
+pub fn build(resources: &mut RunResources, places: Places, mtus: Vec<u32>) -> Result<Vec<File>> {
+    let alone = resources::hold_names().context("/run")?;
+    prepare_named_directory(resources).context(NAMED)?;
+    reserve_names(resources)?;
     drop(alone);
-    made.names_taken = true;
-    let write = |made: &Made| made.write().with_context(|| made.directory.display().to_string());
-    write(made)?;
+    resources.names_taken = true;
+    let write = |resources: &RunResources| {
+        resources.write().with_context(|| resources.directory.display().to_string())
+    };
+    write(resources)?;
     // The first client's namespace is this process's own. It comes first, so that nothing is ever outside.
     let home = places.nodes;
-    let own = enter_new(&made.namespaces[home], places.address(home), mtus[home])?;
+    let own = enter_new(&resources.namespaces[home], places.address(home), mtus[home])?;
     let others: Vec<_> =
-        made.namespaces.iter().cloned().enumerate().filter(|(place, _)| *place != home).collect();
+        resources.namespaces.iter().cloned().enumerate().filter(|(place, _)| *place != home).collect();
     let built = thread::spawn(move || -> Result<Vec<File>> {
         let enter = |(place, namespace): &(usize, Namespace)| {
             enter_new(namespace, places.address(*place), mtus[*place])
@@ -48,44 +50,44 @@ pub fn build(made: &mut Made, places: Places, mtus: Vec<u32>) -> Result<Vec<File
     });
     let mut devices = built.join().map_err(|_| anyhow!("the thread that creates namespaces panicked"))??;
     devices.insert(home, own);
-    for namespace in &mut made.namespaces {
+    for namespace in &mut resources.namespaces {
         namespace.inode = namespace.inode_now();
     }
-    write(made)?;
+    write(resources)?;
     Ok(devices)
 }
 
 /// Makes the directory of names a mount that passes changes on, as `ip netns add` does, unless it is one.
-fn prepare_named_directory(made: &mut Made) -> io::Result<()> {
+fn prepare_named_directory(resources: &mut RunResources) -> io::Result<()> {
     let share =
         || mount(None::<&str>, NAMED, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
-    made.directory_made = !Path::new(NAMED).exists();
-    made.directory_mounted = !made::is_mount(NAMED);
-    made.write()?;
+    resources.directory_made = !Path::new(NAMED).exists();
+    resources.directory_mounted = !resources::is_mount(NAMED);
+    resources.write()?;
     fs::create_dir_all(NAMED)?;
-    if !made.directory_mounted {
+    if !resources.directory_mounted {
         match share() {
             // Another run that ended meanwhile took its mount away.
-            Err(Errno::EINVAL) => made.directory_mounted = true,
+            Err(Errno::EINVAL) => resources.directory_mounted = true,
             result => return Ok(result?),
         }
-        made.write()?;
+        resources.write()?;
     }
     mount(Some(NAMED), NAMED, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
-    made::mark_mount()?;
+    resources::mark_mount()?;
     Ok(share()?)
 }
 
 /// Takes all names, or none if one is taken already. The record then names none, so that nothing of others is removed
 /// by it.
-fn reserve_names(made: &mut Made) -> Result<()> {
-    for (count, namespace) in made.namespaces.iter().enumerate() {
+fn reserve_names(resources: &mut RunResources) -> Result<()> {
+    for (count, namespace) in resources.namespaces.iter().enumerate() {
         if let Err(error) = File::create_new(namespace.path()) {
             let refused = anyhow!("namespace {}: {error}; --run must be another name", namespace.name);
-            for ours in &made.namespaces[..count] {
+            for ours in &resources.namespaces[..count] {
                 let _gone_already = fs::remove_file(ours.path());
             }
-            made.namespaces.clear();
+            resources.namespaces.clear();
             return Err(refused);
         }
     }

@@ -18,10 +18,10 @@ use crate::account::Report;
 use crate::control;
 use crate::link::Links;
 use crate::machines::Machines;
-use crate::made::{self, Made, Namespace, Removal};
 use crate::namespaces;
 use crate::packet::Places;
 use crate::process::Process;
+use crate::resources::{self, Namespace, Removal, RunResources};
 use crate::router::{Event, Remote, Router};
 
 /// The description of the world in a run's directory, for the user or program that starts nodes in it.
@@ -55,7 +55,7 @@ impl Place {
         Ok(Self { directory, control, run })
     }
 
-    fn record(&self, names: &[String]) -> Result<Made> {
+    fn record(&self, names: &[String]) -> Result<RunResources> {
         let pid = i32::try_from(std::process::id())?;
         let emulator = Process::of(pid, false).context("/proc must be mounted")?;
         let name = |node: &str| format!("violet-{}-{node}", self.run);
@@ -65,11 +65,11 @@ impl Place {
         if let Some(taken) = namespaces.iter().find(|namespace| namespace.path().exists()) {
             bail!("namespace {} already exists; --run must be another name", taken.name);
         }
-        Ok(Made {
+        Ok(RunResources {
             run: self.run.clone(),
             directory: self.directory.clone(),
             emulator,
-            boot: made::boot(),
+            boot: resources::boot(),
             directory_made: false,
             directory_mounted: false,
             names_taken: false,
@@ -88,7 +88,7 @@ impl Place {
             Err(TryLockError::WouldBlock) => false,
             Err(TryLockError::Error(error)) => return Err(error).context(place.to_string()),
         };
-        match (locked, Made::read(&self.directory)?) {
+        match (locked, RunResources::read(&self.directory)?) {
             (true, None) => Ok(lock),
             (true, Some(left)) => bail!(
                 "{place}: run {} exited without cleaning up; run `violet-testbed clean --dir {place}`",
@@ -117,7 +117,7 @@ fn any_name() -> String {
 /// A run that is up. Whatever ends it, a panic too, removes what it made.
 pub struct Session {
     place: Place,
-    made: Made,
+    resources: RunResources,
     nodes: usize,
     roster: Roster,
     about: Vec<String>,
@@ -138,47 +138,48 @@ impl Session {
         needs_root().map_err(anyhow::Error::msg)?;
         let lock = place.lock()?;
         control::check(&place.control)?;
-        let mut made =
+        let mut resources =
             place.record(&links.entries().iter().map(|entry| entry.end.to_string()).collect::<Vec<_>>())?;
-        made.write().with_context(|| place.directory.display().to_string())?;
+        resources.write().with_context(|| place.directory.display().to_string())?;
         let (nodes, roster, about) = (links.places().nodes, links.roster(), links.about());
-        match Self::start(&place, &mut made, links) {
+        match Self::start(&place, &mut resources, links) {
             Ok(running) => {
-                Ok(Self { place, made, nodes, roster, about, running: Some(running), _lock: lock })
+                Ok(Self { place, resources, nodes, roster, about, running: Some(running), _lock: lock })
             }
             Err(error) => {
-                let failed = made.remove().failed;
+                let failed = resources.remove().failed;
                 ensure!(failed.is_empty(), "{error:#}; not removed: {}", failed.join("; "));
                 Err(error)
             }
         }
     }
 
-    fn start(place: &Place, made: &mut Made, mut links: Links) -> Result<Running> {
+    fn start(place: &Place, resources: &mut RunResources, mut links: Links) -> Result<Running> {
         let (entries, roster) = (links.entries(), links.roster());
-        let mut description = describe(place, made, links.places(), &entries);
+        let mut description = describe(place, resources, links.places(), &entries);
         description["network"] = links.definition().into();
-        let mtus = (0..made.namespaces.len()).map(|place| links.device_mtu(place)).collect();
-        let devices = namespaces::build(made, links.places(), mtus)?;
+        let mtus = (0..resources.namespaces.len()).map(|place| links.device_mtu(place)).collect();
+        let devices = namespaces::build(resources, links.places(), mtus)?;
         let file = place.directory.join(DESCRIPTION);
         let text = format!("{description:#}\n");
         fs::write(&file, text).with_context(|| file.display().to_string())?;
-        let ends = entries.iter().map(|entry| entry.end).zip(made.namespaces.iter().cloned());
+        let ends = entries.iter().map(|entry| entry.end).zip(resources.namespaces.iter().cloned());
         let machines = Machines(ends.filter(|(end, _)| !end.is_client()).collect());
         let (events, happened) = channel();
         let router = Router::start(devices, links, events).context("the router")?;
         let of_timeline = machines.clone();
         let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(event, &of_timeline)));
-        let desk = Desk { remote: router.remote(), namespaces: made.namespaces.clone(), machines, roster };
-        made.control =
-            Some(control::listen(&place.control, Arc::new(move |command: &str| desk.obey(command)))?);
-        made.write().with_context(|| place.directory.display().to_string())?;
+        let desk =
+            Desk { remote: router.remote(), namespaces: resources.namespaces.clone(), machines, roster };
+        resources.control =
+            Some(control::listen(&place.control, Arc::new(move |command: &str| desk.execute(command)))?);
+        resources.write().with_context(|| place.directory.display().to_string())?;
         Ok(Running { router, narrator })
     }
 
     /// The namespaces: the nodes', then the clients'.
     pub fn namespaces(&self) -> &[Namespace] {
-        &self.made.namespaces
+        &self.resources.namespaces
     }
 
     /// Changes links, at once.
@@ -212,8 +213,8 @@ impl Session {
 
     /// Records the command that was started in the client's namespace.
     pub fn record_command(&mut self, command: Process) -> Result<()> {
-        self.made.command = Some(command);
-        self.made.write().with_context(|| self.place.directory.display().to_string())
+        self.resources.command = Some(command);
+        self.resources.write().with_context(|| self.place.directory.display().to_string())
     }
 
     /// Ends whatever runs in the world, then the world.
@@ -224,8 +225,8 @@ impl Session {
 
     /// The router runs on until processes had the chance to say goodbye.
     fn end(&self, Running { router, narrator }: Running) -> (Removal, Result<Report>) {
-        let device_drops = namespaces::device_drops(&self.made.namespaces);
-        let removal = self.made.remove();
+        let device_drops = namespaces::device_drops(&self.resources.namespaces);
+        let removal = self.resources.remove();
         let report = router.stop().map(|report| Report { device_drops, ..report });
         let _told_what_it_could = narrator.join();
         (removal, report)
@@ -261,7 +262,7 @@ pub fn needs_root() -> Result<(), String> {
     }
 }
 
-fn describe(place: &Place, made: &Made, places: Places, entries: &[Entry]) -> Value {
+fn describe(place: &Place, resources: &RunResources, places: Places, entries: &[Entry]) -> Value {
     let end = |(index, (namespace, entry)): (usize, (&Namespace, &Entry))| {
         json!({
             "name": entry.end.to_string(),
@@ -271,7 +272,7 @@ fn describe(place: &Place, made: &Made, places: Places, entries: &[Entry]) -> Va
             "area": entry.area,
         })
     };
-    let mut nodes: Vec<Value> = made.namespaces.iter().zip(entries).enumerate().map(end).collect();
+    let mut nodes: Vec<Value> = resources.namespaces.iter().zip(entries).enumerate().map(end).collect();
     let clients = nodes.split_off(places.nodes);
     json!({"run": place.run, "control": place.control, "nodes": nodes, "clients": clients})
 }
@@ -279,7 +280,7 @@ fn describe(place: &Place, made: &Made, places: Places, entries: &[Entry]) -> Va
 /// Tells what the timeline did, and does what is about processes, for which the router has no time.
 fn narrate(event: Event, machines: &Machines) {
     let Event { at, control, outcome } = event;
-    let outcome = outcome.unwrap_or_else(|| machines.obey(&control).map(drop));
+    let outcome = outcome.unwrap_or_else(|| machines.execute(&control).map(drop));
     let said = violet_cli_support::text::shown(
         &outcome.map_or_else(|error| format!("{error:#}"), |()| control.to_string()),
     );
@@ -295,7 +296,7 @@ struct Desk {
 }
 
 impl Desk {
-    fn obey(&self, command: &str) -> Result<Value> {
+    fn execute(&self, command: &str) -> Result<Value> {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
             ["stats"] => {
@@ -315,7 +316,7 @@ impl Desk {
             _ => {
                 let control = Control::parse(command, &self.roster)?;
                 if Machines::are_meant_by(&control) {
-                    self.machines.obey(&control)
+                    self.machines.execute(&control)
                 } else {
                     self.remote.change(control)
                 }
@@ -356,6 +357,13 @@ mod tests {
         assert!(format!("{:#}", second.lock().expect_err("held")).contains("run first is active"));
         drop(held);
         assert!(format!("{:#}", second.lock().expect_err("left")).contains("violet-testbed clean"));
-        assert!(Made::read(directory.path()).expect("a record").expect("there").remove().failed.is_empty());
+        assert!(
+            RunResources::read(directory.path())
+                .expect("a record")
+                .expect("there")
+                .remove()
+                .failed
+                .is_empty()
+        );
     }
 }

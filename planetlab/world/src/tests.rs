@@ -17,10 +17,10 @@ use violet_link::scenario::Wishes;
 
 use crate::control;
 use crate::link::Links;
-use crate::made::{Made, Namespace, boot};
 use crate::namespaces::socket_in;
 use crate::packet::node_address;
 use crate::process::Process;
+use crate::resources::{Namespace, RunResources, boot};
 use crate::session::{Place, Session, needs_root};
 
 const PORT: u16 = 9_000;
@@ -40,7 +40,7 @@ fn in_world(change: &str, test: impl FnOnce(&Session, &Path) + Send + 'static) {
         assert!(removal.failed.is_empty(), "{removal:?}");
         report.expect("a report");
         assert!(names.iter().all(|name| !name.exists()), "left behind: {names:?}");
-        assert_eq!(Made::read(directory.path()).unwrap(), None);
+        assert_eq!(RunResources::read(directory.path()).unwrap(), None);
     };
     thread::spawn(run).join().expect("the test passes");
 }
@@ -221,7 +221,7 @@ fn what_another_run_made_under_a_name_that_was_never_taken_is_left_alone_needs_r
         let directory = tempfile::tempdir().expect("a directory");
         let mut node = start_at(session, 0, &patient_program(directory.path(), "violet"));
         let nameless = |namespace: &Namespace| Namespace { inode: None, ..namespace.clone() };
-        let killed_early = Made {
+        let killed_early = RunResources {
             run: session.place().run.clone(),
             directory: directory.path().into(),
             emulator: Process { pid: i32::MAX, start_ticks: 1, leads_group: false },
@@ -255,7 +255,7 @@ fn a_world_whose_owner_panics_is_removed_needs_root() {
     thread::spawn(run).join().expect_err("it panics");
     let names: Vec<PathBuf> = names.1.iter().collect();
     assert!(names.len() == 3 && !names.iter().any(|name| name.exists()), "{names:?}");
-    assert_eq!(Made::read(directory.path()).unwrap(), None);
+    assert_eq!(RunResources::read(directory.path()).unwrap(), None);
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn a_run_with_anothers_name_is_refused_and_leaves_the_other_alone_needs_root() {
             let place = Place::new(directory.path(), None, Some(&run)).expect("a place");
             let refused = Session::open(place, Links::uniform(3, "delay=1ms").expect("links")).err();
             assert!(format!("{:#}", refused.expect("the name is taken")).contains("--run"));
-            assert_eq!(Made::read(directory.path()).unwrap(), None);
+            assert_eq!(RunResources::read(directory.path()).unwrap(), None);
         };
         thread::spawn(attempt).join().expect("refused");
         let (first, second) = (socket(session, 0), socket(session, 1));

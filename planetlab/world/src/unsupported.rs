@@ -34,7 +34,7 @@ impl Session {
         match place {}
     }
 
-    pub fn namespaces(&self) -> &[made::Namespace] {
+    pub fn namespaces(&self) -> &[resources::Namespace] {
         match self.0 {}
     }
 
@@ -43,7 +43,7 @@ impl Session {
     }
 }
 
-pub mod made {
+pub mod resources {
     pub const COPIES: &str = "";
 
     pub fn keep_private() -> std::io::Result<()> {

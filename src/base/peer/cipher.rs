@@ -6,7 +6,7 @@
 //! Invariant: a key and nonce never repeat. Nothing here depends on a clock, a member ID or stored state, and the ranges of
 //! two processes overlap with negligible probability. A frame's sequence number would not do: it restarts when a member is forgotten.
 
-use super::greeting::{Accord, FoundingCount};
+use super::greeting::{ClusterConfig, FoundingCount};
 use crate::sync::RwLock;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,11 +54,11 @@ pub(super) struct FrameCipher {
 }
 
 impl FrameCipher {
-    pub(super) fn new(lane: [u8; 4], accord: &Accord) -> Self {
+    pub(super) fn new(lane: [u8; 4], cluster_config: &ClusterConfig) -> Self {
         Self {
             lane,
-            member_keys: std::array::from_fn(|count| accord.member_keys(count)),
-            numbers: accord.frame_numbers(),
+            member_keys: std::array::from_fn(|count| cluster_config.member_keys(count)),
+            numbers: cluster_config.frame_numbers(),
             own: RwLock::default(),
             others: std::array::from_fn(|_| RwLock::default()),
         }
@@ -128,8 +128,8 @@ mod tests {
     use crate::config::PeerEncryption;
     use std::collections::BTreeSet;
 
-    fn accord(first: u128) -> Accord {
-        Accord::new([1; 32], Vec::new()).encrypting(PeerEncryption::Send, first)
+    fn cluster_config(first: u128) -> ClusterConfig {
+        ClusterConfig::new([1; 32], Vec::new()).encrypting(PeerEncryption::Send, first)
     }
 
     fn encrypt_zeros(cipher: &FrameCipher) -> (u128, [u8; TAG_BYTES], [u8; 16]) {
@@ -144,12 +144,13 @@ mod tests {
 
     #[test]
     fn no_key_stream_repeats_across_rekeying_rebuilt_nodes_lanes_and_restarts() {
-        let (process, restarted) = (accord((1 << NONCE_BITS) - 3), accord(u128::MAX - 1));
+        let (process, restarted) = (cluster_config((1 << NONCE_BITS) - 3), cluster_config(u128::MAX - 1));
         let senders =
             [(b"peer", &process), (b"peer", &process.clone()), (b"goss", &process), (b"peer", &restarted)];
         let mut streams = BTreeSet::new();
-        for (lane, accord) in senders {
-            let (sender, receiver) = (FrameCipher::new(*lane, accord), FrameCipher::new(*lane, &process));
+        for (lane, cluster_config) in senders {
+            let (sender, receiver) =
+                (FrameCipher::new(*lane, cluster_config), FrameCipher::new(*lane, &process));
             for frame in [(); 6].map(|()| encrypt_zeros(&sender)).iter().rev() {
                 assert!(streams.insert(frame.2) && decrypts(&receiver, frame));
             }
@@ -158,10 +159,10 @@ mod tests {
 
     #[test]
     fn the_key_cache_is_bounded_and_takes_no_forged_key() {
-        let receiver = FrameCipher::new(*b"peer", &accord(0));
+        let receiver = FrameCipher::new(*b"peer", &cluster_config(0));
         let cached = || receiver.others.iter().map(|set| set.read().len()).sum::<usize>();
         let frame_of = |process: usize| {
-            encrypt_zeros(&FrameCipher::new(*b"peer", &accord((process as u128) << NONCE_BITS)))
+            encrypt_zeros(&FrameCipher::new(*b"peer", &cluster_config((process as u128) << NONCE_BITS)))
         };
         assert!(!decrypts(&receiver, &(5, [0; TAG_BYTES], [0; 16])) && cached() == 0);
         assert!((0..2 * SETS * WAYS).chain([0]).all(|process| decrypts(&receiver, &frame_of(process))));

@@ -139,7 +139,7 @@ impl FrameKey {
         Some(Decrypted { envelope, body, receiver: *receiver })
     }
 
-    /// An encrypted frame in the layout that [`super::glance`] reads, without a MAC; `None` if it does not decrypt.
+    /// An encrypted frame in the layout that [`super::peek`] reads, without a MAC; `None` if it does not decrypt.
     #[must_use]
     pub fn reveal(&self, receiver: MemberId, frame: &[u8]) -> Option<Vec<u8>> {
         let mut buffer = Vec::new();
@@ -163,13 +163,13 @@ fn associated_data(receiver: MemberId, frame: &[u8]) -> [u8; 8 + TAG_FROM] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::greeting::Accord;
+    use crate::peer::greeting::ClusterConfig;
     use crate::peer::{FrameVersions, claimed_start, frames};
 
     const TO: MemberId = MemberId(9);
 
-    fn accord(key: u8) -> Accord {
-        Accord::new([key; 32], Vec::new()).encrypting(PeerEncryption::Send, 77 << 100)
+    fn cluster_config(key: u8) -> ClusterConfig {
+        ClusterConfig::new([key; 32], Vec::new()).encrypting(PeerEncryption::Send, 77 << 100)
     }
 
     fn envelope() -> Envelope {
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_frame_decrypts_only_unchanged_at_its_receiver_and_on_its_lane() {
-        let (key, mut buffer) = (FrameKey::peer(&accord(1)), Vec::new());
+        let (key, mut buffer) = (FrameKey::peer(&cluster_config(1)), Vec::new());
         let sent = frame(&key, 5);
         assert_eq!(
             (sent.len(), frames(&[&sent[..], &sent].concat()).count()),
@@ -203,11 +203,12 @@ mod tests {
         assert_eq!((frames(&revealed).count(), &revealed[ENVELOPE_BYTES..]), (1, &b"body"[..]));
         let other_lane = [&crate::peer::GOSSIP_MAGIC[..], &sent[4..]].concat();
         assert!(
-            !opens(&key, envelope().sender, &sent) && !opens(&FrameKey::gossip(&accord(1)), TO, &other_lane)
+            !opens(&key, envelope().sender, &sent)
+                && !opens(&FrameKey::gossip(&cluster_config(1)), TO, &other_lane)
         );
-        assert!(!opens(&FrameKey::peer(&accord(2)), TO, &sent));
+        assert!(!opens(&FrameKey::peer(&cluster_config(2)), TO, &sent));
         assert!(!opens(
-            &FrameKey::peer(&accord(1).speaking(FrameVersions { oldest: 1, newest: 6 })),
+            &FrameKey::peer(&cluster_config(1).speaking(FrameVersions { oldest: 1, newest: 6 })),
             TO,
             &sent
         ));
@@ -220,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_frame_names_one_start_of_its_receiver() {
-        let key = FrameKey::peer(&accord(1));
+        let key = FrameKey::peer(&cluster_config(1));
         let is_for =
             |named, actual| key.decrypt(TO, &frame(&key, named), &mut Vec::new()).unwrap().is_for(actual);
         assert_eq!(
@@ -232,20 +233,25 @@ mod tests {
 
     #[test]
     fn a_second_key_decrypts_frames_and_encrypts_none() {
-        let keys = [accord(1), accord(2), accord(1).accepting([2; 32])].map(|accord| FrameKey::peer(&accord));
+        let keys = [cluster_config(1), cluster_config(2), cluster_config(1).accepting([2; 32])]
+            .map(|cluster_config| FrameKey::peer(&cluster_config));
         let sent = keys.each_ref().map(|key| frame(key, 5));
         // Each frame gets a new receiver, because all these senders have the same frame numbers.
-        let opened_by =
-            |accord: Accord| sent.each_ref().map(|frame| opens(&FrameKey::peer(&accord), TO, frame));
-        assert_eq!(opened_by(accord(1).accepting([2; 32])), [true; 3]);
-        assert_eq!((opened_by(accord(1)), opened_by(accord(2))), ([true, false, true], [false, true, false]));
+        let opened_by = |cluster_config: ClusterConfig| {
+            sent.each_ref().map(|frame| opens(&FrameKey::peer(&cluster_config), TO, frame))
+        };
+        assert_eq!(opened_by(cluster_config(1).accepting([2; 32])), [true; 3]);
+        assert_eq!(
+            (opened_by(cluster_config(1)), opened_by(cluster_config(2))),
+            ([true, false, true], [false, true, false])
+        );
     }
 
     /// Later releases must decrypt these bytes.
     #[test]
     fn the_format_is_stable() {
         let hex: String =
-            frame(&FrameKey::peer(&accord(1)), 5).iter().map(|byte| format!("{byte:02x}")).collect();
+            frame(&FrameKey::peer(&cluster_config(1)), 5).iter().map(|byte| format!("{byte:02x}")).collect();
         expect_test::expect!["566c74508757007b4de9df016fb3f49176cfd1eb4dffdf000000000000000000000000d00400002c3bc7a4657d000df1229f8dfb4960b3e86e2cc0e919c13666fc217a6b100c2fcfbd809c74aaf9ac75121344af831d6e"].assert_eq(&hex);
     }
 }

@@ -142,7 +142,7 @@ struct Whole {
     is_encrypted: bool,
     since: Instant,
     /// A bitmap of the received fragments.
-    there: u128,
+    present: u128,
     /// All fragments in order; empty after delivery.
     bytes: Vec<u8>,
 }
@@ -185,7 +185,7 @@ impl Reassembly {
         if whole.bytes.is_empty() || (whole.length, whole.is_encrypted) != (length, is_encrypted) {
             return Reassembled::Kept;
         }
-        whole.there |= 1 << index;
+        whole.present |= 1 << index;
         whole.bytes[from..from + wanted].copy_from_slice(&fragment.bytes[..wanted]);
         let Some(holes) = whole.holes(shape) else { return Reassembled::Kept };
         for (group, hole) in &holes {
@@ -233,7 +233,7 @@ impl Reassembly {
             length,
             is_encrypted,
             since: now,
-            there: 0,
+            present: 0,
             bytes: vec![0; bytes],
         });
         self.wholes.len() - 1
@@ -243,12 +243,12 @@ impl Reassembly {
 impl Whole {
     /// The group and index of each missing data fragment, if all are recoverable.
     fn holes(&self, shape: Shape) -> Option<Vec<(usize, usize)>> {
-        let is_there = |index: usize| self.there >> index & 1 == 1;
+        let is_present = |index: usize| self.present >> index & 1 == 1;
         let mut holes = Vec::new();
         for group in 0..shape.groups {
-            let mut missing = shape.group(group).filter(|part| !is_there(*part));
+            let mut missing = shape.group(group).filter(|part| !is_present(*part));
             if let Some(hole) = missing.next() {
-                if missing.next().is_some() || !is_there(shape.parts + group) {
+                if missing.next().is_some() || !is_present(shape.parts + group) {
                     return None;
                 }
                 holes.push((group, hole));

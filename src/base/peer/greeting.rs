@@ -4,7 +4,7 @@
 //! magic(4) version(1) = 0 length(2) check(8) tag(16) text
 //! ```
 //!
-//! The key that frames are sealed with follows from all that members must have in common ([`Accord`]), so a process
+//! The key that frames are sealed with follows from all that members must have in common ([`ClusterConfig`]), so a process
 //! that differs in anything opens no frame of the others, sends none that they open, and costs them no look at each
 //! frame. A node that gets a frame that does not open answers with a greeting, which says what it has itself, and is
 //! greeted back. So both know the difference, and can tell their users.
@@ -79,7 +79,7 @@ impl FoundingCount {
 
 /// What all members of a cluster have in common: the key, and some settings.
 #[derive(Clone)]
-pub struct Accord {
+pub struct ClusterConfig {
     cluster_key: [u8; 32],
     /// Of members that have changed to another key already, or not yet.
     accepted_key: Option<[u8; 32]>,
@@ -91,13 +91,13 @@ pub struct Accord {
     backup_keys: Vec<AccessKey>,
 }
 
-impl std::fmt::Debug for Accord {
+impl std::fmt::Debug for ClusterConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Accord").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
-impl Accord {
+impl ClusterConfig {
     /// What a process brings: the cluster's key, and settings by name.
     #[must_use]
     pub fn new(cluster_key: [u8; 32], settings: Vec<(&'static str, String)>) -> Self {
@@ -297,7 +297,7 @@ pub struct Greeting {
     pub report: IdReport,
     /// Which start of it.
     pub start: Generation,
-    /// The versions of frames that it speaks. Those of this process to be written: the accord has them.
+    /// The versions of frames that it speaks. Those of this process to be written: the cluster config has them.
     pub frame_versions: FrameVersions,
     /// A number that the answer must repeat; 0 = none is wanted.
     pub asks: u64,
@@ -311,9 +311,9 @@ pub struct Greeting {
     pub is_other_cluster: bool,
     /// The cluster's last change of the replica count ([`crate::node::Node::replicas_change`]).
     pub replicas_change: u64,
-    /// Its settings that members must have in common. Empty to be written: the accord has them.
+    /// Its settings that members must have in common. Empty to be written: the cluster config has them.
     pub settings: Vec<(String, String)>,
-    /// It has `peer-encryption=require`. Ignored when written: the accord has it.
+    /// It has `peer-encryption=require`. Ignored when written: the cluster config has it.
     pub requires_encryption: bool,
     /// It was made with the key of this cluster.
     pub is_signed: bool,
@@ -351,9 +351,9 @@ impl Greeting {
     ///
     /// # Panics
     /// When it does not fit into a datagram, which settings never come near.
-    pub fn seal(&self, accord: &Accord, out: &mut Vec<u8>) {
+    pub fn seal(&self, cluster_config: &ClusterConfig, out: &mut Vec<u8>) {
         let Self { address, start, asks, answers, knows, denies, is_other_cluster, .. } = self;
-        let FrameVersions { oldest, newest } = accord.needed_versions();
+        let FrameVersions { oldest, newest } = cluster_config.needed_versions();
         let (other_cluster, oldest) = (&u64::from(*is_other_cluster), &u64::from(oldest));
         let mut text = format!("address {address}\nstart {start}\nframes {newest}\n");
         let numbers = [
@@ -362,7 +362,7 @@ impl Greeting {
             ("answers", answers),
             ("knows", knows),
             ("other-cluster", other_cluster),
-            ("requires-encryption", &u64::from(accord.encryption.mode() == PeerEncryption::Require)),
+            ("requires-encryption", &u64::from(cluster_config.encryption.mode() == PeerEncryption::Require)),
             ("replicas-change", &self.replicas_change),
             ("id", if self.id == MemberId::of(*address) { &0 } else { &self.id.0 }),
         ];
@@ -375,11 +375,11 @@ impl Greeting {
         if let Some(denied) = denies {
             writeln!(text, "denies {denied}").expect("a string takes any text");
         }
-        for (name, value) in accord.settings(accord.founding.get()) {
+        for (name, value) in cluster_config.settings(cluster_config.founding.get()) {
             writeln!(text, "setting.{name} {value}").expect("a string takes any text");
         }
         let length = u16::try_from(TEXT_FROM + text.len()).expect("a few short lines");
-        let checked = [&tag_of(&accord.cluster_key, text.as_bytes())[..], text.as_bytes()].concat();
+        let checked = [&tag_of(&cluster_config.cluster_key, text.as_bytes())[..], text.as_bytes()].concat();
         out.extend_from_slice(&GOSSIP_MAGIC);
         out.push(GREETING_VERSION);
         out.extend_from_slice(&length.to_le_bytes());
@@ -389,7 +389,7 @@ impl Greeting {
 
     /// Reads a datagram; `None` when it is no greeting, or a damaged one.
     #[must_use]
-    pub fn open(accord: &Accord, datagram: &[u8]) -> Option<Self> {
+    pub fn open(cluster_config: &ClusterConfig, datagram: &[u8]) -> Option<Self> {
         if !Self::claims(datagram) || length_of(datagram) != Some(datagram.len()) {
             return None;
         }
@@ -399,7 +399,7 @@ impl Greeting {
             return None;
         }
         let (tag, text) = checked.split_first_chunk::<TAG_BYTES>()?;
-        let is_signed = accord.has_signed(text, tag);
+        let is_signed = cluster_config.has_signed(text, tag);
         let lines: Vec<(&str, &str)> =
             std::str::from_utf8(text).ok()?.lines().filter_map(|line| line.split_once(' ')).collect();
         let is_plain =
@@ -439,43 +439,43 @@ impl Greeting {
 mod tests {
     use super::*;
 
-    fn accord(key: u8, replicas: &str) -> Accord {
-        Accord::new([key; 32], vec![("replicas", replicas.into()), ("partitions-log2", "11".into())])
+    fn cluster_config(key: u8, replicas: &str) -> ClusterConfig {
+        ClusterConfig::new([key; 32], vec![("replicas", replicas.into()), ("partitions-log2", "11".into())])
     }
 
-    fn sealed(accord: &Accord) -> Vec<u8> {
+    fn sealed(cluster_config: &ClusterConfig) -> Vec<u8> {
         let mut datagram = Vec::new();
         let address = "127.0.0.1:4410".parse().expect("an address");
-        Greeting { asks: 8, answers: 9, ..Greeting::new(address, 7) }.seal(accord, &mut datagram);
+        Greeting { asks: 8, answers: 9, ..Greeting::new(address, 7) }.seal(cluster_config, &mut datagram);
         datagram
     }
 
     #[test]
     fn what_differs_is_named_with_both_values() {
-        let here = accord(1, "3");
-        let difference = |there: &Accord| {
+        let here = cluster_config(1, "3");
+        let difference = |there: &ClusterConfig| {
             let greeting = Greeting::open(&here, &sealed(there)).expect("it is whole");
             assert_eq!((greeting.start, greeting.asks, greeting.answers), (7, 8, 9));
             here.difference(&greeting)
         };
-        assert_eq!(difference(&accord(1, "3")), None);
-        assert_eq!(difference(&accord(1, "2")).as_deref(), Some("replicas is 2 there and 3 here"));
-        let other_key = difference(&accord(2, "3")).expect("it has another key");
+        assert_eq!(difference(&cluster_config(1, "3")), None);
+        assert_eq!(difference(&cluster_config(1, "2")).as_deref(), Some("replicas is 2 there and 3 here"));
+        let other_key = difference(&cluster_config(2, "3")).expect("it has another key");
         assert!(other_key.starts_with("cluster-key-file"), "{other_key}");
-        let keys = [accord(1, "3"), accord(1, "2"), accord(2, "3")]
-            .map(|accord| accord.member_keys(accord.founding.get()).0);
+        let keys = [cluster_config(1, "3"), cluster_config(1, "2"), cluster_config(2, "3")]
+            .map(|cluster_config| cluster_config.member_keys(cluster_config.founding.get()).0);
         assert!(keys[0] != keys[1] && keys[0] != keys[2], "nobody opens frames of another accord");
-        let both = accord(1, "3").accepting([2; 32]);
-        let greeting = Greeting::open(&both, &sealed(&accord(2, "3"))).expect("it is whole");
+        let both = cluster_config(1, "3").accepting([2; 32]);
+        let greeting = Greeting::open(&both, &sealed(&cluster_config(2, "3"))).expect("it is whole");
         assert_eq!(both.difference(&greeting), None);
         assert_eq!(both.member_keys(3).1, Some(keys[2]));
     }
 
     #[test]
     fn an_omitted_setting_is_compared_at_its_default() {
-        let available = Accord::new([1; 32], Vec::new());
-        let strict = Accord::new([1; 32], vec![("consistency", "strict".into())]);
-        let difference = |here: &Accord, there: &Accord| {
+        let available = ClusterConfig::new([1; 32], Vec::new());
+        let strict = ClusterConfig::new([1; 32], vec![("consistency", "strict".into())]);
+        let difference = |here: &ClusterConfig, there: &ClusterConfig| {
             here.difference(&Greeting::open(here, &sealed(there)).expect("it is whole")).unwrap_or_default()
         };
         assert_eq!(difference(&available, &strict), "consistency is strict there and available here");
@@ -487,15 +487,17 @@ mod tests {
     fn every_setting_that_changes_the_frame_key_is_named() {
         use crate::config::{Config, Consistency, Durability, WhenFull};
         let strict = Config { consistency: Consistency::Strict, replicas: 1, ..Config::default() };
-        let accords = [
+        let cluster_configs = [
             Config::default(),
             Config { when_full: WhenFull::Evict, ..Config::default() },
             Config { backups: 2, ..strict.clone() },
             Config { backups: 2, durability: Durability::Sync, ..strict.clone() },
             strict,
         ]
-        .map(|config| Accord::new([1; 32], config.shared()));
-        for (here, there) in accords.iter().flat_map(|here| accords.iter().map(move |there| (here, there))) {
+        .map(|config| ClusterConfig::new([1; 32], config.shared()));
+        for (here, there) in
+            cluster_configs.iter().flat_map(|here| cluster_configs.iter().map(move |there| (here, there)))
+        {
             let difference = here.difference(&Greeting::open(here, &sealed(there)).expect("it is whole"));
             assert_eq!(difference.is_some(), here.settings != there.settings, "{here:?} and {there:?}");
         }
@@ -503,7 +505,7 @@ mod tests {
 
     #[test]
     fn a_later_release_is_understood() {
-        let here = accord(1, "3");
+        let here = cluster_config(1, "3");
         let text = "colour blue\nframes 99\naddress [::1]:9\nstart 4\nsetting.shards 5\n";
         let checked = [&tag_of(&[1; 32], text.as_bytes())[..], text.as_bytes()].concat();
         let length = (TEXT_FROM + text.len()) as u16;
@@ -520,7 +522,7 @@ mod tests {
 
     #[test]
     fn a_damaged_greeting_is_none() {
-        let here = accord(1, "3");
+        let here = cluster_config(1, "3");
         let whole = sealed(&here);
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.clone();

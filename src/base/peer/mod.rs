@@ -44,7 +44,7 @@ use crate::time::Instant;
 use cipher::FrameCipher;
 pub use encrypted::{ENCRYPTION_BYTES, is_encrypted};
 use fields::Reader;
-use greeting::{Accord, FoundingCount};
+use greeting::{ClusterConfig, FoundingCount};
 use mac::{Mac, TAG_BYTES};
 pub use message::{
     Answered, Certainty, ClientAddress, CompletionRecord, Fallback, FastPath, GroupEntry, GroupOutcome,
@@ -68,7 +68,7 @@ pub const NOTICES_SINCE: u8 = 3;
 pub const SESSIONS_SINCE: u8 = 3;
 /// Since this version a member's ID need not derive from its address.
 pub const OWN_IDS_SINCE: u8 = 4;
-/// Since this version the heartbeats of a member that replays its log defer its eviction.
+/// Since this version the heartbeats of a member that replays its log defer its removal.
 pub const HEARTBEATS_SINCE: u8 = 4;
 /// Since this version members support record format 2: items, the eviction floor and streamed frames.
 pub const ITEMS_SINCE: u8 = 5;
@@ -90,8 +90,8 @@ pub const LEASES_SINCE: u8 = 6;
 pub const BACKUP_ROOM_SINCE: u8 = 6;
 /// The first version that transfers partitions in log order.
 pub const LOG_SCANS_SINCE: u8 = 6;
-/// Since this version members tell a returning member that they had evicted it.
-pub const EVICTION_NOTICES_SINCE: u8 = 5;
+/// Since this version members tell a returning member that they had removed it.
+pub const REMOVAL_NOTICES_SINCE: u8 = 5;
 /// Since this version a newcomer to a strict chain copies the client sessions that have freed completion records.
 pub const STRICT_SESSIONS_SINCE: u8 = 6;
 /// The first frame version whose strict members report the positions of their copies.
@@ -217,15 +217,15 @@ pub fn claimed_start(frame: &[u8]) -> Generation {
 
 /// Decodes the messages of a datagram's unencrypted frames without authenticating them, for traffic inspection. Each comes
 /// with the number of its piggybacked acknowledgements.
-pub fn glance(datagram: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
+pub fn peek(datagram: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
     frames(datagram)
         .filter(|frame| !is_encrypted(frame))
         .filter_map(|frame| frame.get(ENVELOPE_BYTES..))
-        .flat_map(glance_body)
+        .flat_map(peek_body)
 }
 
-/// Like [`glance`], for a frame body or reassembled [`fragments`].
-pub fn glance_body(body: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
+/// Like [`peek`], for a frame body or reassembled [`fragments`].
+pub fn peek_body(body: &[u8]) -> impl Iterator<Item = (usize, Message<'_>)> {
     bundle::bodies(body).filter_map(|body| {
         let decode = |body| {
             let (answered, message) = message::answered::split_answered(body)?;
@@ -252,7 +252,7 @@ pub struct MemberStatus {
     /// It has ejected itself for being slow or impaired ([`crate::cluster::ejection`]).
     pub ejected: bool,
     /// It is isolated from the majority ([`crate::cluster::isolation`]).
-    pub cut_off: bool,
+    pub isolated: bool,
     /// It was paused and has not caught up, so its silence was no network partition.
     pub paused: bool,
     /// It knows the layout and accepts key requests. A leaving member clears this after its handoff.
@@ -294,7 +294,7 @@ impl MemberStatus {
             leaving,
             settled,
             ejected,
-            cut_off,
+            isolated,
             paused,
             joined,
             short,
@@ -302,7 +302,7 @@ impl MemberStatus {
             awaits_data,
             stopping,
         } = self;
-        let flags = [full, leaving, settled, ejected, cut_off, paused, joined, short, all_full];
+        let flags = [full, leaving, settled, ejected, isolated, paused, joined, short, all_full];
         let layout = self.layout | u64::from(if joined { stopping } else { awaits_data }) << AWAITS_DATA_BIT;
         (0..).zip(flags).fold(layout, |number, (bit, flag)| number | u64::from(flag) << bit)
     }
@@ -318,7 +318,7 @@ impl MemberStatus {
             leaving: flag(1),
             settled: flag(2),
             ejected: flag(3),
-            cut_off: flag(4),
+            isolated: flag(4),
             paused: flag(5),
             joined: flag(6),
             short: flag(7),
@@ -389,28 +389,28 @@ impl Envelope {
 impl FrameKey {
     /// For the peer lane.
     #[must_use]
-    pub fn peer(accord: &Accord) -> Self {
-        Self::derive(PEER_MAGIC, "violet peer frames", accord)
+    pub fn peer(cluster_config: &ClusterConfig) -> Self {
+        Self::derive(PEER_MAGIC, "violet peer frames", cluster_config)
     }
 
     /// For the gossip lane.
     #[must_use]
-    pub fn gossip(accord: &Accord) -> Self {
-        Self::derive(GOSSIP_MAGIC, "violet gossip frames", accord)
+    pub fn gossip(cluster_config: &ClusterConfig) -> Self {
+        Self::derive(GOSSIP_MAGIC, "violet gossip frames", cluster_config)
     }
 
-    fn derive(magic: [u8; 4], context: &str, accord: &Accord) -> Self {
+    fn derive(magic: [u8; 4], context: &str, cluster_config: &ClusterConfig) -> Self {
         let key = |member_key: [u8; 32]| Mac::new(&blake3::derive_key(context, &member_key));
         Self {
             magic,
-            versions: accord.frame_versions(),
-            founding: accord.founding().clone(),
+            versions: cluster_config.frame_versions(),
+            founding: cluster_config.founding().clone(),
             keys: Box::new(std::array::from_fn(|count| {
-                let (own, accepted) = accord.member_keys(count);
+                let (own, accepted) = cluster_config.member_keys(count);
                 (key(own), accepted.map(key))
             })),
-            policy: accord.encryption().clone(),
-            cipher: Arc::new(FrameCipher::new(magic, accord)),
+            policy: cluster_config.encryption().clone(),
+            cipher: Arc::new(FrameCipher::new(magic, cluster_config)),
         }
     }
 
@@ -476,13 +476,14 @@ impl FrameKey {
 mod tests {
     use super::*;
 
-    fn accord(key: u8) -> Accord {
-        Accord::new([key; 32], Vec::new())
+    fn cluster_config(key: u8) -> ClusterConfig {
+        ClusterConfig::new([key; 32], Vec::new())
     }
 
     #[test]
     fn members_of_two_releases_understand_each_other_and_one_too_old_does_not() {
-        let speaking = |oldest, newest| FrameKey::peer(&accord(1).speaking(FrameVersions { oldest, newest }));
+        let speaking =
+            |oldest, newest| FrameKey::peer(&cluster_config(1).speaking(FrameVersions { oldest, newest }));
         let (old, new, later) = (speaking(1, 1), speaking(1, 2), speaking(2, 3));
         let to = MemberId(9);
         let sealed = |key: &FrameKey, newest_there: u8| {
@@ -505,9 +506,9 @@ mod tests {
 
     #[test]
     fn a_second_key_opens_frames_and_seals_none() {
-        let (old, new) = (accord(1), accord(2));
+        let (old, new) = (cluster_config(1), cluster_config(2));
         let both = FrameKey::peer(&old.clone().accepting([2; 32]));
-        let [old, new] = [old, new].map(|accord| FrameKey::peer(&accord));
+        let [old, new] = [old, new].map(|cluster_config| FrameKey::peer(&cluster_config));
         let mut frames = Vec::new();
         for key in [&old, &new, &both] {
             let mut frame = Vec::new();
@@ -523,7 +524,7 @@ mod tests {
 
     #[test]
     fn a_frame_opens_only_unchanged_and_under_its_own_key() {
-        let (key, to) = (FrameKey::peer(&accord(1)), MemberId(9));
+        let (key, to) = (FrameKey::peer(&cluster_config(1)), MemberId(9));
         let member_status = MemberStatus {
             layout: 1 << 16,
             full: true,
@@ -537,9 +538,9 @@ mod tests {
         let mut frame = Vec::new();
         key.seal((to, 1), &envelope, &mut frame, |out| out.extend_from_slice(b"body"));
         assert_eq!(key.open(to, &frame), Some((envelope, &b"body"[..])));
-        assert_eq!(FrameKey::peer(&accord(2)).open(to, &frame), None);
+        assert_eq!(FrameKey::peer(&cluster_config(2)).open(to, &frame), None);
         assert_eq!(key.open(MemberId(8), &frame), None, "it is for somebody else");
-        assert_eq!(FrameKey::gossip(&accord(1)).open(to, &frame), None);
+        assert_eq!(FrameKey::gossip(&cluster_config(1)).open(to, &frame), None);
         for bit in 0..frame.len() * 8 {
             let mut damaged = frame.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -550,7 +551,7 @@ mod tests {
 
     #[test]
     fn joined_frames_are_told_apart_and_what_is_no_frame_hides_none_before_it() {
-        let key = FrameKey::peer(&accord(1));
+        let key = FrameKey::peer(&cluster_config(1));
         let mut joined = Vec::new();
         for (sequence, body) in [(1, &b"first"[..]), (2, b""), (3, b"third")] {
             let envelope = Envelope { sender: MemberId(1), sequence, ..Envelope::default() };

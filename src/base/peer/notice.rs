@@ -38,7 +38,7 @@ pub enum Notice {
         /// The write's time and writer.
         version: (u64, u64),
         /// It is a set of siblings, which a newer version need not contain.
-        is_set: bool,
+        is_siblings: bool,
     },
     /// The answer to the [`Notice::Fence`] with this token.
     Fenced(u64),
@@ -50,10 +50,10 @@ pub enum Notice {
     Flush(u64, u64),
     /// The answer, with that token and floor, and the sender's newest version.
     Flushed(u64, u64, u64),
-    /// The sender had evicted the receiver, which may have missed writes. It is resent until acknowledged.
-    Evicted,
-    /// The answer to [`Notice::Evicted`].
-    EvictedReceived,
+    /// The sender had removed the receiver, which may have missed writes. It is resent until acknowledged.
+    Removed,
+    /// The answer to [`Notice::Removed`].
+    RemovedReceived,
     /// Since version 6, in place of [`Notice::Floor`].
     Floors(FloorReport),
     /// Asks which deletes the sender may have missed while the two were out of contact. It is resent until answered.
@@ -199,7 +199,7 @@ pub struct Report {
     /// Its partitions that are not yet compared with the other replicas.
     pub syncing: PartitionSet,
     /// Its partitions of which another member has records that it could not copy.
-    pub lacking: PartitionSet,
+    pub incomplete: PartitionSet,
     /// Partitions whose replicas it saw fail all at once.
     pub orphaned: PartitionSet,
     /// A member that was wiped and refuses older values of this node.

@@ -12,7 +12,7 @@
 
 use crate::ids::{Generation, MemberId};
 use crate::peer::FrameVersions;
-use crate::peer::greeting::{Accord, Greeting};
+use crate::peer::greeting::{ClusterConfig, Greeting};
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
@@ -39,7 +39,7 @@ const TRACKED_MAX: usize = 1_024;
 /// The processes that have not been admitted.
 #[derive(Debug)]
 pub struct Applicants {
-    accord: Accord,
+    cluster_config: ClusterConfig,
     me: SocketAddr,
     id: MemberId,
     start: Generation,
@@ -90,21 +90,26 @@ pub struct Outcome {
 impl Applicants {
     /// Creates empty tables for generation `start` of the member `id` at `me`.
     #[must_use]
-    pub fn new(accord: Accord, (id, me): (MemberId, SocketAddr), start: Generation, seed: u64) -> Self {
-        Self { accord, me, id, start, seed, refused: VecMap::new(), claims: VecMap::new() }
+    pub fn new(
+        cluster_config: ClusterConfig,
+        (id, me): (MemberId, SocketAddr),
+        start: Generation,
+        seed: u64,
+    ) -> Self {
+        Self { cluster_config, me, id, start, seed, refused: VecMap::new(), claims: VecMap::new() }
     }
 
     /// The keys and settings that members must share.
     #[must_use]
-    pub fn accord(&self) -> &Accord {
-        &self.accord
+    pub fn cluster_config(&self) -> &ClusterConfig {
+        &self.cluster_config
     }
 
     /// Refuses processes that do not support this frame version, from now on.
     pub fn require_frames(&mut self, oldest: u8) {
-        if self.accord.frame_versions().oldest < oldest {
-            let versions = FrameVersions { oldest, ..self.accord.frame_versions() };
-            self.accord = self.accord.clone().speaking(versions);
+        if self.cluster_config.frame_versions().oldest < oldest {
+            let versions = FrameVersions { oldest, ..self.cluster_config.frame_versions() };
+            self.cluster_config = self.cluster_config.clone().speaking(versions);
         }
     }
 
@@ -143,7 +148,7 @@ impl Applicants {
         let denial = || format!("advertise: this node does not answer at {}", self.me);
         let is_other = greeting.is_signed && greeting.is_other_cluster;
         let other = || "the former member's address now belongs to another cluster".into();
-        let difference = self.accord.difference(greeting).or_else(|| is_denied.then(denial));
+        let difference = self.cluster_config.difference(greeting).or_else(|| is_denied.then(denial));
         if let Some(why) = difference.or_else(|| is_other.then(other)) {
             outcome.is_refused = true;
             outcome.news.extend(self.refuse(now, from, why));
@@ -288,15 +293,15 @@ mod tests {
     }
 
     fn node(port: u16, replicas: &str) -> Applicants {
-        let accord = Accord::new([1; 32], vec![("replicas", replicas.into())]);
-        Applicants::new(accord, (MemberId::of(address(port)), address(port)), port.into(), 7)
+        let cluster_config = ClusterConfig::new([1; 32], vec![("replicas", replicas.into())]);
+        Applicants::new(cluster_config, (MemberId::of(address(port)), address(port)), port.into(), 7)
     }
 
     /// Delivers a greeting that `from` sent from `port`.
     fn deliver(from: &Applicants, port: u16, greeting: &Greeting, to: &mut Applicants, now: u64) -> Outcome {
         let mut datagram = Vec::new();
-        greeting.seal(from.accord(), &mut datagram);
-        let greeting = Greeting::open(to.accord(), &datagram).expect("it is whole");
+        greeting.seal(from.cluster_config(), &mut datagram);
+        let greeting = Greeting::open(to.cluster_config(), &datagram).expect("it is whole");
         to.hear(at(now), address(port), &greeting)
     }
 
@@ -372,10 +377,10 @@ mod tests {
     #[test]
     fn excess_setting_length_invalidates_a_greeting() {
         for length in [64, 65] {
-            let (accord, mut datagram) =
-                (Accord::new([1; 32], vec![("name", "x".repeat(length))]), Vec::new());
-            Greeting::new(address(1), 1).seal(&accord, &mut datagram);
-            assert_eq!(Greeting::open(&accord, &datagram).is_some(), length == 64);
+            let (cluster_config, mut datagram) =
+                (ClusterConfig::new([1; 32], vec![("name", "x".repeat(length))]), Vec::new());
+            Greeting::new(address(1), 1).seal(&cluster_config, &mut datagram);
+            assert_eq!(Greeting::open(&cluster_config, &datagram).is_some(), length == 64);
         }
     }
 }

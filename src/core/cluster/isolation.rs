@@ -5,7 +5,7 @@
 //!
 //! - It holds key requests for one ping RTT ([`Review::defer`]) and pings at once. If the partition persists, it serves them
 //!   from its own side, so both sides stay available.
-//! - It [marks](super::Peer::mark_lost) the silent members as lost and advertises `MemberStatus::cut_off`. A frame from a
+//! - It [marks](super::Peer::mark_lost) the silent members as lost and advertises `MemberStatus::isolated`. A frame from a
 //!   lost member ends the isolation, as does one from a member that is not isolated and so reaches the majority.
 //!
 //! In a large cluster a node pings only its neighbours in that order, until it [is alarmed](is_alarmed). Every network partition
@@ -41,8 +41,8 @@ const PINGS_PER_REQUEST: usize = 8;
 /// The minimum interval between such pings to one member.
 pub const ASK_EVERY: Duration = Duration::from_millis(5);
 
-/// Evicted members of a lost majority are pinged for this long. After that only gossip looks for them.
-const EVICTED_PINGED_FOR: Duration = Duration::from_secs(3_600);
+/// Removed members of a lost majority are pinged for this long. After that only gossip looks for them.
+const REMOVED_PINGED_FOR: Duration = Duration::from_secs(3_600);
 
 /// The result of one isolation check.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct Review {
     /// Monitored and lost members that are due for a ping.
     pub ping: Vec<u16>,
     /// Whether most monitored members are silent.
-    pub is_cut_off: bool,
+    pub is_isolated: bool,
     /// How long to hold a request, so that a ping sent after its arrival can be answered.
     pub defer: Duration,
     /// The silent members, if this node is isolated.
@@ -68,24 +68,24 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
     let is_silent = |member: u16| 3 * suspect_after + peer(member).round_trip() < quiet_for(member);
     let monitored = monitored(view);
     let silent = monitored.iter().filter(|member| is_silent(**member)).count();
-    let is_cut_off = monitored.len() < 2 * silent;
+    let is_isolated = monitored.len() < 2 * silent;
     let is_due = |member: &u16| {
-        let every = if is_cut_off { LOOK_EVERY } else { LOOK_EVERY + peer(*member).round_trip() };
+        let every = if is_isolated { LOOK_EVERY } else { LOOK_EVERY + peer(*member).round_trip() };
         2 * suspect_after < quiet_for(*member) && peer(*member).take_ping(now, every)
     };
     let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
     let is_still_lost = |member: &u16| peer(*member).is_lost() && peer(*member).take_ping(now, LOST_EVERY);
     // Gossip probes down members, with the nodes taking turns. An isolated node must detect the heal sooner.
-    let may_be_there = |member: &u16| is_cut_off || view.is_up(*member);
-    let due = monitored.iter().copied().filter(may_be_there).filter(is_due);
-    let ping = due.chain(others().filter(may_be_there).filter(is_still_lost)).collect();
-    if !is_cut_off {
+    let may_be_present = |member: &u16| is_isolated || view.is_up(*member);
+    let due = monitored.iter().copied().filter(may_be_present).filter(is_due);
+    let ping = due.chain(others().filter(may_be_present).filter(is_still_lost)).collect();
+    if !is_isolated {
         return Review { ping, ..Review::default() };
     }
     let farthest = monitored.iter().map(|member| peer(*member).round_trip()).max();
     Review {
         ping,
-        is_cut_off,
+        is_isolated,
         defer: DEFER + farthest.unwrap_or_default(),
         lost: others()
             .filter(|member| Instant::ZERO < peer(*member).heard_at() && is_silent(*member))
@@ -101,7 +101,7 @@ pub fn is_alarmed(view: &ClusterView, now: Instant, since: Instant, suspect_afte
         suspect_after * 5 / 2 + peer.round_trip() < now.since(peer.heard_at().max(since))
     };
     let warns = |peer: &super::Peer| {
-        (peer.member_status().cut_off && now.since(peer.heard_at()) < 3 * suspect_after) || peer.is_lost()
+        (peer.member_status().isolated && now.since(peer.heard_at()) < 3 * suspect_after) || peer.is_lost()
     };
     neighbours(view).any(is_overdue)
         || (0..).zip(view.members()).any(|(index, it)| warns(&it.peer) && view.is_up(index))
@@ -170,14 +170,14 @@ pub fn is_minority(view: &ClusterView, now: Instant, span: Duration) -> bool {
     view.alive_count() < lost_within(view, now, span).count()
 }
 
-/// One lost and evicted member per review, in rotation, so that a healed partition is detected within one tick.
+/// One lost and removed member per review, in rotation, so that a healed partition is detected within one tick.
 #[must_use]
-pub fn evicted_to_ping(view: &ClusterView, now: Instant) -> Option<u16> {
-    let mut evicted =
-        lost_within(view, now, EVICTED_PINGED_FOR).filter(|index| !view.is_placed(view.member(*index).id));
+pub fn removed_to_ping(view: &ClusterView, now: Instant) -> Option<u16> {
+    let mut removed =
+        lost_within(view, now, REMOVED_PINGED_FOR).filter(|index| !view.is_placed(view.member(*index).id));
     let tick = (now.as_nanos() / LOOK_EVERY.as_nanos() as u64) as usize;
-    let place = tick.checked_rem(evicted.clone().count())?;
-    evicted.nth(place)
+    let place = tick.checked_rem(removed.clone().count())?;
+    removed.nth(place)
 }
 
 fn monitored(view: &ClusterView) -> Vec<u16> {
@@ -255,13 +255,13 @@ mod tests {
         assert_eq!(look(&view, at(701)).ping.len(), 4, "they are asked for a sign of life");
         assert!(look(&view, at(702)).ping.is_empty(), "not at once again");
         others[..2].iter().for_each(|member| hear(&view, *member, 1, at(1_000)));
-        assert!(!look(&view, at(1_100)).is_cut_off, "two of four are heard");
+        assert!(!look(&view, at(1_100)).is_isolated, "two of four are heard");
         let review = look(&view, at(2_060));
-        assert!(review.is_cut_off && review.lost == others, "{review:?}");
+        assert!(review.is_isolated && review.lost == others, "{review:?}");
         assert_eq!(review.defer, DEFER, "a ping is sent and answered meanwhile");
         hear(&view, others[3], 1, at(2_100));
         hear(&view, others[1], 1, at(2_100));
-        assert!(!look(&view, at(2_150)).is_cut_off);
+        assert!(!look(&view, at(2_150)).is_isolated);
     }
 
     #[test]
@@ -279,8 +279,8 @@ mod tests {
     fn silence_during_a_local_pause_is_ignored() {
         let view = view(3);
         others(&view).iter().for_each(|member| hear(&view, *member, 1, at(0)));
-        assert!(look(&view, at(60_000)).is_cut_off);
-        assert!(!review(&view, at(60_000), at(59_900), SUSPECT_AFTER).is_cut_off);
+        assert!(look(&view, at(60_000)).is_isolated);
+        assert!(!review(&view, at(60_000), at(59_900), SUSPECT_AFTER).is_isolated);
     }
 
     #[test]
@@ -303,10 +303,10 @@ mod tests {
     fn excess_members_do_not_affect_the_isolation_check() {
         let view = view(80);
         others(&view).iter().for_each(|member| hear(&view, *member, 1, at(0)));
-        assert!(look(&view, at(2_000)).is_cut_off);
+        assert!(look(&view, at(2_000)).is_isolated);
         let sample = monitored(&view);
         sample.iter().for_each(|member| hear(&view, *member, 1, at(2_000)));
-        assert_eq!((sample.len(), look(&view, at(2_000)).is_cut_off), (MONITORED_MAX, false));
+        assert_eq!((sample.len(), look(&view, at(2_000)).is_isolated), (MONITORED_MAX, false));
         others(&view).iter().for_each(|member| view.member(*member).peer.mark_lost());
         assert_eq!(lost_to_ping(&view, at(3_000)).count(), PINGS_PER_REQUEST);
     }

@@ -479,7 +479,7 @@ mod tests {
                 leaving: flag(1),
                 settled: flag(2),
                 ejected: flag(3),
-                cut_off: flag(4),
+                isolated: flag(4),
                 paused: flag(5),
                 joined: flag(6),
                 short: flag(7),

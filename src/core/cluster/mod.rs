@@ -43,7 +43,7 @@ pub const HOLDERS_MAX: usize = 4 * REPLICAS_MAX;
 pub enum MemberState {
     /// Not marked down.
     Alive,
-    /// Marked down at this time. Until it is evicted it stays in the layout, and fallback replicas cover for it.
+    /// Marked down at this time. Until it is removed it stays in the layout, and fallback replicas cover for it.
     Down(Instant),
 }
 
@@ -111,7 +111,7 @@ pub struct HolderInfo {
     /// Index into the view.
     pub member: u16,
     /// It is a replica in the current layout.
-    pub primary: bool,
+    pub current_replica: bool,
     /// It was a replica in a layout that is being replaced, and is none any more.
     pub former: bool,
     /// It is a replica in the oldest layout that is being replaced, which every member has.
@@ -253,10 +253,10 @@ impl ClusterView {
     /// Members that are replicas only in a replaced layout, possibly with duplicates. Those that this node reads from come
     /// first, so that [`HOLDERS_MAX`] never excludes them.
     pub fn former_replicas(&self, partition: u16) -> impl Iterator<Item = u16> + '_ {
-        let primaries = self.replicas_of(partition);
+        let replicas = self.replicas_of(partition);
         let replaced = self.previous.iter().take(1).chain(&self.retired).chain(self.previous.iter().skip(1));
         let all = replaced.flat_map(move |table| table.replicas_of(partition));
-        all.copied().filter(move |member| !primaries.contains(member))
+        all.copied().filter(move |member| !replicas.contains(member))
     }
 
     /// Whether a member is a current or former replica of a partition.
@@ -302,7 +302,7 @@ impl ClusterView {
     #[must_use]
     pub fn is_bypassed_by_writes(&self, partition: u16) -> bool {
         let mut members = self.members.iter();
-        self.former_replicas(partition).any(|owner| owner == self.me)
+        self.former_replicas(partition).any(|replica| replica == self.me)
             && members.any(|member| member.peer.has_settled(self.layout))
     }
 
@@ -315,8 +315,8 @@ impl ClusterView {
     /// Whether there is a previous layout and all replicas in the oldest one are unreachable.
     #[must_use]
     pub fn has_lost_oldest_replicas(&self, partition: u16, is_usable: impl Fn(u16) -> bool) -> bool {
-        let owners = self.oldest_replicas(partition);
-        !owners.is_empty() && !owners.iter().any(|owner| is_usable(*owner))
+        let replicas = self.oldest_replicas(partition);
+        !replicas.is_empty() && !replicas.iter().any(|replica| is_usable(*replica))
     }
 
     /// Whether this node became a replica recently, and so may lack completion records that others have.
@@ -432,7 +432,7 @@ impl ClusterView {
     /// Whether to report a member as present: alive, or marked down but still responding. The last frames of a graceful
     /// shutdown mark their sender down, so [`Self::is_up`] alone would stay true forever.
     #[must_use]
-    pub fn is_there(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
+    pub fn is_present(&self, index: u16, now: Instant, suspect_after: Duration) -> bool {
         self.member(index).state == MemberState::Alive || self.is_usable(index, now, suspect_after)
     }
 
@@ -452,7 +452,7 @@ impl ClusterView {
         let mut absent_count = 0;
         for &member in &list[..replicas] {
             if self.is_available(member, now, suspect_after) {
-                holders.push(HolderInfo { member, primary: true, ..HolderInfo::default() });
+                holders.push(HolderInfo { member, current_replica: true, ..HolderInfo::default() });
             } else if !self.member(member).peer.is_retained() {
                 absent[absent_count] = member;
                 absent_count += 1;
@@ -482,7 +482,7 @@ impl ClusterView {
         }
         for member in self.former_replicas(partition) {
             if let Some(held) = holders.list.iter_mut().find(|held| held.member == member) {
-                held.former |= !held.primary;
+                held.former |= !held.current_replica;
             } else if self.is_available(member, now, suspect_after) {
                 let oldest = oldest.contains(&member);
                 holders.push(HolderInfo { member, former: true, oldest, ..HolderInfo::default() });
@@ -577,16 +577,16 @@ mod tests {
         let view = ClusterView::new(vec![me, other], my_id, &layouts);
         let index = view.index_of(id).expect("it is a member");
         let suspect_after = Duration::from_millis(350);
-        let is_there = |now: u64| view.is_there(index, at(now), suspect_after);
-        assert!(!is_there(1_000), "it was never heard");
+        let is_present = |now: u64| view.is_present(index, at(now), suspect_after);
+        assert!(!is_present(1_000), "it was never heard");
         let envelope = Envelope { generation: 1, sequence: 1, sent_at: at(1_050), ..Envelope::default() };
         let stale_after = Duration::from_secs(2);
         let heard = peer.accept(FrameLane::Gossip, &envelope, || true, at(1_050), at(1_050), stale_after);
-        assert!(heard.is_ok() && is_there(1_100), "gossip may be late");
+        assert!(heard.is_ok() && is_present(1_100), "gossip may be late");
         // The last frames of a graceful shutdown arrive after the member is marked down.
         peer.note_asked(at(1_200));
         assert!(peer.take_ping(at(1_300), suspect_after / 4));
-        assert!(is_there(1_500) && !is_there(2_000) && view.is_up(index));
+        assert!(is_present(1_500) && !is_present(2_000) && view.is_up(index));
     }
 
     #[test]
@@ -641,7 +641,10 @@ mod tests {
         let view = ClusterView::new(all.clone(), all[0].id, &layouts);
         let holders = view.holders(0, at(2), Duration::from_millis(350)).list;
         assert_eq!(holders.len(), HOLDERS_MAX);
-        assert_eq!(holders.iter().filter(|holder| holder.primary || holder.oldest).count(), 2 * REPLICAS_MAX);
+        assert_eq!(
+            holders.iter().filter(|holder| holder.current_replica || holder.oldest).count(),
+            2 * REPLICAS_MAX
+        );
     }
 
     #[test]

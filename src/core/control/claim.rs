@@ -18,7 +18,7 @@ use crate::node::Boot;
 use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::OWN_IDS_SINCE;
-use crate::peer::greeting::{Accord, Greeting, IdMode, IdReport};
+use crate::peer::greeting::{ClusterConfig, Greeting, IdMode, IdReport};
 use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
@@ -75,7 +75,7 @@ enum Origin {
 /// A claim in progress.
 #[derive(Debug)]
 pub struct Claim {
-    accord: Accord,
+    cluster_config: ClusterConfig,
     address: SocketAddr,
     start: Generation,
     seed: u64,
@@ -141,7 +141,7 @@ impl Claim {
         let timeout = TIMEOUT[usize::from(config.gossip == GossipPreset::Wan)];
         let mut members = state.layouts().into_iter().flatten().filter(|id| replicas_in(&[*id]).is_none());
         Ok(Self {
-            accord: boot.accord.clone().separated(&identity.separate_cluster),
+            cluster_config: boot.cluster_config.clone().separated(&identity.separate_cluster),
             address,
             start: boot.generation(),
             seed: boot.seed,
@@ -198,7 +198,7 @@ impl Claim {
         datagram: &[u8],
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
-        let Some(greeting) = Greeting::open(&self.accord, datagram) else { return };
+        let Some(greeting) = Greeting::open(&self.cluster_config, datagram) else { return };
         let is_request = greeting.is_signed && greeting.report.is_claim && greeting.asks != 0;
         if is_request {
             sends.push((from, self.seal(Greeting { answers: greeting.asks, ..self.greeting() })));
@@ -208,7 +208,7 @@ impl Claim {
         }
         self.pending.retain(|target| *target != from && *target != greeting.address);
         self.holder.take_if(|holder| *holder == from || *holder == greeting.address);
-        if greeting.is_signed && self.accord.separation(&greeting).is_none() {
+        if greeting.is_signed && self.cluster_config.separation(&greeting).is_none() {
             self.on_answer(now, &greeting);
         }
     }
@@ -307,7 +307,7 @@ impl Claim {
 
     fn seal(&self, greeting: Greeting) -> Vec<u8> {
         let mut datagram = Vec::new();
-        greeting.seal(&self.accord, &mut datagram);
+        greeting.seal(&self.cluster_config, &mut datagram);
         datagram
     }
 

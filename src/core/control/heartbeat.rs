@@ -10,18 +10,18 @@ use crate::config::Config;
 use crate::ids::MemberId;
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::{Accord, Greeting};
+use crate::peer::greeting::{ClusterConfig, Greeting};
 use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 
-/// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no eviction.
+/// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no removal.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
 
 /// The sender of one process's heartbeats.
 #[derive(Debug)]
 pub struct Heartbeat {
-    accord: Accord,
+    cluster_config: ClusterConfig,
     /// The last one sent.
     greeting: Greeting,
     recalled: Vec<SocketAddr>,
@@ -39,7 +39,10 @@ impl Heartbeat {
         let address = config.address();
         let id = config.node_id.get().map_or(MemberId::of(address), MemberId::named);
         let mut heartbeat = Self {
-            accord: boot.accord.clone().separated(config.separate_cluster.get().unwrap_or_default()),
+            cluster_config: boot
+                .cluster_config
+                .clone()
+                .separated(config.separate_cluster.get().unwrap_or_default()),
             greeting: Greeting { id, ..Greeting::new(address, boot.generation()) },
             recalled: Vec::new(),
             targets: Vec::new(),
@@ -54,7 +57,7 @@ impl Heartbeat {
     pub fn identify(&mut self, config: &Config, boot: &Boot, stored: &PersistedState) {
         let is_member = stored.cluster != 0 && !boot.identity.is_split_off;
         self.due_at = if is_member { Instant::ZERO } else { Instant::FAR };
-        self.accord = boot.accord.clone();
+        self.cluster_config = boot.cluster_config.clone();
         (self.greeting.id, self.greeting.report.cluster) = (boot.id(config), stored.cluster);
         self.recalled = stored.members().iter().map(|name| name.address).collect();
         self.update_seeds(&boot.members);
@@ -74,7 +77,7 @@ impl Heartbeat {
         self.due_at = now + HEARTBEAT_EVERY;
         self.greeting.report.heartbeat += 1;
         let mut datagram = Vec::new();
-        self.greeting.seal(&self.accord, &mut datagram);
+        self.greeting.seal(&self.cluster_config, &mut datagram);
         for _ in 0..self.targets.len().min(ASKS_PER_ROUND_MAX) {
             self.next_target = (self.next_target + 1) % self.targets.len();
             sends.push((self.targets[self.next_target], datagram.clone()));

@@ -9,7 +9,7 @@ use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
 use crate::metrics::Metrics;
 use crate::node::metadata::identity::StoredIdentity;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::{Accord, Greeting, IdReport};
+use crate::peer::greeting::{ClusterConfig, Greeting, IdReport};
 use std::collections::{BTreeMap, BTreeSet};
 
 const BEGIN: Instant = Instant::from_nanos(1_800_000_000_000_000_000);
@@ -30,7 +30,7 @@ fn boot(seeds: Vec<SocketAddr>) -> Boot {
         now: BEGIN,
         pid: 1,
         seed: 1,
-        accord: Accord::new([7; 32], config().shared()),
+        cluster_config: ClusterConfig::new([7; 32], config().shared()),
         members: seeds,
         sites: BTreeMap::new(),
         log: None,
@@ -95,10 +95,10 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
         });
         let mut claim = Claim::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
         assert_eq!(claim.tick(BEGIN, &mut sends), None);
-        let answers = Greeting::open(&boot.accord, &sends[0].1).expect("it is a greeting").asks;
+        let answers = Greeting::open(&boot.cluster_config, &sends[0].1).expect("it is a greeting").asks;
         let report = IdReport { has_joined: true, mode, holder, is_holder_down: true, ..IdReport::default() };
         let mut answer = Vec::new();
-        Greeting { answers, report, ..Greeting::new(seed, 1) }.seal(&boot.accord, &mut answer);
+        Greeting { answers, report, ..Greeting::new(seed, 1) }.seal(&boot.cluster_config, &mut answer);
         claim.handle(BEGIN, seed, &answer, &mut sends);
         let identity = claim.tick(BEGIN, &mut sends).expect("the answer is final").expect("no conflict");
         assert_eq!(identity.id, expected);

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::ids::{Generation, MemberId, Site};
 use crate::log::Log;
-use crate::peer::greeting::{Accord, IdMode};
+use crate::peer::greeting::{ClusterConfig, IdMode};
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ pub struct Boot {
     /// Which member it is.
     pub identity: Identity,
     /// The key and settings that all members must share.
-    pub accord: Accord,
+    pub cluster_config: ClusterConfig,
     /// The keys that clients must authenticate with; empty if they need none.
     pub client_keys: Vec<AccessKey>,
     /// The keys of clients that may only read.
@@ -40,7 +40,7 @@ pub struct Boot {
 impl Boot {
     /// Applies the outcome of a claim.
     pub fn set_identity(&mut self, identity: Identity) {
-        self.accord = self.accord.clone().separated(&identity.separate_cluster);
+        self.cluster_config = self.cluster_config.clone().separated(&identity.separate_cluster);
         self.identity = identity;
     }
 

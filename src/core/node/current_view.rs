@@ -73,11 +73,11 @@ impl CurrentView {
         self.base_timeout
     }
 
-    /// [`ClusterView::is_there`] as of the last tick.
+    /// [`ClusterView::is_present`] as of the last tick.
     #[must_use]
-    pub fn is_there(&self, view: &ClusterView, member: u16) -> bool {
+    pub fn is_present(&self, view: &ClusterView, member: u16) -> bool {
         let now = self.last_tick();
-        view.is_there(member, now, self.suspect_after(now))
+        view.is_present(member, now, self.suspect_after(now))
     }
 
     /// [`ClusterView::is_usable`] as of the last tick.

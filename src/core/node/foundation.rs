@@ -96,7 +96,7 @@ impl Foundation {
         let link = Link::new(
             me,
             boot.generation(),
-            FrameKey::peer(&boot.accord),
+            FrameKey::peer(&boot.cluster_config),
             config,
             suspect_after(config.suspect_after_ms),
         );
@@ -116,15 +116,21 @@ impl Foundation {
         let reconciler =
             Reconciler::new(Arc::clone(&replica), Arc::clone(&states), link.clone(), Arc::clone(&clock));
         let settings = Settings::new(config);
-        let accord = &boot.accord;
+        let cluster_config = &boot.cluster_config;
         let keys = AccessKeys::new(
             &boot.client_keys,
             &boot.read_only_keys,
-            accord.backup_keys(),
-            &accord.request_keys(),
+            cluster_config.backup_keys(),
+            &cluster_config.request_keys(),
         );
         let parts = Parts {
-            access: Access::new(config, settings.accept, keys, &accord.cookie_secret(boot.seed), boot.seed),
+            access: Access::new(
+                config,
+                settings.accept,
+                keys,
+                &cluster_config.cookie_secret(boot.seed),
+                boot.seed,
+            ),
             settings,
             link: link.clone(),
             clock,

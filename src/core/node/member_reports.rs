@@ -198,7 +198,7 @@ impl MemberReports {
                 .into_iter()
                 .any(|partition| !view.replicas_of(partition).contains(&view.me())),
             syncing: (0..view.partitions()).filter(is_syncing).collect(),
-            lacking: self.replica.completeness.lacking(),
+            incomplete: self.replica.completeness.incomplete(),
             orphaned: self.replica.completeness.orphans().partitions,
             wiped_replica: None,
             suspect_after_ms: self.view.base_timeout().as_millis() as u64,
@@ -237,7 +237,7 @@ impl MemberReports {
         };
         returned.extend(turn.view.members().iter().filter(has_returned).map(|member| member.id));
         drop(reports);
-        let expired_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
+        let expired_before = self.clock.time_at(turn.now - self.metadata.absence_max());
         self.replica.completeness.review_orphans(&returned, expired_before.as_nanos());
     }
 

@@ -135,7 +135,7 @@ impl Metadata {
     }
 
     /// A member that is away for longer has forgotten removals that it has not heard of.
-    pub(crate) fn comes_back_within(&self) -> Duration {
+    pub(crate) fn absence_max(&self) -> Duration {
         self.hint_keep * HINT_KEEPS
     }
 

@@ -221,12 +221,13 @@ fn worst_member(
             gained += if view.is_read_replica(partition, index) { 0 } else { *bytes };
         }
         // The live bytes of a member that is still copying are too low.
-        let is_copying = !view.is_settled() || !report.syncing.is_empty() || !report.lacking.is_empty();
+        let is_copying = !view.is_settled() || !report.syncing.is_empty() || !report.incomplete.is_empty();
         let needed_bytes = (report.live_bytes + gained).max(if is_copying { total } else { 0 });
         let (address, live_bytes, usable_bytes) =
             (view.member(index).address, report.live_bytes, usable_bytes(report));
         // Reports lag a little, so a small difference to the estimate is no growth.
-        let grows = 0 < gained || !report.lacking.is_empty() || live_bytes + live_bytes / 50 < needed_bytes;
+        let grows =
+            0 < gained || !report.incomplete.is_empty() || live_bytes + live_bytes / 50 < needed_bytes;
         (grows && usable_bytes < needed_bytes).then_some(Shortfall {
             address,
             live_bytes,

@@ -397,11 +397,16 @@ impl StatusReporter {
         let wanted = view.replicas_of(0).len().min(live.count());
         let is_under_replicated = |&partition: &u16| {
             let replicas = view.replicas_of(partition);
-            let former = view.oldest_replicas(partition).iter().filter(|owner| !replicas.contains(owner));
-            let copies =
-                replicas.iter().chain(former).filter_map(|owner| reports[usize::from(*owner)].as_ref());
+            let former =
+                view.oldest_replicas(partition).iter().filter(|recipient| !replicas.contains(recipient));
+            let copies = replicas
+                .iter()
+                .chain(former)
+                .filter_map(|recipient| reports[usize::from(*recipient)].as_ref());
             copies
-                .filter(|report| !report.syncing.contains(partition) && !report.lacking.contains(partition))
+                .filter(|report| {
+                    !report.syncing.contains(partition) && !report.incomplete.contains(partition)
+                })
                 .count()
                 < wanted
         };
@@ -412,7 +417,7 @@ impl StatusReporter {
                 .filter(is_under_replicated)
                 .count()
                 .max(self.planner.under_replicated_by_standby(&view)),
-            incomplete: self.replica.completeness.lacking().iter().count(),
+            incomplete: self.replica.completeness.incomplete().iter().count(),
             orphaned: orphaned.iter().count(),
         }
     }

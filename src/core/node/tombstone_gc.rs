@@ -221,7 +221,7 @@ impl TombstoneGc {
         if inject!(self.replica, gc_uses_local_time) { then } else { self.clock.time_at(then) }
     }
 
-    /// From when on the other owners of what is held here keep tombstones.
+    /// From when on the other replicas of what is held here keep tombstones.
     fn others_keep_from(&self, turn: &Turn<'_>) -> u64 {
         if inject!(self.replica, tombstones_without_agreement)
             || inject!(self.replica, tombstone_gc_ignores_peers)
@@ -241,8 +241,8 @@ impl TombstoneGc {
         if inject!(self.replica, tombstones_without_agreement) {
             return self.expired_before(turn.now);
         }
-        let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
-        let handoff = Instant::from_nanos(self.replica.tombstones_from()).max(given_up_before);
+        let removed_before = self.clock.time_at(turn.now - self.metadata.absence_max());
+        let handoff = Instant::from_nanos(self.replica.tombstones_from()).max(removed_before);
         let due = self.expired_before(turn.now).min(self.first_departure(turn));
         if self.member_reports.may_receive_leftovers(turn) { due.min(handoff) } else { due }
     }
@@ -251,7 +251,7 @@ impl TombstoneGc {
     fn first_departure(&self, turn: &Turn<'_>) -> Instant {
         let departed = turn.view.members().iter().filter_map(|member| match member.state {
             MemberState::Down(since)
-                if !member.has_left() && turn.now.since(since) < self.metadata.comes_back_within() =>
+                if !member.has_left() && turn.now.since(since) < self.metadata.absence_max() =>
             {
                 // Behind a one-way cut it is heard long after it has stopped receiving.
                 let unreachable_since = member.peer.unreachable_since(turn.now).unwrap_or(since);
@@ -262,9 +262,9 @@ impl TombstoneGc {
         });
         // The persisted state also knows the members that were gone before this process started.
         self.metadata.read(|persisted| {
-            let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
+            let removed_before = self.clock.time_at(turn.now - self.metadata.absence_max());
             let gone_before =
-                persisted.departed.values().copied().filter(|seen_at| given_up_before < *seen_at);
+                persisted.departed.values().copied().filter(|seen_at| removed_before < *seen_at);
             let absences = departed
                 .map(|heard_at| self.metadata.last_contact(heard_at))
                 .chain(gone_before)

@@ -247,7 +247,7 @@ impl AntiEntropy {
         }
         state.drop_leftovers(local, turn);
         let confirmed = state.follow_confirmations(local, turn, self.stale_after);
-        state.publish_lacking(local);
+        state.publish_incomplete(local);
         // Another pause would void the comparisons, and all members may be short of CPU. With data directories, the catch-up
         // may wait for a handoff.
         let is_premature = local.replica.is_large(turn.view)
@@ -387,8 +387,8 @@ impl State {
             let member = view.member(*index);
             // Frames show a member's return before gossip does.
             let is_back = || view.is_up(*index) && now.since(member.peer.heard_at()) < BACK_WITHIN;
-            let is_there = is_new || Instant::ZERO < member.peer.heard_at();
-            *index != view.me() && is_there && (member.state == MemberState::Alive || is_back())
+            let is_present = is_new || Instant::ZERO < member.peer.heard_at();
+            *index != view.me() && is_present && (member.state == MemberState::Alive || is_back())
         };
         (0..view.members().len() as u16).filter(is_living)
     }
@@ -421,8 +421,8 @@ impl State {
             old.insert(*member, std::mem::take(&mut partner.items));
         }
         for &partition in self.owned.union(&self.leftovers) {
-            for owner in turn.view.other_replicas(partition) {
-                let member = turn.view.member(owner).id;
+            for replica in turn.view.other_replicas(partition) {
+                let member = turn.view.member(replica).id;
                 let known = old.get(&member).and_then(|items| items.get(&partition)).copied();
                 let mut item = known.unwrap_or_default();
                 if self.leftovers.contains(&partition) || local.states.is_syncing(partition) {

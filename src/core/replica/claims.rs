@@ -48,7 +48,7 @@ impl Claim {
 #[derive(Debug)]
 pub struct Claims {
     log: Option<Arc<Log>>,
-    /// For whom, and which place of the log has to be safe. A leaf lock.
+    /// For whom, and which place of the log has to be durable. A leaf lock.
     waiting: Mutex<VecDeque<(u64, MemberId, Claim)>>,
     /// When to call [`Claims::hurry`], in nanoseconds.
     due: AtomicU64,

@@ -1,6 +1,6 @@
 //! Known gaps in this node's copies. Anti-entropy records them; health reports, `dump` and returning nodes rely on them.
 //!
-//! - A copy is *lacking* while another member has records that this node could not copy.
+//! - A copy is *incomplete* while another member has records that this node could not copy.
 //! - A partition is *orphaned* while all its earlier replicas are down: they may return with data that no live node has.
 //! - A copy's *origin* is the cluster time at which its line of descent started from nothing. A copy inherits the origin
 //!   of the replicas it was synced from. A key that is absent from it was deleted only if it was written after the origin.
@@ -27,10 +27,10 @@ const ORIGIN_GROUPS_MAX: usize = 16;
 /// The gaps of one node. All locks are leaf locks.
 #[derive(Debug, Default)]
 pub struct Completeness {
-    /// Lacking copies, each with a member that has more.
-    lacking: Mutex<BTreeSet<(u16, MemberId)>>,
+    /// Incomplete copies, each with a member that has more.
+    incomplete: Mutex<BTreeSet<(u16, MemberId)>>,
     /// Spares reads the lock.
-    lacks_any: AtomicBool,
+    has_incomplete: AtomicBool,
     /// See [`Completeness::refused_until`].
     refused_until: AtomicU64,
     /// See [`Completeness::is_salvaged`].
@@ -75,38 +75,38 @@ impl Completeness {
         self.is_salvaged.store(is_salvaged, Ordering::Release);
     }
 
-    /// The lacking copies.
+    /// The incomplete copies.
     #[must_use]
-    pub fn lacking(&self) -> PartitionSet {
-        self.lacking.lock().iter().map(|(partition, _)| *partition).collect()
+    pub fn incomplete(&self) -> PartitionSet {
+        self.incomplete.lock().iter().map(|(partition, _)| *partition).collect()
     }
 
-    /// Whether this copy is lacking.
+    /// Whether this copy is incomplete.
     #[must_use]
     #[inline]
-    pub fn is_lacking(&self, partition: u16) -> bool {
+    pub fn is_incomplete(&self, partition: u16) -> bool {
         self.lacks_from(partition, |_| true)
     }
 
     /// Whether this copy lacks records of a member that satisfies the predicate.
     #[inline]
     pub fn lacks_from(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
-        self.lacks_any.load(Ordering::Acquire) && self.has_lacking_source(partition, predicate)
+        self.has_incomplete.load(Ordering::Acquire) && self.has_uncopied_source(partition, predicate)
     }
 
     #[cold]
     #[inline(never)]
-    fn has_lacking_source(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
+    fn has_uncopied_source(&self, partition: u16, predicate: impl Fn(MemberId) -> bool) -> bool {
         let sources = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
-        self.lacking.lock().range(sources).any(|(_, source)| predicate(*source))
+        self.incomplete.lock().range(sources).any(|(_, source)| predicate(*source))
     }
 
-    pub(super) fn set_lacking(&self, lacking: BTreeSet<(u16, MemberId)>) {
-        self.lacks_any.store(!lacking.is_empty(), Ordering::Release);
-        *self.lacking.lock() = lacking;
+    pub(super) fn set_incomplete(&self, incomplete: BTreeSet<(u16, MemberId)>) {
+        self.has_incomplete.store(!incomplete.is_empty(), Ordering::Release);
+        *self.incomplete.lock() = incomplete;
     }
 
-    /// The newest replicated write that did not fit. Its copy counts as lacking only after the next comparison.
+    /// The newest replicated write that did not fit. Its copy counts as incomplete only after the next comparison.
     #[must_use]
     pub fn refused_until(&self) -> u64 {
         self.refused_until.load(Ordering::Relaxed)
@@ -180,15 +180,15 @@ impl Completeness {
         self.origins.lock().keys().copied().collect()
     }
 
-    /// All copies that have an origin and are not lacking, with their origins.
+    /// All copies that have an origin and are not incomplete, with their origins.
     #[must_use]
     pub fn origins(&self) -> Vec<(u16, u64)> {
-        let lacking = self.lacking();
+        let incomplete = self.incomplete();
         let origins = self.origins.lock();
         origins
             .iter()
             .map(|(partition, origin)| (*partition, origin.time))
-            .filter(|(partition, _)| !lacking.contains(*partition))
+            .filter(|(partition, _)| !incomplete.contains(*partition))
             .collect()
     }
 

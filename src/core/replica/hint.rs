@@ -58,7 +58,7 @@ impl Hint {
 
     /// This hint with a write that came later: `None` when it has all of that.
     fn joined(&self, write: &Write<'_>) -> Option<Self> {
-        if !self.form.is_set() && !write.form.is_set() {
+        if !self.form.is_siblings() && !write.form.is_siblings() {
             return (self.version < write.version).then(|| Self::of(write));
         }
         let mine = self.write(write.key);
@@ -95,12 +95,12 @@ pub struct Hints {
 
 #[derive(Debug, Default)]
 struct Kept {
-    by_owner: VecMap<MemberId, Owner>,
+    by_replica: VecMap<MemberId, Queue>,
     bytes: usize,
 }
 
 #[derive(Debug, Default)]
-struct Owner {
+struct Queue {
     hints: BTreeMap<Key, Hint>,
     /// Where the search for unsent hints goes on.
     cursor: Option<Key>,
@@ -136,9 +136,9 @@ impl Hints {
     /// Keeps a write for an absent member, unless a newer one for that key is kept already; sets are
     /// merged. `false` when there is no room.
     #[must_use]
-    pub fn keep(&self, owner: MemberId, write: &Write<'_>) -> bool {
+    pub fn keep(&self, replica: MemberId, write: &Write<'_>) -> bool {
         let mut kept = self.kept.lock();
-        let old = kept.by_owner.get(&owner).and_then(|owner| owner.hints.get(&write.key));
+        let old = kept.by_replica.get(&replica).and_then(|queue| queue.hints.get(&write.key));
         if crate::inject::IS_ENABLED
             && old.is_some()
             && self.keeps_older.load(std::sync::atomic::Ordering::Relaxed)
@@ -158,7 +158,7 @@ impl Hints {
         }
         self.budget.give(freed.saturating_sub(cost));
         kept.bytes = kept.bytes - freed + cost;
-        let Owner { hints, timers, .. } = kept.by_owner.entry(owner).or_default();
+        let Queue { hints, timers, .. } = kept.by_replica.entry(replica).or_default();
         if let Some((_, due)) = hints.insert(write.key, hint).and_then(|old| old.sent) {
             timers.remove(&(due, write.key));
         }
@@ -167,21 +167,21 @@ impl Hints {
 
     /// How many hints are kept for a member.
     #[must_use]
-    pub fn count_for(&self, owner: MemberId) -> usize {
-        self.kept.lock().by_owner.get(&owner).map_or(0, |owner| owner.hints.len())
+    pub fn count_for(&self, replica: MemberId) -> usize {
+        self.kept.lock().by_replica.get(&replica).map_or(0, |queue| queue.hints.len())
     }
 
     /// How many hints are on their way to a member, and about how many wait behind them.
     #[must_use]
-    pub fn progress(&self, owner: MemberId) -> (usize, usize) {
-        let counts = |it: &Owner| (it.timers.len(), it.hints.len().saturating_sub(it.timers.len()));
-        self.kept.lock().by_owner.get(&owner).map(counts).unwrap_or_default()
+    pub fn progress(&self, replica: MemberId) -> (usize, usize) {
+        let counts = |it: &Queue| (it.timers.len(), it.hints.len().saturating_sub(it.timers.len()));
+        self.kept.lock().by_replica.get(&replica).map(counts).unwrap_or_default()
     }
 
     /// The keys and versions of up to `count` hints for a member. Each call continues where the last one ended, and wraps around.
-    pub fn next_versions(&self, owner: MemberId, count: usize) -> Vec<(Key, Version)> {
+    pub fn next_versions(&self, replica: MemberId, count: usize) -> Vec<(Key, Version)> {
         let mut kept = self.kept.lock();
-        let Some(Owner { hints, listed, .. }) = kept.by_owner.get_mut(&owner) else { return Vec::new() };
+        let Some(Queue { hints, listed, .. }) = kept.by_replica.get_mut(&replica) else { return Vec::new() };
         let rest = hints.range((listed.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let page: Vec<_> = rest
             .chain(&*hints)
@@ -196,25 +196,25 @@ impl Hints {
     #[must_use]
     pub fn usage(&self) -> (usize, usize) {
         let kept = self.kept.lock();
-        (kept.by_owner.values().map(|owner| owner.hints.len()).sum(), kept.bytes)
+        (kept.by_replica.values().map(|queue| queue.hints.len()).sum(), kept.bytes)
     }
 
     /// The members that hints are kept for.
     #[must_use]
-    pub fn owners(&self) -> Vec<MemberId> {
-        self.kept.lock().by_owner.keys().copied().collect()
+    pub fn replicas(&self) -> Vec<MemberId> {
+        self.kept.lock().by_replica.keys().copied().collect()
     }
 
     /// The hints to send to a member now. `plan` sees all overdue ones with the time at which they were first sent, and then
     /// new ones until one has no room.
     pub fn take_due(
         &self,
-        owner: MemberId,
+        replica: MemberId,
         now: Instant,
         mut plan: impl FnMut(&Write<'_>, Option<Instant>) -> Delivery,
     ) -> Vec<(Key, Hint)> {
         let (mut kept, mut due) = (self.kept.lock(), Vec::new());
-        let Some(Owner { hints, cursor, timers, .. }) = kept.by_owner.get_mut(&owner) else { return due };
+        let Some(Queue { hints, cursor, timers, .. }) = kept.by_replica.get_mut(&replica) else { return due };
         let mut offer = |key: Key, hint: &mut Hint| {
             let first_sent_at = hint.sent.map(|(first, _)| first);
             let delivery = plan(&hint.write(key), first_sent_at);
@@ -245,17 +245,17 @@ impl Hints {
     /// Whether a write may be sent as soon as it was kept, with this limit in flight. If so, it is due again at `due`.
     pub fn try_send(
         &self,
-        owner: MemberId,
+        replica: MemberId,
         write: &Write<'_>,
         (now, due): (Instant, Instant),
         in_flight_max: usize,
     ) -> bool {
         let mut kept = self.kept.lock();
-        let Some(Owner { hints, timers, .. }) = kept.by_owner.get_mut(&owner) else { return true };
+        let Some(Queue { hints, timers, .. }) = kept.by_replica.get_mut(&replica) else { return true };
         let has_room = timers.len() < in_flight_max;
         if let Some(hint) = hints
             .get_mut(&write.key)
-            .filter(|hint| has_room && hint.version == write.version && !hint.form.is_set())
+            .filter(|hint| has_room && hint.version == write.version && !hint.form.is_siblings())
         {
             hint.sent = Some((now, due));
             timers.insert((due, write.key));
@@ -263,11 +263,11 @@ impl Hints {
         has_room
     }
 
-    /// The owner keeps this version, or something newer: forgets the hint unless it has become newer
+    /// The replica keeps this version, or something newer: forgets the hint unless it has become newer
     /// meanwhile. `true` when a hint went.
-    pub fn on_stored(&self, owner: MemberId, key: &Key, version: Version) -> bool {
+    pub fn on_stored(&self, replica: MemberId, key: &Key, version: Version) -> bool {
         let mut kept = self.kept.lock();
-        let Some(Owner { hints, timers, .. }) = kept.by_owner.get_mut(&owner) else {
+        let Some(Queue { hints, timers, .. }) = kept.by_replica.get_mut(&replica) else {
             return false;
         };
         if hints.get(key).is_none_or(|hint| version < hint.version) {
@@ -278,7 +278,7 @@ impl Hints {
             timers.remove(&(due, *key));
         }
         if hints.is_empty() {
-            kept.by_owner.remove(&owner);
+            kept.by_replica.remove(&replica);
         }
         kept.bytes -= cost;
         self.budget.give(cost);
@@ -287,25 +287,25 @@ impl Hints {
 
     /// A write was taken back: what is kept of it, or of anything older under its key, is not delivered.
     pub fn roll_back(&self, key: &Key, version: Version) {
-        for owner in self.owners() {
-            self.on_stored(owner, key, version);
+        for replica in self.replicas() {
+            self.on_stored(replica, key, version);
         }
     }
 
     /// Forgets all hints for a member that is not coming back; returns how many.
-    pub fn forget_owner(&self, owner: MemberId) -> usize {
+    pub fn forget_replica(&self, replica: MemberId) -> usize {
         let mut kept = self.kept.lock();
-        let Some(owner) = kept.by_owner.remove(&owner) else { return 0 };
-        let bytes: usize = owner.hints.values().map(Hint::cost_bytes).sum();
+        let Some(queue) = kept.by_replica.remove(&replica) else { return 0 };
+        let bytes: usize = queue.hints.values().map(Hint::cost_bytes).sum();
         kept.bytes -= bytes;
         self.budget.give(bytes);
-        owner.hints.len()
+        queue.hints.len()
     }
 
     /// Whether a write of this key is kept for any member.
     #[must_use]
     pub fn has_key(&self, key: &Key) -> bool {
-        self.kept.lock().by_owner.values().any(|owner| owner.hints.contains_key(key))
+        self.kept.lock().by_replica.values().any(|queue| queue.hints.contains_key(key))
     }
 
     /// Forgets everything.
@@ -332,8 +332,8 @@ impl Hints {
         let mut kept = self.kept.lock();
         let mut bytes = 0;
         let mut swept = 0;
-        for owner in kept.by_owner.values_mut() {
-            owner.hints.retain(|_, hint| {
+        for queue in kept.by_replica.values_mut() {
+            queue.hints.retain(|_, hint| {
                 let keep = keeps(hint);
                 if !keep {
                     bytes += hint.cost_bytes();
@@ -342,7 +342,7 @@ impl Hints {
                 keep
             });
         }
-        kept.by_owner.retain(|_, owner| !owner.hints.is_empty());
+        kept.by_replica.retain(|_, queue| !queue.hints.is_empty());
         kept.bytes -= bytes;
         self.budget.give(bytes);
         swept
@@ -353,7 +353,7 @@ impl Hints {
 mod tests {
     use super::*;
 
-    const OWNER: MemberId = MemberId(1);
+    const REPLICA: MemberId = MemberId(1);
 
     fn hints() -> (Hints, Arc<Budget>) {
         let budget = Arc::new(Budget::new(1_000_000));
@@ -368,27 +368,27 @@ mod tests {
             form: Form::Plain,
             request: RequestKey(0),
         };
-        hints.keep(OWNER, &write)
+        hints.keep(REPLICA, &write)
     }
 
     fn due(hints: &Hints, millis: u64, count: usize) -> Vec<(String, u64)> {
         let now = Instant::from_nanos(millis * 1_000_000);
         let mut room = (0..count).map(|_| Delivery::Send(now + crate::time::Duration::from_millis(100)));
-        let due = hints.take_due(OWNER, now, |_, _| room.next().unwrap_or(Delivery::NoRoom));
+        let due = hints.take_due(REPLICA, now, |_, _| room.next().unwrap_or(Delivery::NoRoom));
         due.iter().map(|(key, hint)| (format!("{key:?}"), hint.version.time)).collect()
     }
 
     #[test]
-    fn the_newest_write_is_kept_until_its_owner_has_it() {
+    fn the_newest_write_is_kept_until_its_replica_has_it() {
         let (hints, budget) = hints();
         assert!(keep(&hints, b"k", 5, b"five") && keep(&hints, b"k", 4, b"four"));
         assert_eq!(due(&hints, 1_000, 9), [("k".to_owned(), 5)]);
         assert_eq!(due(&hints, 1_050, 9), [], "not again so soon");
         assert!(keep(&hints, b"k", 6, b"six"));
         let key = Key::parse(b"k").expect("short enough");
-        assert!(!hints.on_stored(OWNER, &key, Version { time: 5, writer: 0 }), "six is still missing");
+        assert!(!hints.on_stored(REPLICA, &key, Version { time: 5, writer: 0 }), "six is still missing");
         assert_eq!(due(&hints, 1_051, 9), [("k".to_owned(), 6)]);
-        assert!(hints.on_stored(OWNER, &key, Version { time: 6, writer: 0 }));
+        assert!(hints.on_stored(REPLICA, &key, Version { time: 6, writer: 0 }));
         assert_eq!((hints.usage(), budget.used_bytes()), ((0, 0), 0));
     }
 
@@ -396,7 +396,7 @@ mod tests {
     fn sets_are_kept_together() {
         let (hints, _) = hints();
         let key = Key::parse(b"k").expect("short enough");
-        let keep_set = |writer: u64, time: u64| {
+        let keep_siblings = |writer: u64, time: u64| {
             let value = Value { bytes: &writer.to_le_bytes(), version: 0 };
             let context = siblings::CausalContext::default();
             let updated = siblings::Siblings::default().update(&context, value, writer, time);
@@ -405,20 +405,20 @@ mod tests {
             let version = Version { time, writer };
             let value = Some(Value { bytes: &set, version: 0 });
             assert!(
-                hints.keep(OWNER, &Write { key, version, value, form: Form::Set, request: RequestKey(0) })
+                hints.keep(REPLICA, &Write { key, version, value, form: Form::Set, request: RequestKey(0) })
             );
         };
-        keep_set(2, 20);
-        keep_set(1, 10);
+        keep_siblings(2, 20);
+        keep_siblings(1, 10);
         assert_eq!(hints.usage().0, 1);
-        let (_, hint) = hints.take_due(OWNER, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
+        let (_, hint) = hints.take_due(REPLICA, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
         let write = hint.write(key);
-        assert_eq!((write.version, write.form.is_set()), (Version { time: 20, writer: 2 }, true));
+        assert_eq!((write.version, write.form.is_siblings()), (Version { time: 20, writer: 2 }, true));
         let set = siblings::Siblings::decode(write.value.expect("a value").bytes).expect("a set");
         assert_eq!(set.len(), 2);
         assert!(keep(&hints, b"k", 30, b"plain"), "a newer value takes the set's place");
-        let (_, hint) = hints.take_due(OWNER, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
-        assert!(!hint.write(key).form.is_set());
+        let (_, hint) = hints.take_due(REPLICA, Instant::FAR, |_, _| Delivery::Send(Instant::FAR)).remove(0);
+        assert!(!hint.write(key).form.is_siblings());
     }
 
     #[test]

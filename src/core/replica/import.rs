@@ -40,14 +40,14 @@ pub fn apply(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>, accepts
 }
 
 fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome {
-    let Copied { partition, key, version, value, is_set } = *record;
-    let form = Form::of(is_set, value);
+    let Copied { partition, key, version, value, is_set: is_structured } = *record;
+    let form = Form::of(is_structured, value);
     if version.time <= replica.eviction.floor() {
         return Outcome::Wiped;
     }
     let before = replica.meta(partition, &key);
     if let Some(held) = before.filter(|held| version <= held.version) {
-        if held.version.time == version.time && !form.is_set() {
+        if held.version.time == version.time && !form.is_siblings() {
             let is_equal = replica
                 .read_through(partition, &key, read, &mut Vec::new())
                 .is_ok_and(|held| held.is_some_and(|held| held.form == form && held.value == value));
@@ -58,13 +58,13 @@ fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome 
             return Outcome::Newer;
         }
     }
-    if form.is_set() {
+    if form.is_siblings() {
         // A set is merged with the old value.
         replica.load(partition, &key, read);
     }
     let write = Write { key, version, value, form, request: RequestKey(0) };
     match replica.apply(partition, &write, false, false).0 {
-        WriteOutcome::Applied if form.is_set() && replica.meta(partition, &key) == before => {
+        WriteOutcome::Applied if form.is_siblings() && replica.meta(partition, &key) == before => {
             Outcome::Unchanged
         }
         WriteOutcome::Applied => Outcome::Stored,

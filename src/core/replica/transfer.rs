@@ -309,7 +309,7 @@ impl Pull {
         match replica.meta(listed.partition, &listed.key) {
             // Siblings are merged, so even an older set can add something.
             Some(mine) => {
-                mine.version < listed.version || (mine.is_set() && mine.contents != listed.contents)
+                mine.version < listed.version || (mine.is_siblings() && mine.contents != listed.contents)
             }
             None if listed.removed => {
                 let is_delete = Tombstone::of(listed.version) == Tombstone::Delete;
@@ -407,8 +407,8 @@ impl Pull {
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
         replica.expect_copies(bytes, self.latest.as_ref())?;
         transfer::records(bytes, |record| {
-            let Copied { partition, key, version, value, is_set } = *record;
-            let form = Form::of(is_set, value);
+            let Copied { partition, key, version, value, is_set: is_structured } = *record;
+            let form = Form::of(is_structured, value);
             let is_covered =
                 self.partitions.get(&partition).is_some_and(|it| version.time <= it.deleted_until);
             if is_covered
@@ -418,7 +418,7 @@ impl Pull {
             {
                 return;
             }
-            if let Some(cold) = form.is_set().then(|| replica.cold(partition, &key)).flatten()
+            if let Some(cold) = form.is_siblings().then(|| replica.cold(partition, &key)).flatten()
                 && !replica.is_unreadable(&cold)
             {
                 self.to_load.push(ColdRead { waiter: None, key, value: cold });

@@ -72,7 +72,7 @@ impl Replica {
         let record = Record { version, value, form, request };
         let has_items = self.eviction.floor() != 0;
         let was_hidden =
-            has_items && (value.is_none() || form.is_set()) && self.clear_hidden(partition, &write.key);
+            has_items && (value.is_none() || form.is_siblings()) && self.clear_hidden(partition, &write.key);
         let mut written = if only_if_present {
             let mut has_value = |meta: Option<Meta>| (!self.visible(meta)?.removed).then_some(version);
             self.engine
@@ -205,8 +205,10 @@ impl Replica {
 
     fn drop_if_refused(&self, partition: u16, write: &Write<'_>, outcome: WriteOutcome) -> WriteOutcome {
         // A set may hold siblings that no other replica has.
-        let is_merge =
-            || write.form.is_set() && self.meta(partition, &write.key).is_some_and(|meta| meta.is_set());
+        let is_merge = || {
+            write.form.is_siblings()
+                && self.meta(partition, &write.key).is_some_and(|meta| meta.is_siblings())
+        };
         if outcome == WriteOutcome::NoSpace && !is_merge() {
             if self.meta(partition, &write.key).is_some_and(|meta| !meta.removed) {
                 self.completeness.note_loss(partition);

@@ -269,7 +269,7 @@ mod tests {
             now: crate::time::Instant::ZERO,
             pid: 1,
             seed: 1,
-            accord: crate::peer::greeting::Accord::new([1; 32], Vec::new()),
+            cluster_config: crate::peer::greeting::ClusterConfig::new([1; 32], Vec::new()),
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
             huge_pages: false,

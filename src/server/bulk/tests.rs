@@ -470,7 +470,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
         now: clock.now(),
         pid: 1,
         seed: 1,
-        accord: crate::peer::greeting::Accord::new(KEY, Vec::new()),
+        cluster_config: crate::peer::greeting::ClusterConfig::new(KEY, Vec::new()),
         members: vec![],
         log: None,
         huge_pages: false,

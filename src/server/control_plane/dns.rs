@@ -55,13 +55,13 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
     // The node may end while names are looked up, so it is not held for that long.
     let are_all_there = node.upgrade().map(|node| {
         let view = node.view();
-        let is_there = |index: u16| {
+        let is_present = |index: u16| {
             let member = view.member(index);
             member.has_left()
-                || (node.view.is_there(&view, index) && Instant::ZERO < member.peer.heard_at())
+                || (node.view.is_present(&view, index) && Instant::ZERO < member.peer.heard_at())
         };
         let mut others = (0..view.members().len() as u16).filter(|index| *index != view.me());
-        node.status.admission() == Admission::Admitted && 1 < view.alive_count() && others.all(is_there)
+        node.status.admission() == Admission::Admitted && 1 < view.alive_count() && others.all(is_present)
     })?;
     if *are_all_known && are_all_there {
         return None;

@@ -1,7 +1,7 @@
 //! Estimates the work in a job, so that a thread passes on only what costs more than waking a worker.
 
 use crate::net::batch::Batch;
-use crate::peer::{Message, frames, glance, is_encrypted};
+use crate::peer::{Message, frames, is_encrypted, peek};
 use crate::requests::strict::message::Bundled;
 use smallvec::SmallVec;
 use violet_client::Format;
@@ -93,7 +93,7 @@ fn weight(datagram: &[u8]) -> usize {
                 if is_encrypted(frame) {
                     guess_operations(frame)
                 } else {
-                    glance(frame).map(operations_of).sum()
+                    peek(frame).map(operations_of).sum()
                 }
             })
             .sum()

@@ -12,7 +12,7 @@ use crate::config::Switch;
 use crate::node::Node;
 use crate::outbox::Destination;
 use crate::outbox::{Datagram, Lane, Outbox, Plaintext};
-use crate::peer::{Message, glance, glance_body};
+use crate::peer::{Message, peek, peek_body};
 use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,8 +81,8 @@ pub(crate) fn note_sends(outbox: &mut Outbox, node: Option<&Node>) {
         let revealed = node.zip(send.address()).map(|(node, to)| node.reveal(to, bytes));
         let messages: Vec<_> = match send.to {
             Destination::Stream(_) => streamed_message(bytes).into_iter().collect(),
-            Destination::Bundle(_) => glance_body(staged_body(bytes)).map(|(_, message)| message).collect(),
-            _ => glance(revealed.as_deref().unwrap_or(bytes)).map(|(_, message)| message).collect(),
+            Destination::Bundle(_) => peek_body(staged_body(bytes)).map(|(_, message)| message).collect(),
+            _ => peek(revealed.as_deref().unwrap_or(bytes)).map(|(_, message)| message).collect(),
         };
         for message in messages {
             let (id, what) = match message {

@@ -18,10 +18,10 @@ use crate::credentials::{Credentials, Role};
 use crate::ids::Site;
 use crate::log::{Geometry, Space};
 use crate::node::Boot;
-use crate::node::disk::new_log;
 use crate::node::Identity;
+use crate::node::disk::new_log;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::Accord;
+use crate::peer::greeting::ClusterConfig;
 use crate::persistence::data;
 use crate::time::Instant;
 use rand::TryRng;
@@ -122,7 +122,7 @@ pub fn boot(
 ) -> Result<(Boot, Vec<ServersError>), BootError> {
     check_addresses(config)?;
     check_storage(config)?;
-    let accord = accord(config, credentials)?;
+    let cluster_config = cluster_config(config, credentials)?;
     let [client_keys, read_only_keys] =
         [Role::Client, Role::ReadOnly].map(|role| credentials.secrets.keys(role));
     let Listed { members: list, mut unknown } = members(config)?;
@@ -145,7 +145,7 @@ pub fn boot(
             pid,
             seed,
             identity,
-            accord,
+            cluster_config,
             client_keys,
             read_only_keys,
             members,
@@ -157,12 +157,18 @@ pub fn boot(
     ))
 }
 
-fn accord(config: &Config, Credentials { secrets, .. }: &Credentials) -> Result<Accord, BootError> {
+fn cluster_config(
+    config: &Config,
+    Credentials { secrets, .. }: &Credentials,
+) -> Result<ClusterConfig, BootError> {
     let ((own, accepted), mut random) = (secrets.cluster_keys(), [0; size_of::<u128>()]);
     SysRng.try_fill_bytes(&mut random).map_err(BootError::Random)?;
-    let accord =
-        Accord::new(own, config.shared()).encrypting(config.peer_encryption, u128::from_le_bytes(random));
-    Ok(accepted.into_iter().fold(accord, Accord::accepting).with_backup_keys(secrets.keys(Role::Backup)))
+    let cluster_config = ClusterConfig::new(own, config.shared())
+        .encrypting(config.peer_encryption, u128::from_le_bytes(random));
+    Ok(accepted
+        .into_iter()
+        .fold(cluster_config, ClusterConfig::accepting)
+        .with_backup_keys(secrets.keys(Role::Backup)))
 }
 
 /// Whether a node that knows no other address would not form a new cluster against the operator's intent.

@@ -40,7 +40,7 @@ pub enum Exemption {
     HintsPending,
     /// The sides of a partition have removed each other from the layout, and the merged layout has not settled. Reads
     /// may miss writes made since the partition began, or return "no such key".
-    SidesEvicted,
+    SidesRemoved,
     /// A node started while the members that it knew were unavailable, and has not merged with the others yet. Also the
     /// first 500 ms after a running spare meets the cluster. Reads may miss writes, a retry may execute again, and a
     /// REMOVE's status may be wrong.
@@ -77,7 +77,7 @@ impl Exemption {
             Self::CopiesUnavailable => "copies-unavailable",
             Self::OtherSide => "other-side",
             Self::HintsPending => "hints-pending",
-            Self::SidesEvicted => "sides-evicted",
+            Self::SidesRemoved => "sides-evicted",
             Self::SeparateClusters => "separate-clusters",
             Self::TwoCoordinators => "two-coordinators",
             Self::LostConflict => "lost-conflict",
@@ -258,10 +258,10 @@ impl Exemptions<'_> {
         if !partition.until(partition.recovered).overlaps(reading) {
             return None;
         }
-        if partition.evicted <= reading.until
+        if partition.removed <= reading.until
             && (partition.since <= writing.until || read.seen == Seen::Missing)
         {
-            return Some(Exemption::SidesEvicted);
+            return Some(Exemption::SidesRemoved);
         }
         if !partition.until(partition.reconnected).overlaps(writing) {
             return None;
@@ -282,7 +282,7 @@ impl Exemptions<'_> {
     fn is_partitioned(self, window: Window) -> bool {
         self.faults.partitions.iter().any(|partition| {
             let end =
-                if partition.evicted == Instant::FAR { partition.reconnected } else { partition.recovered };
+                if partition.removed == Instant::FAR { partition.reconnected } else { partition.recovered };
             partition.until(end.min(self.model.recovered_by)).overlaps(window)
         })
     }
@@ -312,9 +312,9 @@ impl Exemptions<'_> {
 
     /// Why the nodes may have worked on different copies of any key during a window.
     pub(super) fn of_division(self, window: Window) -> Option<Exemption> {
-        // After an eviction, older siblings arrive only with the handoff.
+        // After a removal from the layout, older siblings arrive only with the handoff.
         let deadline =
-            |it: &Partition| if it.evicted == Instant::FAR { self.model.recovered_by } else { Instant::FAR };
+            |it: &Partition| if it.removed == Instant::FAR { self.model.recovered_by } else { Instant::FAR };
         let is_healing = |it: &Partition| it.until(it.recovered.min(deadline(it))).overlaps(window);
         self.is_partitioned(window)
             .then_some(Exemption::OtherSide)

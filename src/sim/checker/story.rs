@@ -72,8 +72,8 @@ pub(super) fn faults_during(history: &History, during: Window) -> String {
         )
     });
     let partitions = history.faults.partitions.iter().filter(|it| is_near(it.until(it.recovered))).map(|it| {
-        let [since, evicted, healed, reconnected, recovered] = [it.since, it.evicted, it.healed, it.reconnected, it.recovered].map(time);
-        format!("  fault: partition {since} .. {healed}, evicted {evicted}, reconnected {reconnected}, recovered {recovered}\n")
+        let [since, removed, healed, reconnected, recovered] = [it.since, it.removed, it.healed, it.reconnected, it.recovered].map(time);
+        format!("  fault: partition {since} .. {healed}, evicted {removed}, reconnected {reconnected}, recovered {recovered}\n")
     });
     let flushes = history.floors.flushes.iter().filter(|it| is_near(it.window));
     let flushes =

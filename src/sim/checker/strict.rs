@@ -90,7 +90,7 @@ impl KeyChecker<'_> {
             return anomaly("no mutation is answered 'overloaded'", id, format!("op {id} was shed"));
         }
         if let Some(replies) = self.history.conflicting_replies.get(&id)
-            && !self.rollbacks.iter().any(|at| op.invoked <= *at && is_repeated_after(op, *at))
+            && !self.rollbacks.iter().any(|at| op.invoked <= *at && is_retried_after(op, *at))
         {
             return anomaly("retries get the same reply", id, replies.clone());
         }
@@ -165,7 +165,7 @@ impl KeyChecker<'_> {
                 _ if !op.is_mutation() => continue,
                 _ if op.is_acknowledged()
                     && op.window().until < part.since
-                    && !is_repeated_after(op, part.since) =>
+                    && !is_retried_after(op, part.since) =>
                 {
                     initial.extend(is_put.then_some(Some(value)));
                     continue;
@@ -188,6 +188,6 @@ fn is_refused(op: &Op) -> bool {
 }
 
 /// Whether a copy of a mutation can arrive after a recovery, which may have lost its completion record.
-fn is_repeated_after(op: &Op, recovery: Instant) -> bool {
+fn is_retried_after(op: &Op, recovery: Instant) -> bool {
     1 < op.copies && recovery <= op.last_sent + EFFECT_WITHIN
 }

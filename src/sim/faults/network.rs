@@ -6,7 +6,7 @@ use super::{Fault, Faults};
 use crate::time::{Duration, Instant};
 use violet_link::Rng;
 
-/// Long enough for the sides to evict each other with default settings.
+/// Long enough for the sides to remove each other with default settings.
 pub const LONG_PARTITION: Duration = Duration::from_secs(30);
 /// The IPv4 and UDP headers.
 const HEADER_BYTES: usize = 28;

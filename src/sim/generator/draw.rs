@@ -31,7 +31,7 @@ const KINDS: &[(u32, Kind)] = &[
     (15, |it, _| it.steps.push(Step::Churn)),
 ];
 
-/// The times between steps: within a round trip, around `suspect-after-ms` and a TTL, and beyond tombstone GC and eviction.
+/// The times between steps: within a round trip, around `suspect-after-ms` and a TTL, and beyond tombstone GC and member removal.
 const WAITS_MS: [u64; 10] = [1, 20, 20, 200, 200, 700, 2_000, 2_000, 7_000, 12_000];
 /// A full node has collected a tombstone after this long, and an older write is not one around a departure.
 const AGED_MS: u64 = 7_000;

@@ -50,7 +50,7 @@ impl Keeper {
         let mut plane = opened.unwrap_or_else(|damage| panic!("unexpected log corruption: {damage}"));
         while !plane.may_serve() {
             let task = plane.next_task(now)?;
-            let outcome = disk.obey(&task);
+            let outcome = disk.execute(&task);
             plane.on_done(now, task, outcome);
         }
         Some(Self { plane, thread, task: None, scrub: Scrub::default() })
@@ -69,7 +69,7 @@ impl Host {
             for _ in 0..CLOSING_STEPS_MAX {
                 match task.take().or_else(|| plane.next_task(now)) {
                     Some(task) => {
-                        let outcome = self.disk.obey(&task);
+                        let outcome = self.disk.execute(&task);
                         plane.on_done(now, task, outcome);
                     }
                     None if plane.is_durable() => break,
@@ -102,7 +102,7 @@ impl Host {
         let process = self.process.as_mut()?;
         let keeper = process.keeper.as_mut()?;
         if let Some(task) = keeper.task.take() {
-            let outcome = self.disk.obey(&task);
+            let outcome = self.disk.execute(&task);
             keeper.plane.on_done(local, task, outcome);
         }
         keeper.plane.release(&mut process.outbox, usize::MAX);

@@ -39,7 +39,8 @@ impl Host {
             return self.finish_start(now, boot);
         }
         let stored = PersistedState::peek(&mut self.disk).ok().flatten();
-        let has_heartbeats = stored.is_some() && HEARTBEATS_SINCE <= boot.accord.frame_versions().newest;
+        let has_heartbeats =
+            stored.is_some() && HEARTBEATS_SINCE <= boot.cluster_config.frame_versions().newest;
         let heartbeat = has_heartbeats.then(|| Heartbeat::new(&self.plan.config, &boot, boot.now));
         let unread = stored.map(|(state, _)| (self.replay_time.saturating_sub(HEADER_SCAN), state));
         self.loading = Some(Loading { boot, heartbeat, unread, remaining: self.replay_time });

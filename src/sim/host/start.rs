@@ -10,12 +10,12 @@ use crate::control::{Control, Planes};
 use crate::ids::OwnAddress;
 use crate::log::{Slots, Superseded};
 use crate::metrics::Metrics;
-use crate::node::disk::{Start, new_log};
 use crate::node::Identity;
+use crate::node::disk::{Start, new_log};
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::node::{Boot, Node};
 use crate::outbox::{Datagram, Outbox};
-use crate::peer::greeting::Accord;
+use crate::peer::greeting::ClusterConfig;
 use crate::peer::{ENCRYPTION_SINCE, FrameVersions};
 use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
@@ -35,7 +35,7 @@ impl Host {
         self.boots += 1;
         self.started_at = now;
         let seed = self.rng.roll();
-        let (accord, config) = (self.accord(seed), &self.plan.config);
+        let (cluster_config, config) = (self.cluster_config(seed), &self.plan.config);
         Boot {
             identity: Identity::default(),
             client_keys: config.client_key_file.iter().flat_map(|_| AccessKey::client(CLIENT_KEY)).collect(),
@@ -45,7 +45,7 @@ impl Host {
             now: self.local(now),
             pid: self.boots,
             seed,
-            accord,
+            cluster_config,
             members: self.members.clone(),
             log: config
                 .data
@@ -135,7 +135,7 @@ impl Host {
     }
 
     /// The name of the key file stands for its content.
-    fn accord(&mut self, seed: u64) -> Accord {
+    fn cluster_config(&mut self, seed: u64) -> ClusterConfig {
         let earlier = self.plan.upgraded_from;
         let is_next = !earlier.is_empty() && self.rng.chance(500_000);
         let config = &self.plan.config;
@@ -155,6 +155,6 @@ impl Host {
             if versions.newest < ENCRYPTION_SINCE { PeerEncryption::Accept } else { config.peer_encryption };
         // Random in all bits, as on a real node. Otherwise all members would share one set of the key cache.
         let first_frame = xxhash_rust::xxh3::xxh3_128(&seed.to_le_bytes());
-        Accord::new(key, shared).speaking(versions).encrypting(mode, first_frame)
+        ClusterConfig::new(key, shared).speaking(versions).encrypting(mode, first_frame)
     }
 }

@@ -209,8 +209,8 @@ impl Exceptions<'_> {
                 .filter(|it| self.with_recovery(it.until(it.healed)).overlaps(window))
         };
         let missed_by = |node: usize| {
-            let cut_off = (0..self.nodes).filter(|peer| partitions().any(|it| it.separates(node, *peer)));
-            cut_off.chain(self.out_during(window)).collect::<BTreeSet<_>>().len()
+            let separated = (0..self.nodes).filter(|peer| partitions().any(|it| it.separates(node, *peer)));
+            separated.chain(self.out_during(window)).collect::<BTreeSet<_>>().len()
         };
         (0..self.nodes).map(missed_by).max().unwrap_or(0)
     }

@@ -1,6 +1,6 @@
 //! What clients of a script ask, one request at a time or many at once, and what they were answered.
 
-use super::{Output, PATIENCE, REPEAT_WAIT, SLOW, Script, VERY_SLOW, answer, key_named, time_of, value_of};
+use super::{Output, PATIENCE, RETRY_WAIT, SLOW, Script, VERY_SLOW, answer, key_named, time_of, value_of};
 use crate::sim::client::{Client, ClientProfile, key_of};
 use crate::sim::history::{Action, Op};
 use crate::time::Duration;
@@ -103,7 +103,7 @@ impl Script {
         let bytes = world.clients[client].last_sent.clone().ok_or("no earlier request to retry")?;
         world.clients[client].stray = None;
         world.send_by_hand(client, PORT, node, bytes);
-        let deadline = world.now + REPEAT_WAIT;
+        let deadline = world.now + RETRY_WAIT;
         while world.clients[client].stray.is_none() && world.now < deadline {
             world.run_for(Duration::from_millis(1));
         }

@@ -1,6 +1,6 @@
 //! Script commands for scans, and for the many named items that they list.
 
-use super::{Output, PATIENCE, REPEAT_WAIT, Script};
+use super::{Output, PATIENCE, RETRY_WAIT, Script};
 use crate::sim::client::ClientProfile;
 use crate::time::Duration;
 use std::collections::BTreeSet;
@@ -133,10 +133,10 @@ impl Script {
     /// Retries until there is a reply. In the raw format a request that is shed gets none.
     fn request_page(&mut self, node: usize, query: Query<'_>) -> Result<Option<Vec<u8>>, String> {
         let client = self.add_scan_client()?;
-        for _ in 0..PATIENCE.as_millis() / REPEAT_WAIT.as_millis() {
+        for _ in 0..PATIENCE.as_millis() / RETRY_WAIT.as_millis() {
             self.send_query(client, node, query)?;
             let world = self.world()?;
-            for _ in 0..REPEAT_WAIT.as_millis() {
+            for _ in 0..RETRY_WAIT.as_millis() {
                 world.run_for(Duration::from_millis(1));
                 if let Some(reply) = world.clients[client].last_heard.take() {
                     return Ok(Some(reply));

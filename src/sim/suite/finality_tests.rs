@@ -88,9 +88,9 @@ fn random_seeds_find_missing_handovers_long_run() {
     );
 }
 
-/// In this run two of four members evict the other two, which notice nothing, and then delete a key.
+/// In this run two of four members remove the other two, which notice nothing, and then delete a key.
 #[test]
-fn a_member_that_half_the_cluster_has_evicted_serves_no_deleted_key() {
+fn a_member_that_half_the_cluster_has_removed_serves_no_deleted_key() {
     let (size, trouble) = (Some(super::size::Size::exactly(4)), crate::time::Duration::from_secs(10));
     let options = Options {
         size,
@@ -103,14 +103,14 @@ fn a_member_that_half_the_cluster_has_evicted_serves_no_deleted_key() {
 }
 
 #[test]
-fn half_of_the_members_fence_those_that_have_not_noticed_their_eviction() {
-    let rejoins = |(suspect_ms, cut_ms), evicted_members_are_not_told| -> u32 {
+fn half_of_the_members_fence_those_that_have_not_noticed_their_removal() {
+    let rejoins = |(suspect_ms, cut_ms), removed_members_are_not_told| -> u32 {
         let script = format!(
             "nodes 4 forget-after-ms=1000 n2:forget-after-ms=60000 n3:forget-after-ms=60000 n2:suspect-after-ms={suspect_ms} \
              n3:suspect-after-ms={suspect_ms}\ncut n2 n3>n0 n1\nrun {cut_ms}ms\nheal\nrun 5s\ncount rejoins"
         );
         let played =
-            super::script::play_with(&script, Bugs { evicted_members_are_not_told, ..Bugs::default() })
+            super::script::play_with(&script, Bugs { removed_members_are_not_told, ..Bugs::default() })
                 .unwrap();
         played.lines().last().unwrap().trim().parse().unwrap()
     };

@@ -25,7 +25,7 @@ use crate::log::Geometry;
 use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
-use crate::peer::{ClientAddress, Message, Write, WriteOutcome, glance};
+use crate::peer::{ClientAddress, Message, Write, WriteOutcome, peek};
 use crate::time::Duration;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -180,7 +180,7 @@ pub(super) fn status(sent: &Sent) -> Option<Status> {
 fn messages(sent: &Sent) -> Vec<Message<'_>> {
     sent.iter()
         .filter(|(to, _)| *to != CLIENT)
-        .flat_map(|(_, bytes)| glance(bytes))
+        .flat_map(|(_, bytes)| peek(bytes))
         .map(|(_, message)| message)
         .collect()
 }

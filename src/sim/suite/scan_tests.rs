@@ -61,7 +61,7 @@ fn a_copy_that_was_only_begun_ahead_is_caught() {
 }
 
 #[test]
-fn a_scan_on_a_node_that_is_cut_off_is_caught() {
+fn a_scan_on_an_isolated_node_is_caught() {
     for scenario in [
         include_str!("../scenarios/scan_partition.txt"),
         include_str!("../scenarios/scan_strict.txt"),

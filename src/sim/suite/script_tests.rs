@@ -36,7 +36,7 @@ fn blanks_at_the_end_of_a_line_mean_nothing() {
 }
 
 #[test]
-fn what_cannot_be_obeyed_is_named() {
+fn what_cannot_be_executed_is_named() {
     let error = |text| play(text).expect_err("it is wrong");
     assert_eq!(error("run 5s"), "line 1: run 5s: 'nodes' comes first");
     assert_eq!(error("nodes 1\n\nrun 5"), "line 3: run 5: '5' is not a duration; use e.g. 50ms or 5s");

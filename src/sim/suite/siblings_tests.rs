@@ -233,16 +233,16 @@ fn the_course_commands_see_a_set_as_its_newest_value() {
 }
 
 #[test]
-fn a_repeat_is_not_executed_again_and_gets_an_empty_context() {
+fn a_retry_is_not_executed_again_and_gets_an_empty_context() {
     let mut cluster = Cluster::new(3, Format::Raw);
     for node in 0..3 {
         let put = Operation::PutWithContext { key: key(), context: context(BLIND), value: value(b"once") };
         assert_eq!(cluster.ask(node, put).status, Status::Success);
         for via in 0..3 {
-            let repeated = cluster.send_last(via, put.command());
-            assert_eq!(repeated.status, Status::Success);
-            let repeated = wire::Siblings::decode(&repeated.value).expect("an empty context");
-            assert_eq!(repeated, wire::Siblings::default());
+            let retried = cluster.send_last(via, put.command());
+            assert_eq!(retried.status, Status::Success);
+            let retried = wire::Siblings::decode(&retried.value).expect("an empty context");
+            assert_eq!(retried, wire::Siblings::default());
         }
         assert_eq!(cluster.values(node).len(), node + 1);
     }

@@ -26,7 +26,7 @@ fn a_departed_member_stays_absent_when_idle() {
         let node = &world.hosts[0].process.as_ref().expect("it runs").node;
         let view = node.view();
         let members = 0..view.members().len() as u16;
-        assert_eq!(members.filter(|member| node.is_there(&view, *member)).count(), 3, "{:?}", world.now);
+        assert_eq!(members.filter(|member| node.is_present(&view, *member)).count(), 3, "{:?}", world.now);
         world.run_for(Duration::from_millis(100));
     }
 }

@@ -314,11 +314,11 @@ fn broken_rules_of_the_state_machine_are_found() {
             include_str!("../scenarios/fence_after_too_long.txt"),
         ),
         (
-            Bugs { evicted_majority_is_forgotten: true, ..none },
+            Bugs { removed_majority_is_forgotten: true, ..none },
             include_str!("../scenarios/partition_beyond_eviction.txt"),
         ),
         (
-            Bugs { evicted_members_are_not_told: true, ..none },
+            Bugs { removed_members_are_not_told: true, ..none },
             include_str!("../scenarios/evicted_unaware.txt"),
         ),
         (Bugs { drops_are_unbounded: true, ..none }, include_str!("../scenarios/gradual_drop.txt")),
@@ -556,15 +556,15 @@ fn bugs_of_slow_starts_are_found() {
     let none = Bugs::default();
     let (slow, faults) =
         (include_str!("../scenarios/slow_replay.txt"), include_str!("../scenarios/slow_replay_faults.txt"));
-    check_changes(Bugs { loading_members_are_evicted: true, ..none }, slow);
+    check_changes(Bugs { loading_members_are_removed: true, ..none }, slow);
     for awaited in [
         include_str!("../scenarios/slow_replay_awaited.txt"),
         include_str!("../scenarios/slow_replay_sync.txt"),
     ] {
         check_changes(Bugs { loading_members_are_not_awaited: true, ..none }, awaited);
     }
-    check_changes(Bugs { eviction_is_deferred_without_agreement: true, ..none }, faults);
-    check_changes(Bugs { resumed_nodes_evict_loading_members: true, ..none }, faults);
+    check_changes(Bugs { removal_is_deferred_without_agreement: true, ..none }, faults);
+    check_changes(Bugs { resumed_nodes_remove_loading_members: true, ..none }, faults);
 }
 
 #[test]

@@ -29,6 +29,6 @@ fn a_scan_of_unconfirmed_writes_is_caught() {
 #[test]
 fn each_broken_rule_of_lost_sites_changes_its_scenario() {
     let (none, scenario) = (Bugs::default(), include_str!("../scenarios/site_evicted_by_one.txt"));
-    check_changes(Bugs { lost_sites_are_evicted: true, ..none }, scenario);
+    check_changes(Bugs { lost_sites_are_removed: true, ..none }, scenario);
     check_changes(Bugs { sites_are_retained_without_agreement: true, ..none }, scenario);
 }

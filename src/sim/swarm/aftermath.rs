@@ -2,7 +2,7 @@
 
 use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES_WITHIN};
 use crate::sim::checker::Violation;
-use crate::sim::client::{Client, ClientProfile, REPEAT_WITHIN, key_of};
+use crate::sim::client::{Client, ClientProfile, LATE_RETRY_WITHIN, key_of};
 use crate::sim::history::{Action, OpId, Seen};
 use crate::sim::host::{DiskState, Host, Preemption, REPLAY_STEP, ReadFaults, State};
 use crate::sim::network::quiet;
@@ -12,7 +12,7 @@ use crate::sim::{checker, convergence, faults};
 use crate::sorted::CompactSort;
 use crate::time::Duration;
 use violet_client::{Format, RetryPolicy};
-use violet_link::{Ends, Jitter, Settings};
+use violet_link::{EndpointSet, Jitter, Settings};
 
 /// Two clusters that meet have said so within this time.
 const SAID_WITHIN: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ impl Stage {
         world.network.links.reset();
         if self.timeline.is_some() || self.profile == FaultProfile::Congested {
             let lossless = Settings::parse_change("loss=0%").expect("it is allowed");
-            let done = world.network.links.change(&Ends::all(), &Ends::all(), &lossless);
+            let done = world.network.links.change(&EndpointSet::all(), &EndpointSet::all(), &lossless);
             done.expect("no other change is in force");
         } else {
             let jitter = Jitter::Uniform(Duration::from_millis(1));
@@ -72,8 +72,8 @@ impl Stage {
             self.check_idle();
         }
         let rested_after = self.wait_for_rest();
-        // The clients' last repeats, which may find a node that has just come back.
-        self.world.run_for(REPEAT_WITHIN);
+        // The clients' last retries, which may find a node that has just come back.
+        self.world.run_for(LATE_RETRY_WITHIN);
         self.wait_for_rest();
         rested_after
     }
@@ -95,7 +95,7 @@ impl Stage {
         self.run_attended(aftermath);
     }
 
-    /// In `everything`, a node may start with a seed that is itself cut off. The result is two clusters that log their
+    /// In `everything`, a node may start with a seed that is itself isolated. The result is two clusters that log their
     /// mutual refusal, or a node that is alone. Like an operator, this restarts the others with a seed in the largest cluster.
     pub(super) fn reunite(&mut self) {
         if self.profile != FaultProfile::Everything {

@@ -71,7 +71,7 @@ impl Stage {
                 think,
                 put: 300_000,
                 remove: 0,
-                repeat: 0,
+                late_retry: 0,
                 unique: 0,
                 value_bytes_max: 0,
                 ..self.habits(until, &keys)
@@ -103,8 +103,15 @@ impl Stage {
         }
         let keys: Vec<usize> = (0..self.world.history.keys.len()).collect();
         let think = Duration::from_millis(20);
-        let habits =
-            Habits { think, put: 0, remove: 0, repeat: 0, unique: 0, wipe: 0, ..self.habits(until, &keys) };
+        let habits = Habits {
+            think,
+            put: 0,
+            remove: 0,
+            late_retry: 0,
+            unique: 0,
+            wipe: 0,
+            ..self.habits(until, &keys)
+        };
         let profile =
             ClientProfile { policy: RetryPolicy::once(Duration::from_millis(60)), ..self.profile() };
         self.start_client(profile, habits);
@@ -167,7 +174,7 @@ impl Stage {
             put: (20 + rng.below(50) as u32) * PERCENT,
             remove: (if self.profile == FaultProfile::Tombstones { 60 } else { 10 } + rng.below(40) as u32)
                 * PERCENT,
-            repeat: rng.below(30) as u32 * PERCENT,
+            late_retry: rng.below(30) as u32 * PERCENT,
             unique: rng.below(6) as u32 * PERCENT,
             wipe: match self.profile {
                 _ if is_strict => 0,

@@ -8,7 +8,7 @@ use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::message::batched::SlotEntry;
-use crate::peer::{GroupEntry, Message, PEER_MAGIC, glance, glance_body, is_encrypted};
+use crate::peer::{GroupEntry, Message, PEER_MAGIC, is_encrypted, peek, peek_body};
 use crate::requests::strict::message::Body;
 use crate::sim::history::History;
 use crate::sim::host::{Host, Process};
@@ -25,7 +25,7 @@ pub(super) fn inspect(sender: &Process, hosts: &[Host], history: &mut History) {
     let mut reassembly = Reassembly::default();
     for (to, send) in sender.outbox.datagrams(&[Lane::Replication, Lane::Forwarding]) {
         let bytes = sender.outbox.bytes(send);
-        for (_, message) in glance(&sender.node.reveal(to, bytes)) {
+        for (_, message) in peek(&sender.node.reveal(to, bytes)) {
             let Message::Fragment(fragment) = message else {
                 note_sent(history, hosts, to, &message);
                 continue;
@@ -33,7 +33,7 @@ pub(super) fn inspect(sender: &Process, hosts: &[Host], history: &mut History) {
             if let Reassembled::Whole { bytes, .. } =
                 reassembly.add(BEGIN, (MemberId::of(to), 0), &fragment, is_encrypted(bytes))
             {
-                glance_body(&bytes).for_each(|(_, message)| note_sent(history, hosts, to, &message));
+                peek_body(&bytes).for_each(|(_, message)| note_sent(history, hosts, to, &message));
             }
         }
     }
@@ -87,7 +87,7 @@ fn note_strict(history: &mut History, body: &[u8]) {
 /// A duplicate of a forwarded request is one more copy of it.
 pub(super) fn note_duplicate(history: &mut History, bytes: &[u8]) {
     if bytes.starts_with(&PEER_MAGIC) {
-        for (_, message) in glance(bytes) {
+        for (_, message) in peek(bytes) {
             match message {
                 Message::Forward { datagram, .. } => history.note_duplicate(datagram),
                 Message::Forwards { entries, .. } => {

@@ -84,8 +84,8 @@ impl World {
         for partition in partitions.iter_mut().filter(|partition| partition.recovered == Instant::FAR) {
             if partition.reconnected == Instant::FAR {
                 let links = || partition.blocked.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
-                if partition.evicted == Instant::FAR && links().any(|(a, b)| self.has_evicted(a, b)) {
-                    partition.evicted = previous;
+                if partition.removed == Instant::FAR && links().any(|(a, b)| self.has_removed(a, b)) {
+                    partition.removed = previous;
                 }
                 if PINGED_WITHIN <= self.now.since(partition.healed)
                     && !links().any(|(a, b)| self.suspects(a, b))
@@ -137,23 +137,23 @@ impl World {
         }
     }
 
-    /// Whether all hints are delivered and, after an eviction, the nodes have settled on a common layout.
+    /// Whether all hints are delivered and, after a removal from the layout, the nodes have settled on a common layout.
     fn has_recovered(&self, partition: &Partition) -> bool {
         let living = || self.hosts.iter().filter(|host| host.state != State::Down);
         let has_hints = |host: &Host| living().any(|peer| 0 < host.hints_for(peer.id));
         let mut processes = living().filter_map(|host| host.process.as_ref());
         let has_merged = processes.all(|process| process.node.view().is_settled())
-            && !partition.blocked.iter().any(|&(a, b)| self.has_evicted(a, b) || self.has_evicted(b, a));
+            && !partition.blocked.iter().any(|&(a, b)| self.has_removed(a, b) || self.has_removed(b, a));
         // A restart loses the hints, so anti-entropy delivers their writes.
         let awaits_repair = |node: &Node| {
             partition.since < node.states().restored_until() && !node.replica().sole_writes().0.is_empty()
         };
         !living().any(has_hints)
             && !living().filter_map(|host| host.process.as_ref()).any(|process| awaits_repair(&process.node))
-            && (partition.evicted == Instant::FAR || has_merged)
+            && (partition.removed == Instant::FAR || has_merged)
     }
 
-    fn has_evicted(&self, node: usize, peer: usize) -> bool {
+    fn has_removed(&self, node: usize, peer: usize) -> bool {
         let (host, peer) = (&self.hosts[node], &self.hosts[peer]);
         let has_joined = |host: &Host| host.cluster_time(self.now).is_some();
         let view = host.process.as_ref().map(|process| process.node.view());

@@ -164,8 +164,8 @@ impl World {
             let deletes =
                 matches!(op.action, Action::Wipe { .. }) || (op.action == Action::Remove && op.key == key);
             // A node that is alone may execute a retry again, and no frame shows that.
-            let is_repeated = !history.is_strict && write.invoked <= op.last_sent;
-            deletes && (!op.is_acknowledged() || is_repeated || write.invoked <= op.window().until)
+            let is_retried = !history.is_strict && write.invoked <= op.last_sent;
+            deletes && (!op.is_acknowledged() || is_retried || write.invoked <= op.window().until)
         };
         let problem = match copied.get(&history.keys[key]) {
             Some((_, bytes)) if matches!(history.writer_of(key, bytes, None), Seen::Invented(_)) => {

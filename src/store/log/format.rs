@@ -5,7 +5,7 @@
 //! |---|---|
 //! | slot | a file of [`SEGMENT_BYTES`]. It is used again and again, for one segment after the other |
 //! | segment | a [`Head`] of one page, then batches |
-//! | batch | a [`BatchHead`] and entries, all of one write. It begins at a page, so no page that is safe is written again |
+//! | batch | a [`BatchHead`] and entries, all of one write. It begins at a page, so no page that is durable is written again |
 //!
 //! The check of a batch covers all of its bytes and its [`Place`]: which log, which start of a process began the segment, and where in
 //! the log the batch stands. So a torn write, a flipped bit, a page that is left from the slot's last use and a write that went
@@ -165,7 +165,7 @@ impl Page {
 /// What a batch says beside its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BatchHead {
-    /// Everything before this position was safe when the batch was written.
+    /// Everything before this position was durable when the batch was written.
     pub(super) durable: u64,
     /// The oldest segment that is needed.
     pub(super) first: u64,
@@ -256,7 +256,7 @@ impl BatchHead {
             && self.durable.is_multiple_of(PAGE_BYTES as u64)
     }
 
-    /// Whether a page, of whichever log, begins with a batch behind something that was safe.
+    /// Whether a page, of whichever log, begins with a batch behind something that was durable.
     pub(super) fn had_durable_data(geometry: Geometry, page: &[u8]) -> bool {
         // The last page of a truncated file may end inside the header.
         page.get(..24).is_some_and(|head| {

@@ -155,7 +155,7 @@ pub struct Loaded {
     /// What the last batch said.
     pub(super) said: BatchHead,
     pub(super) epochs: Vec<Epoch>,
-    /// What may not have been safe: the last pages of the newest segment, and where they begin.
+    /// What may not have been durable: the last pages of the newest segment, and where they begin.
     pub(super) tail: (usize, Vec<u8>),
     /// Batches after the last one fail verification.
     is_torn: bool,
@@ -260,7 +260,7 @@ impl Segment {
         Batches { segment: self, at: PAGE_BYTES, is_over: false }
     }
 
-    /// Whether a batch behind `end` says that something was safe that cannot be read.
+    /// Whether a batch behind `end` says that something was durable that cannot be read.
     fn has_lost(&self, end: usize) -> bool {
         let mut later = (end..self.bytes.0.len()).step_by(PAGE_BYTES).filter_map(|at| self.batch(at));
         later.any(|(head, _)| self.position(end) < head.durable)
@@ -331,7 +331,7 @@ pub fn load_windows(
         newest.correct_tail();
     }
     apply_segment(&newest, log, &mut loaded, replay)?;
-    // Nothing was written to a segment before all earlier ones were safe.
+    // Nothing was written to a segment before all earlier ones were durable.
     let durable = said.durable.saturating_sub(newest.position(0)) as usize;
     loaded.tail = (durable, newest.bytes.0[durable..end].to_vec());
     if loaded.is_torn && end < geometry.segment_bytes() {
@@ -520,7 +520,7 @@ impl Catalogue {
             if known.0 != slot && known.1.generation == head.generation {
                 return Err(Damage::Copied { slot });
             }
-            // A head that was never safe, or that a failed disk brings back, counts for nothing beside a later one.
+            // A head that was never durable, or that a failed disk brings back, counts for nothing beside a later one.
             if known.1.generation < head.generation {
                 *known = (slot, head);
             }

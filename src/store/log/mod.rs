@@ -99,7 +99,7 @@ pub struct Log {
     commit_queue_bytes_max: usize,
     /// Set for `durability=sync`.
     sync: Option<SyncState>,
-    /// Everything that was appended up to here is written, and safe ([`Log::end`]).
+    /// Everything that was appended up to here is written, and durable ([`Log::end`]).
     written: AtomicU64,
     durable: AtomicU64,
     /// See [`Log::request_sync`].
@@ -365,7 +365,7 @@ impl Log {
         end
     }
 
-    /// Up to where everything is written. It is not safe yet, but outlives the process.
+    /// Up to where everything is written. It is not durable yet, but outlives the process.
     #[inline]
     #[must_use]
     pub fn written(&self) -> u64 {

@@ -1,5 +1,5 @@
 //! Logs on a disk that fails: whatever a crash or a power cut leaves, the next process finds a state that the last one had, and
-//! nothing that was safe is missing.
+//! nothing that was durable is missing.
 
 mod damage;
 
@@ -30,7 +30,7 @@ struct Node {
     log: Log,
     writer: Writer,
     contents: Contents,
-    /// What stood at each place of the log: the newest first entry whose end is safe is the least that must come back.
+    /// What stood at each place of the log: the newest first entry whose end is durable is the least that must come back.
     history: Vec<(u64, Contents)>,
     flush_ms: u64,
     time: u64,
@@ -96,7 +96,7 @@ impl Node {
         let found = |state: &Contents| without_epochs(state) == without_epochs(&next.contents);
         let place = self.history.iter().rposition(|(_, state)| found(state));
         let place = place.unwrap_or_else(|| panic!("not a state that there was: {:?}", next.contents));
-        // What was not safe by then may yet be lost.
+        // What was not durable by then may yet be lost.
         let earlier = self.history[..place].iter().map(|(_, state)| (0, state.clone()));
         next.history = earlier.chain(next.history).collect();
         next
@@ -129,12 +129,12 @@ impl Node {
             disk.fail(slot);
             return false;
         }
-        match disk.obey(&task) {
+        match disk.execute(&task) {
             Outcome::Done => self.writer.on_done(now, &self.log, Outcome::Done),
             Outcome::NoRoom => self.writer.retry(now, &self.log, task),
         }
         let durable = self.log.durable_offset();
-        // What is older than the newest safe state cannot come back.
+        // What is older than the newest durable state cannot come back.
         if self.writer.is_ready() {
             let kept = self.history.iter().rposition(|(end, _)| *end <= durable).unwrap_or_default();
             self.history.drain(..kept);
@@ -313,7 +313,7 @@ fn whoever_accepts_a_loss_is_told_all_of_it() {
     let free = (0..disk.count()).find(|slot| !used.contains(slot)).expect("one is made ahead");
     let lost_after = |slot: u32, at: usize, bytes: Vec<u8>| {
         let mut disk = disk.clone();
-        disk.obey(&Task::Write { slot, at, bytes });
+        disk.execute(&Task::Write { slot, at, bytes });
         let salvaged = salvage::<()>(&mut disk, &mut |_| Ok(())).expect("every entry is taken");
         (salvaged.entries, salvaged.damaged, salvaged.missing)
     };
@@ -484,7 +484,7 @@ fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
     node.log.pin(7).expect("the first pin");
     while let Some(task) = node.writer.next_task(now, &node.log) {
         assert!(matches!(node.log.pinned(7), Ok(None)) || node.log.is_data_durable());
-        node.writer.on_done(now, &node.log, disk.obey(&task));
+        node.writer.on_done(now, &node.log, disk.execute(&task));
     }
     assert!(matches!(node.log.pinned(7), Ok(Some(_))));
 }

@@ -39,7 +39,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// One thing to do on the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Make a slot full of zeros, safe under its name. It is the next one, or replaces a damaged one.
+    /// Make a slot full of zeros, durable under its name. It is the next one, or replaces a damaged one.
     Make {
         /// Its number; slots are numbered from 0.
         slot: u32,
@@ -53,7 +53,7 @@ pub enum Task {
         /// What.
         bytes: Vec<u8>,
     },
-    /// Make everything safe that was written to a slot.
+    /// Make everything durable that was written to a slot.
     Sync {
         /// Which.
         slot: u32,
@@ -94,9 +94,9 @@ enum Then {
     Made(u32),
     /// The free slot is no longer damaged.
     Recreated(u32),
-    /// Everything that was written is safe.
+    /// Everything that was written is durable.
     Durable,
-    /// Everything is safe, and the next segment begins in this slot.
+    /// Everything is durable, and the next segment begins in this slot.
     Next(u32),
     /// This process may go on in the segment that it has found.
     Ready,
@@ -105,7 +105,7 @@ enum Then {
 /// When things are due.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// What was written is safe after so long, and one sync.
+    /// What was written is durable after so long, and one sync.
     pub flush_after: Duration,
     /// For how long requests are remembered, and entries with them.
     pub keep_for: Duration,
@@ -178,7 +178,7 @@ pub struct Writer {
     epochs: VecDeque<Epoch>,
     /// All segments before this one can go as soon as a batch behind that place of the log says so.
     release: Option<(u64, u64)>,
-    /// Slots that no segment needs, once the last batch is safe.
+    /// Slots that no segment needs, once the last batch is durable.
     leaving: Vec<u32>,
     /// The log counts as compacted once more when this segment is freed.
     compaction_end: Option<u64>,
@@ -192,7 +192,7 @@ pub struct Writer {
     retry: retry::Retry,
     repair: repair::Repair,
     passes: full::Passes,
-    /// A batch has to say that everything before it is safe.
+    /// A batch has to say that everything before it is durable.
     is_closing: bool,
     /// Planted, for proving that tests find them.
     pub(super) bugs: Bugs,
@@ -213,7 +213,7 @@ impl Writer {
 
     /// Goes on with a log that was read. Behind the last batch there may be something that was torn, so zeros are written over the
     /// rest of the segment, or the next one is begun if little is left of it. The last pages are written once more, byte for byte:
-    /// they may have been read from the system's memory and not be on the disk. Everything that was read is safe when
+    /// they may have been read from the system's memory and not be on the disk. Everything that was read is durable when
     /// [`Writer::is_ready`] says so.
     #[must_use]
     pub fn resume(log: &Log, loaded: Loaded, now: Instant, times: Times) -> Self {
@@ -324,12 +324,12 @@ impl Writer {
         self.standing_bytes = bytes;
     }
 
-    /// Has one more batch written, which says that everything before it is safe: what is damaged is known by that.
+    /// Has one more batch written, which says that everything before it is durable: what is damaged is known by that.
     pub fn close(&mut self) {
         self.is_closing = true;
     }
 
-    /// Whether everything that was written is safe.
+    /// Whether everything that was written is durable.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         !self.is_closing && self.unsynced_since.is_none()
@@ -460,7 +460,7 @@ impl Writer {
         let written = batch.entry_bytes();
         let Batch { epoch, latest, wiped_at, bytes, end: log_end } = batch;
         self.written = log_end;
-        // Entries need another batch behind them that says that they are safe.
+        // Entries need another batch behind them that says that they are durable.
         self.is_closing &= self.unsynced_since.is_some() || 0 < written;
         self.let_go(log);
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
@@ -485,7 +485,7 @@ impl Writer {
         !self.segments.is_empty() && !self.is_followed && self.at <= self.segment_bytes() / 2
     }
 
-    /// A piece after the other, and then all of it is safe.
+    /// A piece after the other, and then all of it is durable.
     fn clear_rest(&mut self) {
         self.write_tail();
         let slot = *self.segments.back().expect("it has room left");
@@ -498,7 +498,7 @@ impl Writer {
         self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
     }
 
-    /// What the last pages say is free may be used again only when they are safe.
+    /// What the last pages say is free may be used again only when they are durable.
     fn write_tail(&mut self) {
         if let Some(Task::Write { slot, at, bytes }) = self.tail.take()
             && !inject!(self, loaded_log_is_assumed_durable)

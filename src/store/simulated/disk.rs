@@ -14,7 +14,7 @@ const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 /// A slot, and the page of it that begins at this byte.
 type Place = (u32, usize);
 
-/// Files whose pages are safe only after a sync.
+/// Files whose pages are durable only after a sync.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// With `backups`, the segments of other masters.
@@ -31,9 +31,9 @@ pub struct Disk {
     writable_pages: Option<usize>,
     /// Those that were written, and not with zeros alone. All others are zeros.
     pages: BTreeMap<Place, Vec<u8>>,
-    /// What a power cut may take back: the last safe bytes of each page that was written since.
+    /// What a power cut may take back: the last durable bytes of each page that was written since.
     unsynced_pages: BTreeMap<Place, Vec<u8>>,
-    /// The same of pages that a failed sync has left in the system's memory, which takes them for safe.
+    /// The same of pages that a failed sync has left in the system's memory, which takes them for durable.
     lost_pages: BTreeMap<Place, Vec<u8>>,
 }
 
@@ -70,7 +70,7 @@ impl Disk {
     ///
     /// # Panics
     /// When it is about a slot that there is not, or not about whole pages.
-    pub fn obey(&mut self, task: &Task) -> Outcome {
+    pub fn execute(&mut self, task: &Task) -> Outcome {
         match task {
             Task::Make { slot } if *slot < self.slots => self.erase(*slot),
             Task::Make { slot } => {

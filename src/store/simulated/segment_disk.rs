@@ -87,7 +87,7 @@ impl SegmentDisk {
     }
 
     /// Does a task.
-    pub fn obey(&mut self, task: &Task) -> Outcome {
+    pub fn execute(&mut self, task: &Task) -> Outcome {
         match task {
             _ if self.has_lost(task) => {}
             Task::Write { bytes, .. } if self.available_bytes() < bytes.len() as u64 => {

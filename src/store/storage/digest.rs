@@ -113,7 +113,8 @@ pub fn hash_of(key: &Key, meta: &Meta) -> u64 {
 /// leaf anyway.
 #[inline(always)]
 fn contribution(key_hash: u64, meta: &Meta) -> (usize, u64) {
-    let hash = if meta.is_set() { hash_record(key_hash, *meta) } else { hash_plain_record(key_hash, meta) };
+    let hash =
+        if meta.is_siblings() { hash_record(key_hash, *meta) } else { hash_plain_record(key_hash, meta) };
     (leaf_of_hash(key_hash), hash)
 }
 
@@ -145,7 +146,7 @@ fn hash_record(key_hash: u64, meta: Meta) -> u64 {
     input[16..24].copy_from_slice(&meta.version.writer.to_le_bytes());
     input[24] = u8::from(meta.removed);
     let mut length = 25;
-    if meta.is_set() {
+    if meta.is_siblings() {
         input[25..].copy_from_slice(&meta.contents.to_le_bytes());
         length = input.len();
     }

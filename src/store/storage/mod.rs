@@ -76,8 +76,8 @@ impl Meta {
     /// Whether it is a set of siblings.
     #[inline]
     #[must_use]
-    pub fn is_set(&self) -> bool {
-        self.form.is_set()
+    pub fn is_siblings(&self) -> bool {
+        self.form.is_siblings()
     }
 }
 

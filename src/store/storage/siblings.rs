@@ -255,7 +255,7 @@ pub fn join(old: &Record<'_>, new: &Record<'_>) -> Joined {
     let new_is_newer = old.version < new.version;
     let (newer, older) = if new_is_newer { (new, old) } else { (old, new) };
     let as_is = if new_is_newer { Joined::New } else { Joined::Old };
-    if !newer.form.is_set() {
+    if !newer.form.is_siblings() {
         return as_is;
     }
     let Some(of_newer) = Siblings::of_record(newer) else {
@@ -278,7 +278,7 @@ impl Siblings {
     pub fn of_record(record: &Record<'_>) -> Option<Self> {
         let Record { version, value, form, .. } = *record;
         Some(match value {
-            Some(value) if form.is_set() => Self::decode(value.bytes)?,
+            Some(value) if form.is_siblings() => Self::decode(value.bytes)?,
             // A set cannot expire, so it replaces an item.
             Some(_) if form == Form::Item => {
                 Self { gone_before: version.time.saturating_add(1), ..Self::default() }

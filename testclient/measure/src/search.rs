@@ -72,8 +72,8 @@ pub fn search(plan: &SearchPlan, keys: &mut Keys, stop: &Stop, observer: Observe
     let calm = Calm::new(&keys.target.servers, keys.target.format)?;
     let make = &mut |step: &PhasePlan| {
         let mut is_stopped = false;
-        let phase = run_phase(step, keys, &mut |glimpse| {
-            let wish = observer(glimpse);
+        let phase = run_phase(step, keys, &mut |progress| {
+            let wish = observer(progress);
             is_stopped |= wish.is_break();
             wish
         })?;

@@ -14,7 +14,7 @@ use crate::session::judge::OperationKind;
 /// What was acknowledged so long before a kill is there afterwards: 10 ms and a busy machine.
 const WRITTEN_WITHIN: Duration = Duration::from_millis(150);
 /// The same of a power cut: `flush-ms` and one sync.
-const SAFE_WITHIN: Duration = Duration::from_millis(400);
+const DURABLE_WITHIN: Duration = Duration::from_millis(400);
 /// Load before each round's end.
 const LOAD_SECONDS: u64 = 2;
 /// Nodes come back within this time.
@@ -45,7 +45,7 @@ pub fn restart_full(trial: &mut Trial) -> StageResult {
 
 /// The same, and each disk loses what was not synced.
 pub fn power_cut(trial: &mut Trial) -> StageResult {
-    cut_power(trial, Some(SAFE_WITHIN), |_, _| Ok(()))
+    cut_power(trial, Some(DURABLE_WITHIN), |_, _| Ok(()))
 }
 
 /// The same with `durability=sync`, so without a grace period.

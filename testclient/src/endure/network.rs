@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
 use violet_world::packet::{client_address, node_address};
-use violet_world::{Links, Place, Session, made};
+use violet_world::{Links, Place, Session, resources};
 
 use crate::servers::nodes::Nodes;
 
@@ -69,8 +69,8 @@ impl Network {
     /// # Errors
     /// A sentence that names what failed.
     pub fn enter(layout: Layout) -> Result<Self> {
-        made::keep_private().context("cannot set up a mount namespace")?;
-        let place = Place::new(&Path::new(made::COPIES).join("endure"), None, None)?;
+        resources::keep_private().context("cannot set up a mount namespace")?;
+        let place = Place::new(&Path::new(resources::COPIES).join("endure"), None, None)?;
         let places = layout.places(usize::from(u8::MAX)).into_iter().max().unwrap_or_default();
         let links = Links::uniform(places, "delay=0ms")?;
         let session = Session::open(place, links)?;

@@ -75,8 +75,8 @@ impl PowerLoss {
         // The node has deleted it if it began an fsync.
         let _ = fs::remove_file(&self.due);
         let journal = fs::read(&self.journal).with_context(|| self.journal.display().to_string())?;
-        let unsafe_pages = unsafe_pages(&journal);
-        for ((slot, at), old) in &unsafe_pages {
+        let unsynced_pages = unsynced_pages(&journal);
+        for ((slot, at), old) in &unsynced_pages {
             let path = data.join(format!("{slot:04}.slot"));
             let torn = match random.below(3) {
                 0 => PAGE_BYTES,
@@ -87,12 +87,12 @@ impl PowerLoss {
             let written = file.and_then(|file| file.write_all_at(&old[..torn], *at as u64));
             written.with_context(|| path.display().to_string())?;
         }
-        Ok(unsafe_pages.len())
+        Ok(unsynced_pages.len())
     }
 }
 
 /// Slot and place of each page that was written and not synced, and what it had when it was last safe.
-fn unsafe_pages(mut journal: &[u8]) -> BTreeMap<(i64, usize), &[u8]> {
+fn unsynced_pages(mut journal: &[u8]) -> BTreeMap<(i64, usize), &[u8]> {
     let mut pages = BTreeMap::new();
     while let Some((head, rest)) = journal.split_first_chunk::<24>() {
         let number = |field: usize| i64::from_le_bytes(*head[8 * field..].first_chunk().expect("8 bytes"));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_unsafe_until_its_slot_is_synced_and_had_what_the_first_write_found() {
+    fn a_page_is_not_durable_until_its_slot_is_synced_and_had_what_the_first_write_found() {
         let entry = |slot: i64, at: i64, old: &[u8]| {
             [&slot.to_le_bytes()[..], &at.to_le_bytes(), &(old.len() as i64).to_le_bytes(), old].concat()
         };
@@ -151,7 +151,7 @@ mod tests {
             entry(1, 8_192, &a)[..100].to_vec(),
         ];
         let journal = all.concat();
-        let pages: Vec<_> = unsafe_pages(&journal).into_iter().collect();
+        let pages: Vec<_> = unsynced_pages(&journal).into_iter().collect();
         assert_eq!(pages, [((1, 4_096), &a[..]), ((1, 8_192), &b[..]), ((2, 0), &a[..])]);
     }
 }

@@ -138,9 +138,9 @@ impl Forecast {
             let replicas = &holders[number as usize].replicas;
             replicas.iter().all(|replica| victims.contains(replica))
         };
-        let is_there = |&number: &u64| judge.is_surely_there(number);
-        let (lost, doubtful) = (0..judge.keys.count).filter(dies).partition(is_there);
-        Self { lost, doubtful, there: (0..judge.keys.count).filter(is_there).count() }
+        let is_present = |&number: &u64| judge.is_surely_present(number);
+        let (lost, doubtful) = (0..judge.keys.count).filter(dies).partition(is_present);
+        Self { lost, doubtful, there: (0..judge.keys.count).filter(is_present).count() }
     }
 
     fn compare(&self, judge: &Judge, killed_at: Duration, swept: &Swept) -> Outcome {
@@ -187,7 +187,7 @@ fn report_stores(trial: &mut Trial, when: &str, nodes: &[usize]) {
     let accounts = trial.accounts(nodes);
     let keys: Vec<u64> = accounts.iter().flatten().map(|account| account.keys).collect();
     let marks: u64 = accounts.iter().flatten().map(|account| account.tombstones).sum();
-    let there = (0..trial.judge.keys.count).filter(|&number| trial.judge.is_surely_there(number)).count();
+    let there = (0..trial.judge.keys.count).filter(|&number| trial.judge.is_surely_present(number)).count();
     let total: u64 = keys.iter().sum();
     trial.remark(format!(
         "{when}: {} nodes hold {total} copies of {there} keys ({:.2} per key; {} to {} per node) and \

@@ -228,8 +228,8 @@ fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result
         wipe(plan, &cell.name(), progress)?;
     }
     let name = cell.name();
-    let result = grid::run_cell(plan, cell, &mut |glimpse| {
-        progress.show(&format!("{name}: {} answers", glimpse.answered));
+    let result = grid::run_cell(plan, cell, &mut |phase_progress| {
+        progress.show(&format!("{name}: {} answers", phase_progress.answered));
         ControlFlow::Continue(())
     })?;
     let share = result

@@ -32,7 +32,7 @@ use crate::settings::CommonArguments;
 use crate::values::{Contents, Random};
 use crate::workload::{Fault, Faults, KeyOrder, Keys, Mix, Route, Target, ValueBytes};
 use violet_measure::load::phase::{format_name, run_phase};
-use violet_measure::load::{Glimpse, IdKind, PhasePlan, Work};
+use violet_measure::load::{IdKind, PhasePlan, PhaseProgress, Work};
 use violet_measure::search::{self, SearchPlan};
 use violet_results::findings;
 use violet_results::result::{Arrivals, Check, LAYOUT, OVERWHELMED_POINT, Phase, RunResult};
@@ -355,7 +355,7 @@ impl Run {
     }
 
     fn check_filled(&mut self) {
-        let (stored, keys) = (self.keys.surely_there(), self.keys.count());
+        let (stored, keys) = (self.keys.surely_present(), self.keys.count());
         let (name, seen) = ("fill: all keys are stored".to_owned(), format!("{stored} of {keys}"));
         self.result.checks.push(Check { name, passed: Some(stored == keys), seen });
         self.is_right &= stored == keys;
@@ -368,8 +368,9 @@ impl Run {
             // A load that goes through all keys has nothing to find out about dead servers, and would wait for them.
             self.keys.target.servers.clone_from(&self.living);
         }
-        let phase =
-            run_phase(plan, &mut self.keys, &mut |glimpse| show(progress, interrupted, &plan.name, glimpse))?;
+        let phase = run_phase(plan, &mut self.keys, &mut |phase_progress| {
+            show(progress, interrupted, &plan.name, phase_progress)
+        })?;
         self.keys.target.servers = all;
         let faults = self.keys.take_faults();
         self.tell(&phase, plan.work);
@@ -377,7 +378,7 @@ impl Run {
             self.progress.line(&format!("  {line}"));
         }
         if plan.work == Work::Fill {
-            let (stored, keys) = (self.keys.surely_there(), self.keys.count());
+            let (stored, keys) = (self.keys.surely_present(), self.keys.count());
             self.progress.line(&format!("  {stored} of {keys} keys are confirmed stored"));
         }
         self.note_checks(&phase.name, &faults);
@@ -396,8 +397,8 @@ impl Run {
 
     fn search(&mut self, plan: &SearchPlan) -> Result<()> {
         let (progress, interrupted) = (&mut self.progress, &self.interrupted);
-        let found = search::search(plan, &mut self.keys, interrupted, &mut |glimpse| {
-            show(progress, interrupted, &plan.step.name, glimpse)
+        let found = search::search(plan, &mut self.keys, interrupted, &mut |phase_progress| {
+            show(progress, interrupted, &plan.step.name, phase_progress)
         })?;
         found.phases.iter().for_each(|phase| self.tell(phase, Work::Mix));
         let faults = self.keys.take_faults();
@@ -471,20 +472,25 @@ fn fault_lines(faults: &Faults, plan: &PhasePlan) -> Vec<String> {
     faults.sentences().into_iter().map(|line| line + with).collect()
 }
 
-fn show(progress: &mut Progress, interrupted: &Stop, name: &str, glimpse: &Glimpse) -> ControlFlow<()> {
-    let left = glimpse.left_seconds.map_or(String::new(), |left| format!(", {left:.0} s left"));
+fn show(
+    progress: &mut Progress,
+    interrupted: &Stop,
+    name: &str,
+    phase_progress: &PhaseProgress,
+) -> ControlFlow<()> {
+    let left = phase_progress.left_seconds.map_or(String::new(), |left| format!(", {left:.0} s left"));
     progress.show(&format!(
         "{} {:.0} s: {:.0} answers/s, {} of {} good, {} wrong, {} timed out, {} in flight, p50 {} p99 {} ms{left}",
         name,
-        glimpse.at_seconds,
-        glimpse.answered_per_second,
-        glimpse.good,
-        glimpse.offered,
-        glimpse.wrong,
-        glimpse.timed_out,
-        glimpse.in_flight,
-        milliseconds(glimpse.p50_ms),
-        milliseconds(glimpse.p99_ms),
+        phase_progress.at_seconds,
+        phase_progress.answered_per_second,
+        phase_progress.good,
+        phase_progress.offered,
+        phase_progress.wrong,
+        phase_progress.timed_out,
+        phase_progress.in_flight,
+        milliseconds(phase_progress.p50_ms),
+        milliseconds(phase_progress.p99_ms),
     ));
     if interrupted.is_set() {
         return ControlFlow::Break(());

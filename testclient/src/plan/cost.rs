@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_do_not_count_repeats_are_not_taken_for_servers_without_any() {
+    fn servers_that_do_not_count_retries_are_not_taken_for_servers_without_any() {
         let violet = r#"{"counters": {"send_datagrams": 9, "retransmissions": 4}}"#;
         let older = r#"{"counters": {"send_datagrams": 9}}"#;
         let read = |accounts: &[Option<&'static str>]| {

@@ -26,7 +26,7 @@ use crate::report::Progress;
 use crate::servers::own::{Home, OwnCluster};
 use crate::session::alive;
 use crate::values::Random;
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_measure::wiping::Wiping;
 use violet_results::findings;
 use violet_results::reports::digest::wrong_answers;
@@ -428,14 +428,14 @@ impl<'a> Course<'a> {
         let last_event = self.result.events.last();
         let event_log = self.event_log.clone();
         let gone = self.now() - self.step_began;
-        let mut watch = |glimpse: &Glimpse| {
+        let mut watch = |progress: &PhaseProgress| {
             // A phase that is over in a moment is told at its end.
-            if glimpse.at_seconds < SHOWN_FROM_SECONDS && live.is_none() {
+            if progress.at_seconds < SHOWN_FROM_SECONDS && live.is_none() {
                 return;
             }
-            let mut scene = scene(&order.name, glimpse, number, steps, last_event);
+            let mut scene = scene(&order.name, progress, number, steps, last_event);
             scene.event_log = event_log.all();
-            let gone = gone + glimpse.at_seconds;
+            let gone = gone + progress.at_seconds;
             scene.plan_left_seconds = Some(estimate::left_seconds(steps, number, gone));
             if live.get_or_insert_with(Live::start).show(&scene) == Wish::End {
                 stop.set();
@@ -456,12 +456,18 @@ impl<'a> Course<'a> {
 }
 
 /// What the live view shows of a phase in step `number`.
-fn scene(name: &str, glimpse: &Glimpse, number: usize, steps: &[Step], last_event: Option<&Event>) -> Scene {
+fn scene(
+    name: &str,
+    progress: &PhaseProgress,
+    number: usize,
+    steps: &[Step],
+    last_event: Option<&Event>,
+) -> Scene {
     Scene {
         phase: name.to_owned(),
         phase_number: number,
         phases: steps.len(),
-        glimpse: *glimpse,
+        progress: *progress,
         event_log: Vec::new(),
         last_event: last_event
             .map(|event| format!("{} {}: {}", event.kind, event.servers.join(", "), event.outcome)),

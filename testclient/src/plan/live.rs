@@ -25,7 +25,7 @@ use ratatui::widgets::{Block, Gauge, Paragraph, Sparkline};
 use ratatui::{Frame, Terminal};
 
 use violet_cli_support::text::shown;
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_results::words;
 
 /// How often a plain line is printed.
@@ -47,7 +47,7 @@ pub struct Scene {
     /// How many there are.
     pub phases: usize,
     /// How it goes.
-    pub glimpse: Glimpse,
+    pub progress: PhaseProgress,
     /// What has been done to the servers in this phase so far, in order.
     pub event_log: Vec<String>,
     /// What was done to the servers last, before this phase.
@@ -95,7 +95,7 @@ struct History {
     /// Of the phase that is shown.
     phase_number: usize,
     /// Where the present point began.
-    since: Glimpse,
+    since: PhaseProgress,
     /// Of the latest whole second.
     rates: Rates,
 }
@@ -200,30 +200,31 @@ fn asks_for_end(event: &Event) -> bool {
 
 impl History {
     fn add(&mut self, scene: &Scene) {
-        let glimpse = &scene.glimpse;
-        if self.phase_number != scene.phase_number || glimpse.at_seconds < self.since.at_seconds {
+        let progress = &scene.progress;
+        if self.phase_number != scene.phase_number || progress.at_seconds < self.since.at_seconds {
             self.phase_number = scene.phase_number;
-            self.since = Glimpse::default();
+            self.since = PhaseProgress::default();
             self.event_log.clear();
             self.marked = 0;
         }
         for happening in scene.event_log.iter().skip(self.event_log.len()) {
-            self.event_log.push((glimpse.at_seconds, happening.clone()));
+            self.event_log.push((progress.at_seconds, happening.clone()));
         }
-        let seconds = glimpse.at_seconds - self.since.at_seconds;
+        let seconds = progress.at_seconds - self.since.at_seconds;
         if seconds < POINT_SECONDS {
             return;
         }
-        let rate =
-            |count: fn(&Glimpse) -> u64| count(glimpse).saturating_sub(count(&self.since)) as f64 / seconds;
-        self.rates = Rates {
-            offered: rate(|glimpse| glimpse.offered),
-            answered: rate(|glimpse| glimpse.answered),
-            good: rate(|glimpse| glimpse.good),
+        let rate = |count: fn(&PhaseProgress) -> u64| {
+            count(progress).saturating_sub(count(&self.since)) as f64 / seconds
         };
-        self.since = *glimpse;
+        self.rates = Rates {
+            offered: rate(|progress| progress.offered),
+            answered: rate(|progress| progress.answered),
+            good: rate(|progress| progress.good),
+        };
+        self.since = *progress;
         push(&mut self.answered_per_second, self.rates.answered as u64);
-        push(&mut self.p99_us, (glimpse.p99_ms * 1e3) as u64);
+        push(&mut self.p99_us, (progress.p99_ms * 1e3) as u64);
         push(&mut self.is_marked, self.marked < self.event_log.len());
         self.marked = self.event_log.len();
     }
@@ -254,21 +255,21 @@ fn in_all(seconds: f64) -> String {
 
 /// The state as one line of a log.
 fn line(scene: &Scene, rates: &Rates) -> String {
-    let glimpse = &scene.glimpse;
+    let progress = &scene.progress;
     let mut parts = vec![
         format!("{} ({} of {})", scene.phase, scene.phase_number, scene.phases),
-        words::seconds(glimpse.at_seconds),
+        words::seconds(progress.at_seconds),
         format!("answered {} of {} offered", words::rate(rates.answered), words::rate(rates.offered)),
-        format!("p50 {}", words::latency(glimpse.p50_ms)),
-        format!("p99 {}", words::latency(glimpse.p99_ms)),
-        format!("{} in flight", words::count(glimpse.in_flight as u64)),
+        format!("p50 {}", words::latency(progress.p50_ms)),
+        format!("p99 {}", words::latency(progress.p99_ms)),
+        format!("{} in flight", words::count(progress.in_flight as u64)),
     ];
-    for (count, what) in [(glimpse.timed_out, "timed out"), (glimpse.wrong, "WRONG")] {
+    for (count, what) in [(progress.timed_out, "timed out"), (progress.wrong, "WRONG")] {
         if 0 < count {
             parts.push(format!("{} {what}", words::count(count)));
         }
     }
-    parts.extend(glimpse.left_seconds.map(|left| format!("{} left", words::seconds(left))));
+    parts.extend(progress.left_seconds.map(|left| format!("{} left", words::seconds(left))));
     parts.extend(scene.plan_left_seconds.map(in_all));
     parts.join(", ")
 }
@@ -287,8 +288,8 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     let left = scene.plan_left_seconds.map_or(String::new(), |left| format!(", {}", in_all(left)));
     let place = format!("  {} of {}{left}", scene.phase_number, scene.phases);
     frame.render_widget(Line::from(vec![shown(&scene.phase).bold(), place.dim()]), title);
-    draw_progress(frame, progress, &scene.glimpse);
-    draw_counts(frame, counts, &scene.glimpse, &history.rates);
+    draw_progress(frame, progress, &scene.progress);
+    draw_counts(frame, counts, &scene.progress, &history.rates);
     let now = words::rate(history.rates.answered);
     let most = history.answered_per_second.iter().copied().max().unwrap_or(0) as f64;
     let title = format!(" answered: now {now}, max {} ", words::rate(most.max(history.rates.answered)));
@@ -305,8 +306,8 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     let most = history.p99_us.iter().copied().max().unwrap_or(0) as f64 / 1e3;
     let title = format!(
         " p99: now {}, max {} (log scale) ",
-        words::latency(scene.glimpse.p99_ms),
-        words::latency(most.max(scene.glimpse.p99_ms))
+        words::latency(scene.progress.p99_ms),
+        words::latency(most.max(scene.progress.p99_ms))
     );
     let logarithms =
         history.p99_us.iter().map(|&us| ((us + 1) as f64).log2() * 16.0).map(|height| height as u64);
@@ -334,9 +335,9 @@ fn done<'a>(scene: &'a Scene, history: &'a History) -> Vec<Line<'a>> {
     latest.iter().enumerate().map(row).collect()
 }
 
-fn draw_progress(frame: &mut Frame, area: Rect, glimpse: &Glimpse) {
-    let gone = glimpse.at_seconds.max(0.0);
-    let left = glimpse.left_seconds;
+fn draw_progress(frame: &mut Frame, area: Rect, progress: &PhaseProgress) {
+    let gone = progress.at_seconds.max(0.0);
+    let left = progress.left_seconds;
     let text = match left {
         Some(left) => format!("{} elapsed, {} left", words::seconds(gone), words::seconds(left)),
         None => format!("{} elapsed", words::seconds(gone)),
@@ -346,7 +347,7 @@ fn draw_progress(frame: &mut Frame, area: Rect, glimpse: &Glimpse) {
     frame.render_widget(gauge.gauge_style(Style::new().blue().on_black()), area);
 }
 
-fn draw_counts(frame: &mut Frame, area: Rect, glimpse: &Glimpse, rates: &Rates) {
+fn draw_counts(frame: &mut Frame, area: Rect, progress: &PhaseProgress, rates: &Rates) {
     let pair = |name: &'static str, value: String| {
         vec![Span::from(name).dim(), Span::from(value), Span::from("   ")]
     };
@@ -356,17 +357,17 @@ fn draw_counts(frame: &mut Frame, area: Rect, glimpse: &Glimpse, rates: &Rates) 
         rate("offered ", rates.offered),
         rate("answered ", rates.answered),
         rate("good ", rates.good),
-        count("in flight ", glimpse.in_flight as u64),
+        count("in flight ", progress.in_flight as u64),
     ];
     let second = [
-        pair("p50 ", words::latency(glimpse.p50_ms)),
-        pair("p99 ", words::latency(glimpse.p99_ms)),
-        count("answers ", glimpse.answered),
-        count("timed out ", glimpse.timed_out),
+        pair("p50 ", words::latency(progress.p50_ms)),
+        pair("p99 ", words::latency(progress.p99_ms)),
+        count("answers ", progress.answered),
+        count("timed out ", progress.timed_out),
     ];
     let mut lines = [first, second].map(|parts| Line::from(parts.concat())).to_vec();
-    if 0 < glimpse.wrong {
-        lines[1].push_span(Span::from(format!("{} WRONG", words::count(glimpse.wrong))).red().bold());
+    if 0 < progress.wrong {
+        lines[1].push_span(Span::from(format!("{} WRONG", words::count(progress.wrong))).red().bold());
     }
     frame.render_widget(Paragraph::new(lines), area);
 }
@@ -407,7 +408,7 @@ mod tests {
             phase: "R16".to_owned(),
             phase_number: 3,
             phases: 9,
-            glimpse: Glimpse {
+            progress: PhaseProgress {
                 at_seconds: second as f64,
                 left_seconds: Some(60.0 - second as f64),
                 offered: 12_000 * second,
@@ -499,7 +500,7 @@ mod tests {
         let mut history = history(5);
         assert_eq!(history.rates, Rates { offered: 12_000.0, answered: 11_000.0, good: 10_000.0 });
         let changed = |scene: Scene, at_seconds, answered| Scene {
-            glimpse: Glimpse { at_seconds, answered, ..scene.glimpse },
+            progress: PhaseProgress { at_seconds, answered, ..scene.progress },
             ..scene
         };
         history.add(&changed(scene(5), 5.5, 99_000_000));

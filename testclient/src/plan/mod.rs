@@ -56,7 +56,7 @@ use crate::machine::Ticks;
 use crate::servers::own::Home;
 use crate::values::Random;
 use crate::workload::ValueBytes;
-use agents::Crew;
+use agents::AgentPool;
 use orders::Loader;
 use orders::own::OwnLoader;
 use orders::settings::Settings;
@@ -162,16 +162,16 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     let stop = Stop::on_signals().context("cannot catch signals")?;
     let token = arguments.token_file.as_deref().map(crate::plan::agents::read_token).transpose()?;
     let mut own = OwnLoader::default();
-    let mut crew = None;
+    let mut pool = None;
     let mut machines = vec![host::this_machine()];
     if !arguments.agents.is_empty() {
-        let met = Crew::meet(&arguments.agents, token.as_deref())?;
+        let met = AgentPool::meet(&arguments.agents, token.as_deref())?;
         met.warnings.iter().for_each(|warning| eprintln!("violet-testclient: {warning}"));
         machines = met.machines;
-        crew = Some(met.crew);
+        pool = Some(met.pool);
     }
-    let loader: &mut dyn Loader = match &mut crew {
-        Some(crew) => crew,
+    let loader: &mut dyn Loader = match &mut pool {
+        Some(pool) => pool,
         None => &mut own,
     };
     let result = first_result(arguments, plan, given.as_deref().unwrap_or_default(), machines);
@@ -204,8 +204,8 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         }
     }
     let mut result = course.result;
-    match &mut crew {
-        Some(crew) => crew.ask_machines(&mut result.machines),
+    match &mut pool {
+        Some(pool) => pool.ask_machines(&mut result.machines),
         None => result.machines.iter_mut().for_each(|machine| host::after(machine, ticks)),
     }
     finish(arguments, &mut result, thresholds)

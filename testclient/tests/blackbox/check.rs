@@ -111,7 +111,7 @@ fn a_wrong_cache_passes_the_stages_that_are_not_about_it() {
 
 #[test]
 fn a_second_answer_that_comes_late_is_not_taken_for_one_to_another_request() {
-    let cluster = Reference::start(3, Defect::HearsRepeatsOnly);
+    let cluster = Reference::start(3, Defect::HearsRetriesOnly);
     let output = testclient(&format!("check --servers {} --format raw --stages id-reuse", cluster.list()));
     let said = said(&output);
     assert!(said.contains("UNDECIDED raw      id-reuse"), "{said}");

@@ -309,9 +309,9 @@ pub fn agent(more: &str) -> (Child, String) {
 }
 
 /// Ends a process of this test when it goes out of scope.
-pub struct Ends(pub Child);
+pub struct KillOnDrop(pub Child);
 
-impl Drop for Ends {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -326,7 +326,7 @@ fn agents_share_a_plan_and_a_lost_one_is_named() {
     let cluster = Reference::start(2, Defect::None);
     let ((one, first), (two, second)) =
         (agent(&format!("--token-file {token}")), agent(&format!("--token-file {token}")));
-    let (_one, mut two) = (Ends(one), Ends(two));
+    let (_one, mut two) = (KillOnDrop(one), KillOnDrop(two));
     let plan = scratch.write("steps.toml", STEPS);
     let line = format!("run {plan} --servers {} --agents {first},{second} --json {json}", cluster.list());
     let refused = testclient(&line);

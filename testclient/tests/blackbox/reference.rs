@@ -53,7 +53,7 @@ pub enum Defect {
     /// A tenth of the datagrams is lost.
     LosesDatagrams,
     /// A request is heard when it comes again, and then answered twice, the second time [`DELAY`] later.
-    HearsRepeatsOnly,
+    HearsRetriesOnly,
     /// A zero error code is left out, as proto3 libraries do.
     OmitsZeroCode,
     /// Each reply is sent twice.
@@ -216,14 +216,14 @@ impl Drop for Reference {
 }
 
 /// When a reply leaves, its bytes, and the client that it goes to.
-type Parcel = (Instant, Vec<u8>, SocketAddr);
+type DelayedReply = (Instant, Vec<u8>, SocketAddr);
 
 /// A thread that sends replies at their times, in order; it ends with its sender.
-fn start_courier(socket: &UdpSocket) -> Sender<Parcel> {
-    let (sender, parcels): (_, Receiver<Parcel>) = mpsc::channel();
+fn start_courier(socket: &UdpSocket) -> Sender<DelayedReply> {
+    let (sender, replies): (_, Receiver<DelayedReply>) = mpsc::channel();
     let socket = socket.try_clone().unwrap();
     thread::spawn(move || {
-        for (at, reply, client) in parcels {
+        for (at, reply, client) in replies {
             thread::sleep(at.saturating_duration_since(Instant::now()));
             drop(socket.send_to(&reply, client));
         }
@@ -235,7 +235,7 @@ struct Node {
     index: usize,
     socket: UdpSocket,
     elsewhere: UdpSocket,
-    courier: Sender<Parcel>,
+    courier: Sender<DelayedReply>,
     started: Instant,
     shared: Arc<Shared>,
     received: u64,
@@ -259,7 +259,7 @@ impl Node {
                 continue;
             }
             let datagram = &mut buffer[..bytes];
-            if self.is(Defect::HearsRepeatsOnly) && self.datagram_before != *datagram {
+            if self.is(Defect::HearsRetriesOnly) && self.datagram_before != *datagram {
                 self.datagram_before = datagram.to_vec();
                 continue;
             }
@@ -301,7 +301,7 @@ impl Node {
                 self.done = self.done.max(Instant::now()) + Duration::from_millis(1);
                 drop(self.courier.send((self.done, reply, client)));
             }
-            Defect::HearsRepeatsOnly => {
+            Defect::HearsRetriesOnly => {
                 drop(self.socket.send_to(&reply, client));
                 drop(self.courier.send((Instant::now() + DELAY, reply, client)));
             }

@@ -2,7 +2,7 @@
 
 use violet_client::Client;
 
-use crate::plan::{Ends, agent, await_line};
+use crate::plan::{KillOnDrop, agent, await_line};
 use crate::reference::{Defect, Reference};
 use crate::{said, testclient};
 
@@ -70,7 +70,7 @@ fn agents_remove_their_keys_when_the_run_is_over() {
     let cluster = Reference::start(2, Defect::TellsItsKeys);
     Client::new(cluster.servers.clone()).unwrap().put(b"greeting", b"hello", 0).unwrap();
     let (process, address) = agent("");
-    let mut process = Ends(process);
+    let mut process = KillOnDrop(process);
     let said = run(&cluster, &format!("run smoke --set seconds=0.2 --set keys=300 --agents {address}"));
     await_line(&mut process.0, " ended");
     assert_eq!(cluster.keys(), 1, "{said}");

@@ -34,9 +34,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let set = encoded(|out| concurrent_values().encode(out));
     let values = [(VALUE.bytes, false), ("é\"\n\0".as_bytes(), false), (&[0xff, 0], false), (&set, true)];
     let mut seeds = vec![encoded(|out| dump_line::push_found(b"\xfe", b"", 0, out))];
-    for (bytes, is_set) in values {
+    for (bytes, is_structured) in values {
         let value = Some(Value { bytes, ..VALUE });
-        let record = Copied { partition: 0, key: key(), version: VERSION, value, is_set };
+        let record = Copied { partition: 0, key: key(), version: VERSION, value, is_set: is_structured };
         seeds.push(encoded(|out| dump_line::push(&record, false, out)));
     }
     let mut dump = [encoded(dump_line::begin), seeds.concat()].concat();

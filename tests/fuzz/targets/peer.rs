@@ -8,7 +8,7 @@ use violet::cluster::link::{INBOX_BYTES_MAX, Inbox};
 use violet::config::PeerEncryption;
 use violet::ids::MemberId;
 use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
-use violet::peer::greeting::{Accord, Greeting};
+use violet::peer::greeting::{ClusterConfig, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use violet::peer::notice::Notice;
@@ -34,10 +34,10 @@ const GOSSIP: u8 = 5;
 /// Fragments per input. A few input bytes stand for a whole fragment, so more would only slow the fuzzer.
 const FRAGMENTS_MAX: usize = 128;
 const ME: MemberId = MemberId(9);
-static ACCORD: LazyLock<Accord> = LazyLock::new(|| {
-    Accord::new([1; 32], vec![("replicas", "3".into())]).encrypting(PeerEncryption::Auto, 1)
+static CLUSTER_CONFIG: LazyLock<ClusterConfig> = LazyLock::new(|| {
+    ClusterConfig::new([1; 32], vec![("replicas", "3".into())]).encrypting(PeerEncryption::Auto, 1)
 });
-static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&ACCORD));
+static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&CLUSTER_CONFIG));
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 16).collect());
 
 /// Every message type. The encoder's unit tests generate these files.
@@ -187,10 +187,10 @@ fn check_strict(bytes: &[u8]) -> Option<()> {
 }
 
 fn check_greeting(datagram: &[u8]) -> Option<()> {
-    let greeting = Greeting { is_signed: true, ..Greeting::open(&ACCORD, datagram)? };
-    let logged = ACCORD.difference(&greeting).unwrap_or_default();
+    let greeting = Greeting { is_signed: true, ..Greeting::open(&CLUSTER_CONFIG, datagram)? };
+    let logged = CLUSTER_CONFIG.difference(&greeting).unwrap_or_default();
     assert!(!logged.contains(char::is_control), "{logged:?}");
-    let again = Greeting::open(&ACCORD, &encoded(|out| greeting.seal(&ACCORD, out)))
+    let again = Greeting::open(&CLUSTER_CONFIG, &encoded(|out| greeting.seal(&CLUSTER_CONFIG, out)))
         .expect("a sealed greeting opens");
     // `seal` takes these fields from the sender's own configuration.
     assert_eq!(
@@ -296,7 +296,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         replicas_change: 4,
         ..Greeting::new(([127, 0, 0, 1], 1).into(), 5)
     };
-    seeds.extend([DATAGRAM, GREETING].map(|tag| tagged(tag, &encoded(|out| greeting.seal(&ACCORD, out)))));
+    seeds.extend(
+        [DATAGRAM, GREETING].map(|tag| tagged(tag, &encoded(|out| greeting.seal(&CLUSTER_CONFIG, out)))),
+    );
     for length in [3_000, u16::MAX] {
         let (mut headers, mut order) =
             (vec![FRAGMENT_HEADERS], tagged(FRAGMENT_ORDER, &length.to_le_bytes()));

@@ -6,7 +6,7 @@ use violet::config::Config;
 use violet::control::Control;
 use violet::log::{Log, Times, Writer};
 use violet::node::Boot;
-use violet::peer::greeting::Accord;
+use violet::peer::greeting::ClusterConfig;
 use violet::time::{Duration, Instant};
 use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
 use violet_client::members::line::Line;
@@ -37,7 +37,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         now: Instant::ZERO,
         pid: 1,
         seed: 1,
-        accord: Accord::new([7; 32], config.shared()),
+        cluster_config: ClusterConfig::new([7; 32], config.shared()),
         members: vec![config.listen],
         sites: std::collections::BTreeMap::new(),
         log: Some(Arc::clone(&log)),

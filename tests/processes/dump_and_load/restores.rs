@@ -46,10 +46,10 @@ fn the_newer_dump_wins_after_a_wipeout() {
     let mut nodes = Nodes::start(2, 2);
     let keys = ["plain", "set", "becomes-set", "becomes-plain"];
     let [old, new] = [("old", [false, true, false, true]), ("new", [false, true, true, false])].map(
-        |(value, are_sets)| {
-            for (key, is_set) in keys.map(str::as_bytes).into_iter().zip(are_sets) {
+        |(value, are_siblings)| {
+            for (key, is_siblings) in keys.map(str::as_bytes).into_iter().zip(are_siblings) {
                 nodes.client.remove(key).unwrap();
-                if is_set {
+                if is_siblings {
                     nodes.client.put_with_context(key, value.as_bytes(), 0, b"").unwrap();
                 } else {
                     nodes.client.put(key, value.as_bytes(), 0).unwrap();

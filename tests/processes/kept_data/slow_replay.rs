@@ -13,7 +13,7 @@ const PAUSES: usize = 5;
 const FLAGS: &str = "--forget-after-ms 6000 --partitions-log2 6";
 
 #[test]
-fn a_node_that_replays_slowly_is_not_evicted() {
+fn a_node_that_replays_slowly_is_not_removed() {
     let root = tempfile::tempdir().expect("a directory");
     let directories = ["a", "b"].map(|name| root.path().join(name));
     let mut nodes = start_cluster(&directories, FLAGS);

@@ -92,7 +92,7 @@ fn parse_plain(text: &str) -> Option<Record> {
         "}" => None,
         _ => Some(written_of(rest.strip_prefix(",\"written\":\"")?.strip_suffix("\"}")?)?),
     };
-    Record::new(Fields { name, value, is_set: false, version, written, expires_at, token }).ok()
+    Record::new(Fields { name, value, is_siblings: false, version, written, expires_at, token }).ok()
 }
 
 fn parse_json(text: &str, values: Values) -> Result<Line, String> {
@@ -179,8 +179,8 @@ fn record_of(fields: &Map<String, Json>, values: Values) -> Result<Record, Strin
     }
     let name = key.ok_or("it has no key")?;
     let content = content.or_else(|| (values == Values::Optional).then(Default::default));
-    let (value, is_set) = content.ok_or("it has no value")?;
-    Record::new(Fields { name, value, is_set, ..parsed })
+    let (value, is_siblings) = content.ok_or("it has no value")?;
+    Record::new(Fields { name, value, is_siblings, ..parsed })
 }
 
 fn bytes_of(name: &str, field: &Json) -> Result<Vec<u8>, String> {
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn what_was_written_is_read() {
         let written = Version { time: u64::MAX, writer: 0x9f3a };
-        for (key, value, version, is_set) in [
+        for (key, value, version, is_siblings) in [
             (&b"color"[..], &b"violet \"\n\0"[..], 7, false),
             (b"\xff\0", b"\xfe", -1, false),
             (b"k", b"", 0, false),
@@ -239,7 +239,7 @@ mod tests {
                 written: Some(written),
                 value: value.to_vec(),
                 version,
-                form: if is_set { Form::Siblings } else { Form::Plain },
+                form: if is_siblings { Form::Siblings } else { Form::Plain },
             };
             let mut line = Vec::new();
             push(&record.copied(3, written), false, &mut line);

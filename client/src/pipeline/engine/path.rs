@@ -24,7 +24,7 @@ pub(super) struct Path {
     /// Counts the sockets.
     pub(super) socket: u32,
     /// The server and sequence number of each second copy that is due.
-    repeats: Vec<(usize, u32)>,
+    second_copies: Vec<(usize, u32)>,
 }
 
 impl Path {
@@ -70,7 +70,7 @@ impl Engine {
     /// Returns whether the caller should send from a new socket from now on.
     #[inline]
     pub(in crate::pipeline) fn take_socket_change(&mut self, now: Duration) -> bool {
-        let is_due = SILENT_ATTEMPTS_MAX <= self.path.silent_attempts && self.path.repeats.is_empty();
+        let is_due = SILENT_ATTEMPTS_MAX <= self.path.silent_attempts && self.path.second_copies.is_empty();
         if is_due {
             self.path.on_heard(now);
             self.path.socket = self.path.socket.wrapping_add(1);
@@ -81,24 +81,24 @@ impl Engine {
 
     /// Schedules the second copy for an operation that has been queued again after this flight, if it needs one. The reply to a
     /// batch always comes from the node that was asked.
-    pub(super) fn plan_repeat(&mut self, number: usize, index: usize) {
+    pub(super) fn plan_second_copy(&mut self, number: usize, index: usize) {
         let (Flight { server, batch_id, .. }, slot) = (&self.flights[number], &self.slots[index]);
         let moves_on = slot.server != *server || SILENT_ATTEMPTS_MAX == self.path.silent_attempts;
         if moves_on
             && batch_id.is_none()
-            && !slot.attempts.is_repeated
+            && !slot.attempts.is_retry_on_same_path
             && !slot.attempts.is_long
             && self.router.is_listed(*server)
         {
-            self.path.repeats.push((*server, slot.sequence));
+            self.path.second_copies.push((*server, slot.sequence));
         }
     }
 
     /// Writes a second copy that is due, and returns its server.
     #[inline]
-    pub(super) fn transmit_repeat(&mut self, now: Duration, out: &mut Datagrams) -> Option<usize> {
+    pub(super) fn transmit_second_copy(&mut self, now: Duration, out: &mut Datagrams) -> Option<usize> {
         loop {
-            let (server, sequence) = self.path.repeats.pop()?;
+            let (server, sequence) = self.path.second_copies.pop()?;
             let Some(index) = self.window.slot(sequence) else { continue };
             let Slot { datagram, attempts, .. } = &self.slots[index];
             let fits = !self.router.is_narrow || datagram.len() <= NETWORK_DATAGRAM_BYTES;

@@ -139,7 +139,7 @@ impl Engine {
             } else {
                 self.requeue(index);
             }
-            self.plan_repeat(number, index);
+            self.plan_second_copy(number, index);
         }
     }
 

@@ -63,8 +63,8 @@ impl Engine {
         if 0 < self.pending() {
             self.router.plan_probes(now);
         }
-        let repeat = self.transmit_repeat(now, out).or_else(|| self.transmit_trickle(now, out));
-        if let Some(server) = repeat.or_else(|| self.router.transmit(now, out)) {
+        let extra = self.transmit_second_copy(now, out).or_else(|| self.transmit_trickle(now, out));
+        if let Some(server) = extra.or_else(|| self.router.transmit(now, out)) {
             return Some(self.seal(now, server, out));
         }
         // The first pass sends only retries, which would otherwise expire behind new operations for other servers.
@@ -251,7 +251,7 @@ impl Engine {
             }
             slot.attempts.sent += 1;
             let path = (server, self.path.socket);
-            slot.attempts.is_repeated =
+            slot.attempts.is_retry_on_same_path =
                 slot.attempts.last_path.replace(path) == Some(path) && 0 < slot.attempts.retries;
             slot.attempts.last_sent_at = now;
             slot.attempts.refusals.on_sent(is_hello);

@@ -313,7 +313,7 @@ pub enum Message<'a> {
         key: Key,
         /// An older value is not sent. Its holder reports the version, or a miss if it runs release `5895255`.
         at_least: Version,
-        /// The front end takes the replica for an owner of the key: that it has none says something.
+        /// The front end takes the receiver for a replica of the key: that it has none says something.
         as_owner: bool,
     },
     /// The key has a value here. (That the client has been answered is told by [`Answered`].)
@@ -401,7 +401,7 @@ pub enum Message<'a> {
         request: RequestKey,
         /// The request's client session. Since frame version 3.
         session: Option<SessionId>,
-        /// If it is new: room that an owner keeps for it.
+        /// If it is new: room that a replica keeps for it.
         room: Option<Room>,
     },
     /// Answer to [`Message::AskCompletion`].
@@ -465,7 +465,7 @@ pub enum Message<'a> {
         wiped_at: u64,
         /// The sender keeps tombstones from this time on.
         tombstones_from: u64,
-        /// The sender serves these partitions: it has been an owner all the time, or was filled by one that was.
+        /// The sender serves these partitions: it has been a replica all the time, or was filled by one that was.
         serves: bool,
         /// What the sender of the answer holds of the same partitions.
         roots: Roots<'a>,

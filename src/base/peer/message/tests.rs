@@ -139,7 +139,7 @@ fn samples_3() -> Vec<Message<'static>> {
         capacity_bytes: 2_000,
         has_leftovers: true,
         syncing: set(1),
-        lacking: set(9),
+        incomplete: set(9),
         orphaned: set(3),
         wiped_replica: Some(4),
         suspect_after_ms: 350,
@@ -156,7 +156,7 @@ fn samples_3() -> Vec<Message<'static>> {
             seen_at: 4,
             vouched: set(5),
         }),
-        Notice::Fence { token: 1, key: b"a key".to_vec(), version: (7, 9), is_set: true },
+        Notice::Fence { token: 1, key: b"a key".to_vec(), version: (7, 9), is_siblings: true },
         Notice::Fenced(1),
         Notice::SuspectAfterMs(350),
     ];
@@ -237,8 +237,8 @@ fn samples_5() -> Vec<Message<'static>> {
         Notice::Floor(1),
         Notice::Flush(1, 2),
         Notice::Flushed(1, 2, 3),
-        Notice::Evicted,
-        Notice::EvictedReceived,
+        Notice::Removed,
+        Notice::RemovedReceived,
     ];
     samples.extend(notices.map(|notice| Message::Notice(notice.encode().leak())));
     samples

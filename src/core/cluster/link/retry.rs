@@ -90,8 +90,8 @@ pub enum Topic {
     Directory,
     /// Its copies of what a damaged log has lost.
     Copies,
-    /// The notice that it was evicted.
-    Eviction,
+    /// The notice that it was removed.
+    Removal,
     /// Its progress in a layout transition.
     Status,
     /// Its digests, while it does not answer.

@@ -166,7 +166,7 @@ fn it_does_not_matter_which_member_leaves() {
     }
 }
 
-/// Writes that the fallback replica collected for a member are then in place when that member is evicted.
+/// Writes that the fallback replica collected for a member are then in place when that member is removed.
 #[test]
 fn the_first_fallback_replica_nearly_always_inherits_the_slot() {
     let ids = ids(ADDRESS_STYLES[0], 40);

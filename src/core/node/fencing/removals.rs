@@ -12,7 +12,7 @@ use super::Fencing;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::ids::MemberId;
-use crate::peer::EVICTION_NOTICES_SINCE;
+use crate::peer::REMOVAL_NOTICES_SINCE;
 use crate::peer::notice::Notice;
 use crate::sorted::VecMap;
 use crate::time::Duration;
@@ -21,36 +21,36 @@ use std::cmp::Ordering;
 /// A member's status counts only if its last frame is this recent.
 const STATUS_VALID_FOR: Duration = Duration::from_millis(500);
 
-/// The evicted members that have not acknowledged a notice.
-pub(super) type Evictions = VecMap<MemberId, EvictedBy>;
+/// The removed members that have not acknowledged a notice.
+pub(super) type Removals = VecMap<MemberId, RemovedBy>;
 
 /// The side that this node was on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EvictedBy {
+pub(super) enum RemovedBy {
     /// With this node's catch-up round then.
     Majority(u64),
     Half,
 }
 
 impl Fencing {
-    /// Records the members that a new layout evicts. `side` compares the number of those that stay with that of the absent ones.
-    pub(crate) fn note_evictions(&self, evicted: impl Iterator<Item = MemberId>, side: Ordering) {
-        let by = if side.is_eq() { EvictedBy::Half } else { EvictedBy::Majority(self.states.round()) };
-        let mut evictions = self.evictions.lock();
+    /// Records the members that a new layout removes. `side` compares the number of those that stay with that of the absent ones.
+    pub(crate) fn note_removals(&self, removed: impl Iterator<Item = MemberId>, side: Ordering) {
+        let by = if side.is_eq() { RemovedBy::Half } else { RemovedBy::Majority(self.states.round()) };
+        let mut removals = self.removals.lock();
         // A strict node needs no notice: every request checks the epoch of its chain.
-        if side.is_ge() && !self.is_strict && !inject!(self.replica, evicted_members_are_not_told) {
-            evictions.extend(evicted.map(|id| (id, by)));
+        if side.is_ge() && !self.is_strict && !inject!(self.replica, removed_members_are_not_told) {
+            removals.extend(removed.map(|id| (id, by)));
         } else {
-            evictions.clear();
+            removals.clear();
         }
     }
 
-    /// Sends the notice to each evicted member that is placed again. Call it every tick.
-    pub(crate) fn notify_evicted(&self, turn: &mut Turn<'_>) {
+    /// Sends the notice to each removed member that is placed again. Call it every tick.
+    pub(crate) fn notify_removed(&self, turn: &mut Turn<'_>) {
         let (view, round, mut due) = (turn.view, self.states.round(), Vec::new());
-        self.evictions.lock().retain(|id, by| {
+        self.removals.lock().retain(|id, by| {
             let Some(index) =
-                view.index_of(*id).filter(|_| [EvictedBy::Half, EvictedBy::Majority(round)].contains(by))
+                view.index_of(*id).filter(|_| [RemovedBy::Half, RemovedBy::Majority(round)].contains(by))
             else {
                 return false;
             };
@@ -58,38 +58,38 @@ impl Fencing {
                 return true;
             }
             let peer = &view.member(index).peer;
-            if *by == EvictedBy::Half {
+            if *by == RemovedBy::Half {
                 let status = peer.member_status();
                 if STATUS_VALID_FOR < turn.now.since(peer.heard_at()) {
                     return true;
                 }
-                if !(status.joined && status.settled && status.full) || status.paused || status.cut_off {
+                if !(status.joined && status.settled && status.full) || status.paused || status.isolated {
                     return false;
                 }
                 if status.layout != view.layout() {
                     return true;
                 }
             }
-            let understands = self.link.speaks(peer, EVICTION_NOTICES_SINCE);
+            let understands = self.link.speaks(peer, REMOVAL_NOTICES_SINCE);
             due.extend(understands.then_some(index));
             understands
         });
-        due.retain(|to| self.link.may_ask(turn, *to, Topic::Eviction));
-        due.into_iter().for_each(|to| self.link.send_notice(turn, to, &Notice::Evicted));
+        due.retain(|to| self.link.may_ask(turn, *to, Topic::Removal));
+        due.into_iter().for_each(|to| self.link.send_notice(turn, to, &Notice::Removed));
     }
 
     /// Fences this node, unless it is going to sync all its partitions anyway.
-    pub(in crate::node) fn on_evicted(&self, turn: &mut Turn<'_>, from: u16) {
+    pub(in crate::node) fn on_removed(&self, turn: &mut Turn<'_>, from: u16) {
         let view = turn.view;
         let serves =
             |partition| view.is_replica_of(partition, view.me()) && self.states.is_current(partition);
         if (0..view.partitions()).any(serves) {
             self.rejoin(turn.now, turn.now, turn.outbox);
         }
-        self.link.send_notice(turn, from, &Notice::EvictedReceived);
+        self.link.send_notice(turn, from, &Notice::RemovedReceived);
     }
 
     pub(in crate::node) fn on_removal_acknowledged(&self, by: MemberId) {
-        self.evictions.lock().remove(&by);
+        self.removals.lock().remove(&by);
     }
 }

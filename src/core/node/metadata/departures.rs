@@ -19,7 +19,7 @@ impl Metadata {
         if (peer.member_status().full && turn.view.is_settled()) || !self.link.speaks(peer, HANDOVERS_SINCE) {
             return;
         }
-        let unknown = self.clock.time_at(turn.now - self.comes_back_within()).as_millis()..peer.generation();
+        let unknown = self.clock.time_at(turn.now - self.absence_max()).as_millis()..peer.generation();
         let persisted = self.persisted.lock();
         let departed =
             persisted.departed.iter().filter(|(_, contact)| unknown.contains(&contact.as_millis()));

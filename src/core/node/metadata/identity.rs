@@ -55,7 +55,7 @@ impl Metadata {
         let view = self.view.load();
         let meant = (0..).zip(view.members()).filter(|(_, member)| is_meant(member.id, member.address));
         let is_dead =
-            |index| view.member(index).state != MemberState::Alive && !self.view.is_there(&view, index);
+            |index| view.member(index).state != MemberState::Alive && !self.view.is_present(&view, index);
         let (dead, alive): (Vec<_>, Vec<_>) = meant
             .partition(|(index, _)| is_dead(*index) || inject!(self.replica, live_members_are_forgotten));
         if !dead.is_empty() {

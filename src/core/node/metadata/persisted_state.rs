@@ -297,7 +297,7 @@ impl Metadata {
             |partition: &u16| self.states.is_current(*partition) && !self.states.is_orphan(*partition);
         persisted.incomplete = (0..view.partitions()).filter(|partition| !is_in_sync(partition)).collect();
         // A wipeout records its gaps before its time.
-        let (wiped_at, mut partitions) = (self.replica.wiped_at(), self.replica.completeness.lacking());
+        let (wiped_at, mut partitions) = (self.replica.wiped_at(), self.replica.completeness.incomplete());
         partitions.extend(self.replica.proofs.gaps());
         persisted.gaps = Some(Gaps { partitions, wiped_at });
         let has_changed = persisted != *stored;
@@ -344,7 +344,7 @@ impl Metadata {
     /// Whether a member that was absent when this process started is still expected back.
     pub(crate) fn may_return(&self, now: Instant, member: MemberId) -> bool {
         let is_forgotten = self.persisted.lock().forgotten().any(|name| name.id == member);
-        now.since(self.states.started_at()) <= self.comes_back_within()
+        now.since(self.states.started_at()) <= self.absence_max()
             && (!is_forgotten || inject!(self.replica, forgotten_members_stay_unchecked))
     }
 

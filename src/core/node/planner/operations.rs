@@ -52,7 +52,7 @@ impl LayoutPlanner {
         let view = self.view.load();
         let stays = |index: u16| {
             index != view.me()
-                && self.view.is_there(&view, index)
+                && self.view.is_present(&view, index)
                 && !view.member(index).peer.member_status().leaving
         };
         match (0..view.members().len() as u16).filter(|index| stays(*index)).count() {
@@ -96,7 +96,7 @@ impl LayoutPlanner {
         let view = self.view.load();
         let agrees = |index: u16| {
             index != view.me()
-                && self.view.is_there(&view, index)
+                && self.view.is_present(&view, index)
                 && view.member(index).peer.member_status().layout == view.layout()
         };
         self.is_strict

@@ -65,7 +65,7 @@ impl LayoutPlanner {
             let needed = self.share_bytes(&view, partitions);
             // The partitions of a member that is down look empty.
             if view.is_settled()
-                && self.are_all_placed_there(&view)
+                && self.are_all_placed_present(&view)
                 && needed + needed / REJOIN_MARGIN_SHARE <= capacity
             {
                 self.states.advance_leave(Leave::HandingOff, Leave::None);
@@ -108,10 +108,10 @@ impl LayoutPlanner {
         }
     }
 
-    fn are_all_placed_there(&self, view: &ClusterView) -> bool {
+    fn are_all_placed_present(&self, view: &ClusterView) -> bool {
         (0..)
             .zip(view.members())
-            .all(|(index, member)| !view.is_placed(member.id) || self.view.is_there(view, index))
+            .all(|(index, member)| !view.is_placed(member.id) || self.view.is_present(view, index))
     }
 
     /// The live bytes of these partitions, as far as this node's memory admits them.

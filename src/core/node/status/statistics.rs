@@ -254,7 +254,7 @@ impl StatusReporter {
         let (view, now) = (self.view.load(), self.view.last_tick());
         let others = (0..)
             .zip(view.members())
-            .filter(|(index, _)| *index != view.me() && self.view.is_there(&view, *index));
+            .filter(|(index, _)| *index != view.me() && self.view.is_present(&view, *index));
         others.map(|(_, member)| (member.address, member.peer.flow.status(now))).collect()
     }
 

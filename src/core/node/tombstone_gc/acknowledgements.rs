@@ -188,8 +188,8 @@ impl TombstoneGc {
                 absent.entry(member.id).or_insert_with(|| self.clock.time_at(self.states.started_at()));
             }
         }
-        let given_up_before = self.clock.time_at(turn.now - self.metadata.comes_back_within());
-        absent.retain(|_, contact| given_up_before < *contact);
+        let removed_before = self.clock.time_at(turn.now - self.metadata.absence_max());
+        absent.retain(|_, contact| removed_before < *contact);
         absent
     }
 }

@@ -35,9 +35,9 @@ impl AntiEntropy {
         for (partition, theirs) in roots.iter().filter(|(partition, _)| *partition < turn.view.partitions()) {
             let mine = local.replica.digest(partition).root();
             let serves =
-                local.states.is_current(partition) && !local.replica.completeness.is_lacking(partition);
+                local.states.is_current(partition) && !local.replica.completeness.is_incomplete(partition);
             Roots::push(&mut answers[usize::from(serves)], partition, mine);
-            let owns = turn.view.is_replica_of(partition, turn.view.me());
+            let is_replica = turn.view.is_replica_of(partition, turn.view.me());
             if let Some(item) = partner.items.get_mut(&partition) {
                 item.wiped_at = since.wiped_at;
                 // The peer's request may have been delayed, so its digest has no exact time. Agreement has a margin for that;
@@ -59,10 +59,10 @@ impl AntiEntropy {
                     continue;
                 }
             }
-            if owns && mine == theirs && !turn.view.replicas_of(partition).contains(&from) {
+            if is_replica && mine == theirs && !turn.view.replicas_of(partition).contains(&from) {
                 Roots::push(&mut covered, partition, theirs);
             }
-            if owns && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
+            if is_replica && theirs != 0 && mine != theirs && !partner.uncopied.contains(&partition) {
                 partner.wanted.insert(partition);
             }
         }

@@ -32,8 +32,8 @@ impl State {
         self.apply_missed_wipeouts(local, turn);
         let covered: Vec<u16> = self.covered_leftovers(local, turn, Instant::ZERO);
         for &partition in &covered {
-            for owner in turn.view.replicas_of(partition) {
-                let Some(partner) = self.partners.get_mut(&turn.view.member(*owner).id) else { continue };
+            for index in turn.view.replicas_of(partition) {
+                let Some(partner) = self.partners.get_mut(&turn.view.member(*index).id) else { continue };
                 if let Some(item) = partner.items.get_mut(&partition) {
                     item.due = turn.now;
                     partner.due = turn.now;
@@ -80,16 +80,16 @@ impl State {
     fn covered_leftovers(&self, local: &Local, turn: &Turn<'_>, since: Instant) -> Vec<u16> {
         let is_covered = |partition: &u16| {
             let root = local.replica.digest(*partition).root();
-            let covers = |owner: &u16| {
-                let partner = self.partners.get(&turn.view.member(*owner).id);
+            let covers = |index: &u16| {
+                let partner = self.partners.get(&turn.view.member(*index).id);
                 let item = partner.and_then(|partner| partner.items.get(partition));
                 let covered = item.and_then(|item| item.covered);
                 let said = covered.is_some_and(|(of, at)| of == root && since < at);
-                said && turn.is_usable(*owner)
+                said && turn.is_usable(*index)
             };
-            let owners = turn.view.replicas_of(*partition);
+            let replicas = turn.view.replicas_of(*partition);
             // A partition that was just dropped is a leftover until the next housekeeping.
-            root != 0 && !owners.is_empty() && owners.iter().all(covers)
+            root != 0 && !replicas.is_empty() && replicas.iter().all(covers)
         };
         self.leftovers.iter().copied().filter(is_covered).collect()
     }
@@ -102,17 +102,17 @@ impl State {
         }
         let is_short = local.replica.is_short_with_items() && local.replica.collects_by_age();
         for &partition in &self.owned {
-            let equal_at = |owner: u16| {
-                let partner = self.partners.get(&turn.view.member(owner).id)?;
+            let equal_at = |index: u16| {
+                let partner = self.partners.get(&turn.view.member(index).id)?;
                 let item = partner.items.get(&partition)?;
-                let status = status_of(turn, owner);
+                let status = status_of(turn, index);
                 let is_in_sync = is_short && item.is_served && status.full && !status.ejected;
-                turn.is_usable(owner).then_some(if is_in_sync { turn.now } else { item.equal_at })
+                turn.is_usable(index).then_some(if is_in_sync { turn.now } else { item.equal_at })
             };
             let earliest = turn
                 .view
                 .other_replicas(partition)
-                .try_fold(turn.now, |earliest, owner| Some(earliest.min(equal_at(owner)?)));
+                .try_fold(turn.now, |earliest, index| Some(earliest.min(equal_at(index)?)));
             if let Some(at) = earliest {
                 local.replica.agree(partition, local.clock.time_at(at - AGREE_MARGIN).as_nanos());
             }

@@ -1,7 +1,7 @@
 //! Schedules pulls of the partitions that differ, and records their results.
 //!
 //! Invariant: a source is told that a partition is covered only after a complete transfer. Any other partition stays
-//! marked as lacking, and is retried, until a transfer completes or the digests match.
+//! marked as incomplete, and is retried, until a transfer completes or the digests match.
 //!
 //! Writes in flight also make roots differ. While the roots keep changing, a synced replica therefore waits up to 300 s
 //! between pulls of a partition. It pulls at once if it sees the same pair of roots twice, or if the peer has been down
@@ -115,7 +115,7 @@ impl AntiEntropy {
             partner.proceed(&self.local, turn, *member, running, step);
         }
         state.on_scan_response(&self.local, turn, ticket, response);
-        state.publish_lacking(&self.local);
+        state.publish_incomplete(&self.local);
     }
 }
 
@@ -171,7 +171,7 @@ impl State {
         let (limits, mut has_room) = (local.replica.limits(), false);
         let mut count = self.partners.values().filter(|partner| !partner.running.is_empty()).count();
         let mut in_transfer = self.in_transfer(turn.now);
-        let (completeness, served) = (&local.replica.completeness, self.served_while_lacking(turn));
+        let (completeness, served) = (&local.replica.completeness, self.served_while_incomplete(turn));
         let mut sources: Vec<_> =
             self.partners.iter_mut().filter(|(_, partner)| !partner.wanted.is_empty()).collect();
         sources.compact_sort_by_key(|(member, _)| **member <= self.pulled_from);
@@ -212,7 +212,7 @@ impl State {
             let unoffered = partner.unoffered(local, turn, *member);
             let is_postponed = partner.is_postponed(local, turn, index);
             let may_wait = |partition| {
-                is_postponed && local.states.is_current(partition) && !completeness.is_lacking(partition)
+                is_postponed && local.states.is_current(partition) && !completeness.is_incomplete(partition)
             };
             let free = partner
                 .wanted
@@ -235,7 +235,7 @@ impl State {
                 let until = partner
                     .copied_until
                     .get(&partition)
-                    .filter(|_| served.contains(&partition) || !completeness.is_lacking(partition))?;
+                    .filter(|_| served.contains(&partition) || !completeness.is_incomplete(partition))?;
                 Some(local.clock.time_at(*until - IN_FLIGHT_MAX).as_nanos())
             });
             self.pulls_waiting -= 1;
@@ -260,7 +260,7 @@ impl State {
     }
 
     /// The partitions of which a reachable replica has a complete copy; none unless this node lacks something.
-    fn served_while_lacking(&self, turn: &Turn<'_>) -> VecSet<u16> {
+    fn served_while_incomplete(&self, turn: &Turn<'_>) -> VecSet<u16> {
         if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
             return VecSet::new();
         }
@@ -274,7 +274,7 @@ impl State {
         if self.partners.values().all(|partner| partner.uncopied.is_empty()) {
             return;
         }
-        let has_source = self.served_while_lacking(turn);
+        let has_source = self.served_while_incomplete(turn);
         for (member, partner) in &mut self.partners {
             partner.uncopied.retain(|partition| self.owned.contains(partition));
             if usable_index(turn, *member).is_none() {
@@ -296,14 +296,14 @@ impl State {
         }
     }
 
-    /// Makes the lacking copies visible outside anti-entropy.
-    pub(super) fn publish_lacking(&self, local: &Local) {
+    /// Makes the incomplete copies visible outside anti-entropy.
+    pub(super) fn publish_incomplete(&self, local: &Local) {
         if !inject!(local.replica, refused_records_are_ignored) {
-            let lacking = self
+            let incomplete = self
                 .partners
                 .iter()
                 .flat_map(|(member, partner)| partner.uncopied.iter().map(|partition| (*partition, *member)));
-            local.replica.completeness.set_lacking(lacking.collect());
+            local.replica.completeness.set_incomplete(incomplete.collect());
         }
     }
 }
@@ -387,7 +387,7 @@ impl Partner {
 impl Local {
     /// Whether a partition may be copied without comparing its keys first.
     pub(super) fn may_stream(&self, partition: u16) -> bool {
-        self.states.is_syncing(partition) && !self.replica.completeness.is_lacking(partition)
+        self.states.is_syncing(partition) && !self.replica.completeness.is_incomplete(partition)
     }
 }
 

@@ -171,14 +171,19 @@ impl Scanning {
         let (records, mut copied, mut fits) = (self.scan.on_response(response)?, 0, true);
         self.advanced_at = turn.now;
         local.replica.expect_copies(records, statement.as_ref())?;
-        transfer::records(records, |&Copied { partition, key, version, value, is_set }| {
+        transfer::records(records, |&Copied { partition, key, version, value, is_set: is_structured }| {
             let is_wanted = self.scan.partitions().contains(partition) && local.states.is_syncing(partition);
             if fits
                 && is_wanted
                 && local.replica.meta(partition, &key).is_none_or(|own| own.version < version)
             {
-                let write =
-                    Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) };
+                let write = Write {
+                    key,
+                    version,
+                    value,
+                    form: Form::of(is_structured, value),
+                    request: RequestKey(0),
+                };
                 let outcome = local.replica.store_copy(partition, &write);
                 fits = outcome != WriteOutcome::NoSpace;
                 copied += u64::from(outcome == WriteOutcome::Applied);

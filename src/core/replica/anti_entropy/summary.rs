@@ -39,7 +39,7 @@ impl Partner {
         let is_served = |partition: u16| {
             turn.view.replicas_of(partition).contains(&turn.view.me())
                 && local.states.is_current(partition)
-                && !local.replica.completeness.is_lacking(partition)
+                && !local.replica.completeness.is_incomplete(partition)
         };
         turn.view.is_settled() && self.uncopied.is_empty() && self.items.keys().copied().all(is_served)
     }

@@ -97,8 +97,8 @@ impl State {
     ) {
         let (completeness, now) = (&local.replica.completeness, local.clock.latest(turn.now).as_nanos());
         let sources = || {
-            let copied = turn.view.other_replicas(partition).filter(|owner| is_source(*owner));
-            copied.filter_map(|owner| self.partners.get(&turn.view.member(owner).id)?.items.get(&partition))
+            let copied = turn.view.other_replicas(partition).filter(|index| is_source(*index));
+            copied.filter_map(|index| self.partners.get(&turn.view.member(index).id)?.items.get(&partition))
         };
         let serving = sources().filter(|item| item.is_served).filter_map(|item| item.origin).min();
         completeness.on_synced(
@@ -106,7 +106,7 @@ impl State {
             serving,
             sources().filter_map(|item| item.origin).fold(now, u64::min),
         );
-        let earlier = || turn.view.oldest_replicas(partition).iter().map(|owner| turn.view.member(*owner));
+        let earlier = || turn.view.oldest_replicas(partition).iter().map(|index| turn.view.member(*index));
         // A listed member that never started had no data.
         if is_orphan && earlier().any(|member| Instant::ZERO < member.peer.heard_at() && !member.has_left()) {
             completeness.add_orphan(partition, &earlier().map(|member| member.id).collect::<Vec<_>>(), now);

@@ -117,7 +117,7 @@ impl Source<'_> {
     fn current<'e>(&self, partitions: &PartitionSet, entry: Entry<'e>) -> Option<Copied<'e>> {
         let Entry::Record { key, version, value, form, .. } = entry else { return None };
         let partition = self.view.partition_of(key.as_bytes());
-        if form.is_set() || !partitions.contains(partition) {
+        if form.is_siblings() || !partitions.contains(partition) {
             return None;
         }
         let is_current = self.replica.meta(partition, &key).is_some_and(|meta| {

@@ -6,7 +6,7 @@ use crate::cluster::{ClusterView, FrameLane, MemberState};
 use crate::config::Config;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::peer::greeting::Accord;
+use crate::peer::greeting::ClusterConfig;
 use crate::peer::notice::{Copies, GcHistory, ReturnHistory};
 use crate::peer::{Envelope, FrameKey, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::receipts::tests::{pull, purge, replica, respond, store};
@@ -59,8 +59,13 @@ impl Pair {
         let layouts = Layouts::new(Layout::new([MemberId(1), VOUCHER].into(), 2, 6));
         let view = ClusterView::new(vec![member(1), member(2)], MemberId(1), &layouts);
         let states = Arc::new(ReplicaStates::new(64, HOUR, now));
-        let link =
-            Link::new(MemberId(1), 1, FrameKey::peer(&Accord::new([7; 32], config.shared())), &config, HOUR);
+        let link = Link::new(
+            MemberId(1),
+            1,
+            FrameKey::peer(&ClusterConfig::new([7; 32], config.shared())),
+            &config,
+            HOUR,
+        );
         let reconciler = Reconciler::new(own, Arc::clone(&states), link, Arc::new(HybridClock::new(1, HOUR)));
         if cause != Cause::Return {
             states.on_restored(at(102), Directory::Unverified);

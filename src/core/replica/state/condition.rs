@@ -63,7 +63,7 @@ pub enum Network {
     Connected,
     /// Most peers are silent.
     Isolated,
-    /// The node has recently evicted more members than it can reach. They may be running behind a network partition.
+    /// The node has recently removed more members than it can reach. They may be running behind a network partition.
     Minority,
 }
 

@@ -282,8 +282,8 @@ impl ReplicaStates {
     pub fn on_isolation_review(&self, review: &Review, is_minority: bool, connected_at: Instant) {
         let mut history = self.history.lock();
         let since = history.isolation.map_or(connected_at, |(since, _)| since);
-        history.isolation = review.is_cut_off.then_some((since, review.defer));
-        let network = match (review.is_cut_off, is_minority) {
+        history.isolation = review.is_isolated.then_some((since, review.defer));
+        let network = match (review.is_isolated, is_minority) {
             (true, _) => Network::Isolated,
             (false, true) => Network::Minority,
             (false, false) => Network::Connected,

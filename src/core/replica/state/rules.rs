@@ -168,7 +168,7 @@ impl Rules {
             {
                 ReplicaState::Degraded(Degradation::Orphaned)
             }
-            true if self.replica.completeness.is_lacking(partition) => {
+            true if self.replica.completeness.is_incomplete(partition) => {
                 ReplicaState::Degraded(Degradation::Incomplete)
             }
             true => ReplicaState::InSync,

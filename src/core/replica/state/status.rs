@@ -59,7 +59,7 @@ impl Rules {
             Coverage::Orphaned
         } else if completeness.lacks_from(partition, |source| !is_replica(source)) {
             Coverage::Lacking
-        } else if completeness.is_lacking(partition) || proof.is_gap() {
+        } else if completeness.is_incomplete(partition) || proof.is_gap() {
             Coverage::Partial
         } else {
             Coverage::Complete

@@ -105,10 +105,12 @@ fn a_request_for_too_many_digests_is_rejected() {
 fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
     use crate::storage::siblings::{CausalContext, Siblings};
     let (source, target, key) = (replica(8, 0), replica(4, 0), Key::parse(b"set").unwrap());
-    let write = |replica: &Replica, key, time, bytes: &[u8], is_set| {
+    let write = |replica: &Replica, key, time, bytes: &[u8], is_structured| {
         let (version, value) = (Version { time, writer: 1 }, Some(Value { bytes, version: 0 }));
-        replica
-            .replace(0, &Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) })
+        replica.replace(
+            0,
+            &Write { key, version, value, form: Form::of(is_structured, value), request: RequestKey(0) },
+        )
     };
     let add_sibling = |replica: &Replica, time| {
         let (context, mut bytes) = (CausalContext::decode(b"").unwrap(), Vec::new());

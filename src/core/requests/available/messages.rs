@@ -22,7 +22,7 @@ impl Available {
             Message::Write { ref write, .. }
             | Message::Chained { ref write, .. }
             | Message::Hint { ref write }
-                if write.form.is_set() && holder.parks_merge(turn, sender, message, write) => {}
+                if write.form.is_siblings() && holder.parks_merge(turn, sender, message, write) => {}
             Message::Write { ref write, .. } | Message::Hint { ref write }
                 if holder.refuses_overtaken(turn, sender, write) => {}
             Message::Forward { .. } => coordinator.on_forward(turn, message, sender.late_by),

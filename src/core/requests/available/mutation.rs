@@ -35,12 +35,12 @@ impl Mutation<'_> {
 
     /// The index of the coordinator: the first holder that has joined, stays and uses this node's layout. Any other may not
     /// know all holders yet. A retry also bypasses holders that have been silent for a third of `suspect_after`.
-    pub(crate) fn leading_place(&self, turn: &Turn<'_>, is_repeated: bool) -> usize {
+    pub(crate) fn leading_place(&self, turn: &Turn<'_>, is_retry: bool) -> usize {
         let may_lead = |member| {
             let peer = &turn.view.member(member).peer;
             let status = peer.member_status();
             let is_silent =
-                || is_repeated && peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR);
+                || is_retry && peer.is_silent(turn.now, turn.suspect_after / RETRY_BYPASS_DIVISOR);
             status.joined && !status.stopping && status.layout == turn.view.layout() && !is_silent()
         };
         self.holders.iter().position(|it| it.member == turn.view.me() || may_lead(it.member)).unwrap_or(0)

@@ -36,7 +36,7 @@ pub struct ReadOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asked {
     pub(super) member: MemberId,
-    pub(super) primary: bool,
+    pub(super) current_replica: bool,
     /// It is a replica in the oldest layout being replaced.
     pub(super) oldest: bool,
     pub(super) state: AskedState,
@@ -48,7 +48,7 @@ pub(super) struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) member: MemberId,
-    pub(super) primary: bool,
+    pub(super) current_replica: bool,
     pub(super) version: Version,
     /// A tombstone, or no record.
     pub(super) removed: bool,
@@ -76,7 +76,7 @@ impl Asked {
 
     /// Whether it is a replica in the current layout or the oldest one being replaced.
     pub(super) fn is_replica(&self) -> bool {
-        self.primary || self.oldest
+        self.current_replica || self.oldest
     }
 }
 
@@ -206,7 +206,7 @@ impl ReadOp {
         };
         let missing_at =
             |counts: fn(&&Asked) -> bool| self.asked.iter().filter(counts).filter(missed).count();
-        let current = missing_at(|asked| asked.primary);
+        let current = missing_at(|asked| asked.current_replica);
         // Count each layout separately. A member that is a replica in neither may never have had the key.
         let oldest = missing_at(|asked| asked.oldest);
         let all = self.asked.iter().all(|asked| missed(&asked));
@@ -230,7 +230,7 @@ impl ReadOp {
                     return None;
                 }
             };
-            Some(Known { member: asked.member, primary: asked.primary, version, removed })
+            Some(Known { member: asked.member, current_replica: asked.current_replica, version, removed })
         })
     }
 
@@ -263,7 +263,7 @@ mod tests {
         let client = Client::new(ReplyRoute::proxied(ReplyTo::Discard), Format::Raw, MessageId([0; 16]));
         let asked = (1..).zip(states).map(|(id, state)| Asked {
             member: MemberId(id << 48),
-            primary: true,
+            current_replica: true,
             oldest: false,
             state: *state,
             at: Instant::ZERO,
@@ -292,7 +292,7 @@ mod tests {
     fn a_fallback_does_not_answer_before_a_replica() {
         let check = |replicas: [AskedState; 2], expected: Expect| {
             let mut op = read_of(false, &[replicas[0], replicas[1], Hit(at(5))]);
-            op.asked[2].primary = false;
+            op.asked[2].current_replica = false;
             expected.assert_eq(&format!("{:?}", op.decide()));
         };
         let older = Missed(at(4));

@@ -3,7 +3,7 @@
 use super::Protocol;
 use crate::ids::MemberId;
 use crate::log::Integrity;
-use crate::peer::{Message, glance_body};
+use crate::peer::{Message, peek_body};
 use crate::requests::available::reply_cache::ReplyCache;
 use crate::requests::shared::replayed::ReplayedRequests;
 use crate::requests::strict::{Replayed, Strict, Unusable};
@@ -62,7 +62,7 @@ impl Protocol {
     #[inline(never)]
     pub(crate) fn on_stranger(&self, sender: MemberId, body: &[u8]) {
         let Some(strict) = self.strict() else { return };
-        for (_, message) in glance_body(body) {
+        for (_, message) in peek_body(body) {
             if let Message::Strict(body) = message {
                 strict.on_stranger(sender.0, body);
             }

@@ -167,13 +167,13 @@ impl Scanner<'_> {
     pub(super) fn on_page_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let Some(((), Some(mut op))) = self.scans.pages.update(token, |_| (Next::Remove, ())) else { return };
         if PAGE_MAX <= turn.now.since(op.started) {
-            // A master that is cut off from its backups passes the survey, but finishes no listing.
-            let is_cut_off =
+            // A master that is isolated from its backups passes the survey, but finishes no listing.
+            let is_isolated =
                 self.strict.is_some_and(|strict| !strict.known_chain(op.cursor.partition).can_recover);
             return self.on_obstacle(
                 turn,
                 op,
-                if is_cut_off { Obstacle::Incomplete } else { Obstacle::Transient },
+                if is_isolated { Obstacle::Incomplete } else { Obstacle::Transient },
             );
         }
         if let (Step::Ahead(_), Some(surveyed)) = (&op.step, &mut op.surveyed) {

@@ -50,7 +50,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// The members that may have data and were not reached. Evicted ones count, since they may run behind a network partition.
+    /// The members that may have data and were not reached. Removed ones count, since they may run behind a network partition.
     pub(super) fn unreachable(&self, turn: &Turn<'_>, surveys: &Surveys) -> Vec<SocketAddr> {
         let missed = (0..).zip(turn.view.members()).filter(|(index, member)| {
             let is_skipped = self.strict.is_some() || member.peer.member_status().ejected;

@@ -39,7 +39,7 @@ impl Scanner<'_> {
                 coverage != Coverage::Stale || root != 0 || view.is_replica_of(partition, view.me());
             matters.then_some(CopyReport { partition, coverage, stamp, root })
         };
-        let hinted = replica.hints.owners().into_iter().map(|member| member.0).collect();
+        let hinted = replica.hints.replicas().into_iter().map(|member| member.0).collect();
         Survey { copies: window.filter_map(report).collect(), hinted }
     }
 

@@ -27,12 +27,12 @@ const COUNTS: usize = 2_048;
 /// The interval at which counts are reset.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
 /// An earlier duplicate is not a retry: the shortest timeout of a course client is 100 ms.
-pub(crate) const REPEAT_AFTER_MIN: Duration = Duration::from_millis(80);
+pub(crate) const RETRY_AFTER_MIN: Duration = Duration::from_millis(80);
 /// The same for Violet's libraries, whose timeouts follow the RTT and the deadline. Their request IDs start with these bytes.
-const LIBRARY_REPEAT_AFTER_MIN: Duration = Duration::from_millis(2);
+const LIBRARY_RETRY_AFTER_MIN: Duration = Duration::from_millis(2);
 const LIBRARY_ID_PREFIX: [u8; 2] = [0xf5, 0x56];
 /// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
-const REPEATS_MIN: u32 = 4;
+const RETRIES_MIN: u32 = 4;
 
 /// The lowest bit of a time in [`Recent`]: the attempt was to be answered directly, and no retry of it has been counted.
 const DIRECT: u64 = 1;
@@ -84,7 +84,7 @@ fn wildcard_of(client: SocketAddr) -> SocketAddr {
 struct Counts {
     since: AtomicU64,
     asked: AtomicU32,
-    repeated: AtomicU32,
+    retried: AtomicU32,
 }
 
 impl Counts {
@@ -94,7 +94,7 @@ impl Counts {
         if COUNTED_FOR < now.since(since) {
             self.since.store(now.as_nanos(), Ordering::Relaxed);
             self.asked.store(0, Ordering::Relaxed);
-            self.repeated.store(0, Ordering::Relaxed);
+            self.retried.store(0, Ordering::Relaxed);
         }
     }
 }
@@ -148,12 +148,12 @@ impl Clients {
 
     /// Counts a retry, and proxies the client if it retries half of its requests. Even behind NAT it need not retry all,
     /// because a chain sometimes ends at the front end.
-    fn note_repeat(&self, now: Instant, from: &ReplyTo) {
+    fn note_retry(&self, now: Instant, from: &ReplyTo) {
         let ReplyTo::Datagram(client) = *from else { return };
         for (counts, client) in self.counts(now, client).into_iter().zip([client, wildcard_of(client)]) {
-            let repeated = counts.repeated.fetch_add(1, Ordering::Relaxed) + 1;
+            let retried = counts.retried.fetch_add(1, Ordering::Relaxed) + 1;
             let asked = counts.asked.load(Ordering::Relaxed);
-            if REPEATS_MIN <= repeated && asked / 2 <= repeated {
+            if RETRIES_MIN <= retried && asked / 2 <= retried {
                 self.remember(now, client);
             }
         }
@@ -196,8 +196,8 @@ impl Clients {
 
     /// Whether this is a retry of a read that another member answered. Counts the first one.
     #[must_use]
-    pub fn is_repeated_read(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
-        self.is_repeat(&self.direct_reads, now, request, from, REPEAT_AFTER_MIN)
+    pub fn is_retried_read(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
+        self.is_retry(&self.direct_reads, now, request, from, RETRY_AFTER_MIN)
     }
 
     /// Records a forwarded mutation, and counts it unless its reply is proxied.
@@ -220,20 +220,20 @@ impl Clients {
     /// Whether this is a retry of a forwarded mutation. Counts it if the last attempt was not proxied.
     #[must_use]
     pub fn is_forwarded(&self, now: Instant, request: RequestKey, from: &ReplyTo) -> bool {
-        self.is_repeat(&self.forwarded, now, request, from, REPEAT_AFTER_MIN)
+        self.is_retry(&self.forwarded, now, request, from, RETRY_AFTER_MIN)
     }
 
     /// Whether a library retries a request that another member was to answer, possibly too early for the checks above. Such a retry
     /// counts like any other, but is no reason to suspect that member.
     #[inline]
     pub fn is_retry_by_library(&self, now: Instant, request: RequestKey, client: &Client) -> bool {
-        let is_in = |recent| self.is_repeat(recent, now, request, &client.reply_to, LIBRARY_REPEAT_AFTER_MIN);
+        let is_in = |recent| self.is_retry(recent, now, request, &client.reply_to, LIBRARY_RETRY_AFTER_MIN);
         client.id.0.starts_with(&LIBRARY_ID_PREFIX)
             && !client.needs_proxy
             && (is_in(&self.forwarded) || (!client.mutates && is_in(&self.direct_reads)))
     }
 
-    fn is_repeat(
+    fn is_retry(
         &self,
         recent: &Recent,
         now: Instant,
@@ -242,14 +242,14 @@ impl Clients {
         after: Duration,
     ) -> bool {
         let digest = digest_of(request, from);
-        let is_repeat = recent.age(now, digest).is_some_and(|age| after <= age);
-        if is_repeat
+        let is_retry = recent.age(now, digest).is_some_and(|age| after <= age);
+        if is_retry
             && recent.take_direct(digest)
             && self.excused_until.load(Ordering::Relaxed) <= now.as_nanos()
         {
-            self.note_repeat(now, from);
+            self.note_retry(now, from);
         }
-        is_repeat
+        is_retry
     }
 }
 
@@ -262,18 +262,18 @@ mod tests {
     }
 
     /// Records requests and retries. Returns whether the client is then proxied.
-    fn check_of(clients: &Clients, now: Instant, client: SocketAddr, asked: u32, repeated: u32) -> bool {
+    fn check_of(clients: &Clients, now: Instant, client: SocketAddr, asked: u32, retried: u32) -> bool {
         for number in 0..asked {
             clients.note_asked(now, &ReplyTo::Datagram(client));
-            if number < repeated {
-                clients.note_repeat(now, &ReplyTo::Datagram(client));
+            if number < retried {
+                clients.note_retry(now, &ReplyTo::Datagram(client));
             }
         }
         clients.needs_proxy(now, client)
     }
 
-    fn check(clients: &Clients, now: Instant, asked: u32, repeated: u32) -> bool {
-        check_of(clients, now, client(1), asked, repeated)
+    fn check(clients: &Clients, now: Instant, asked: u32, retried: u32) -> bool {
+        check_of(clients, now, client(1), asked, retried)
     }
 
     #[test]
@@ -324,9 +324,9 @@ mod tests {
             (Clients::new(1), Instant::from_nanos(1 << 60), &ReplyTo::Datagram(client(1)));
         clients.note_direct_read(start, RequestKey(1), from);
         clients.note_forwarded(start, RequestKey(2), from, false);
-        for retry in 1..=2 * REPEATS_MIN {
-            let now = start + REPEAT_AFTER_MIN * retry;
-            assert!(clients.is_repeated_read(now, RequestKey(1), from));
+        for retry in 1..=2 * RETRIES_MIN {
+            let now = start + RETRY_AFTER_MIN * retry;
+            assert!(clients.is_retried_read(now, RequestKey(1), from));
             assert!(clients.is_forwarded(now, RequestKey(2), from));
             clients.note_forwarded(now, RequestKey(2), from, true);
             assert!(!clients.needs_proxy(now, client(1)), "after {retry} retries");
@@ -338,9 +338,9 @@ mod tests {
         let (clients, start, from) =
             (Clients::new(1), Instant::from_nanos(1 << 60), &ReplyTo::Datagram(client(1)));
         let send_and_retry = |now: Instant| {
-            for request in (1..=REPEATS_MIN).map(|number| RequestKey(number.into())) {
+            for request in (1..=RETRIES_MIN).map(|number| RequestKey(number.into())) {
                 clients.note_forwarded(
-                    now - REPEAT_AFTER_MIN,
+                    now - RETRY_AFTER_MIN,
                     request,
                     from,
                     clients.needs_proxy(now, client(1)),
@@ -361,11 +361,11 @@ mod tests {
         let clients = Clients::new(1);
         clients.note_direct_read(now, request, from);
         clients.note_forwarded(now, RequestKey(6), from, false);
-        assert!(!clients.is_repeated_read(now, request, from), "too soon");
-        let later = now + REPEAT_AFTER_MIN;
-        assert!(clients.is_repeated_read(later, request, from));
-        assert!(!clients.is_repeated_read(later, request, &ReplyTo::Datagram(client(2))));
-        assert!(!clients.is_repeated_read(later, RequestKey(6), from));
+        assert!(!clients.is_retried_read(now, request, from), "too soon");
+        let later = now + RETRY_AFTER_MIN;
+        assert!(clients.is_retried_read(later, request, from));
+        assert!(!clients.is_retried_read(later, request, &ReplyTo::Datagram(client(2))));
+        assert!(!clients.is_retried_read(later, RequestKey(6), from));
         assert!(clients.is_forwarded(later, RequestKey(6), from));
     }
 
@@ -379,11 +379,11 @@ mod tests {
                 (Clients::new(1), Instant::from_nanos(1 << 60), ReplyTo::Datagram(client(1)));
             let sender =
                 Client::new(ReplyRoute { needs_proxy: false, ..ReplyRoute::proxied(from) }, Format::Raw, id);
-            for request in (1..=REPEATS_MIN).map(|number| RequestKey(number.into())) {
+            for request in (1..=RETRIES_MIN).map(|number| RequestKey(number.into())) {
                 clients.note_forwarded(now, request, &from, false);
                 assert!(!clients.is_retry_by_library(now, request, &sender), "a duplicate of the network");
                 assert_eq!(
-                    clients.is_retry_by_library(now + REPEAT_AFTER_MIN / 8, request, &sender),
+                    clients.is_retry_by_library(now + RETRY_AFTER_MIN / 8, request, &sender),
                     is_library
                 );
             }
@@ -416,7 +416,7 @@ mod tests {
             }
             for request in (1..=8).map(RequestKey) {
                 clients.note_forwarded(now, request, from, false);
-                assert!(clients.is_forwarded(now + 2 * REPEAT_AFTER_MIN, request, from));
+                assert!(clients.is_forwarded(now + 2 * RETRY_AFTER_MIN, request, from));
             }
             assert_eq!(clients.needs_proxy(now, client(1)), !lags);
         }

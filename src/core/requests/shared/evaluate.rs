@@ -73,13 +73,13 @@ pub(crate) fn evaluate(
     inputs: &ItemInputs<'_>,
     out: &mut Vec<u8>,
 ) -> Decision {
-    let is_set = live.is_some_and(Meta::is_set);
+    let is_siblings = live.is_some_and(Meta::is_siblings);
     match change {
-        Change::Put(value) if !is_set => Decision::Store { client_version: value.version },
+        Change::Put(value) if !is_siblings => Decision::Store { client_version: value.version },
         Change::Put(_) | Change::PutWithContext { .. } => Decision::UpdateSiblings,
         Change::Remove if live.is_some() => Decision::Remove,
         Change::Remove => Decision::Unchanged(Status::NoSuchKey),
-        Change::Item(command) if is_set && is_conditional(command) => Decision::Unchanged(CONFLICT),
+        Change::Item(command) if is_siblings && is_conditional(command) => Decision::Unchanged(CONFLICT),
         Change::Item(command) => evaluate_item(command, live, inputs, out),
     }
 }

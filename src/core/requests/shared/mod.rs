@@ -168,8 +168,8 @@ impl Shared {
     }
 
     /// A majority of the replicas.
-    pub(super) fn majority(&self, turn: &Turn<'_>, primaries: usize) -> usize {
-        turn.view.changed_replicas().unwrap_or(self.settings.replicas).min(primaries) / 2 + 1
+    pub(super) fn majority(&self, turn: &Turn<'_>, replicas: usize) -> usize {
+        turn.view.changed_replicas().unwrap_or(self.settings.replicas).min(replicas) / 2 + 1
     }
 
     /// What an operation has in common with its retries. A local read does not need it.

@@ -20,10 +20,10 @@ impl Shared {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         let mut page = Vec::new();
-        let is_there = |member| turn.view.is_there(member, turn.now, turn.suspect_after);
+        let is_present = |member| turn.view.is_present(member, turn.now, turn.suspect_after);
         let result = match offset {
             TAG_OFFSET => self.offered_tag(turn.view).map(|tag| page.extend(tag.0)).ok_or(Status::Malformed),
-            _ => push_page(turn.view, is_there, offset, &mut page),
+            _ => push_page(turn.view, is_present, offset, &mut page),
         };
         let status = result.err().unwrap_or(Status::Success);
         page.truncate(client.value_bytes_max().unwrap_or(usize::MAX));
@@ -34,7 +34,7 @@ impl Shared {
 
 fn push_page(
     view: &ClusterView,
-    is_there: impl Fn(u16) -> bool,
+    is_present: impl Fn(u16) -> bool,
     offset: u32,
     page: &mut Vec<u8>,
 ) -> Result<(), Status> {
@@ -46,7 +46,7 @@ fn push_page(
     };
     let member = |number: u16| {
         let member = view.member(number);
-        TableMember { address: member.address, is_alive: is_there(number) }
+        TableMember { address: member.address, is_alive: is_present(number) }
     };
     let replica = |partition: u16, place: usize| view.replicas_of(partition)[place];
     encode_page(view.layout(), shape, offset, member, replica, page)
@@ -62,7 +62,7 @@ pub(crate) fn locate(turn: &Turn<'_>, key: &Key) -> String {
         let role = if is_held(member) { "replica" } else { "absent-replica" };
         text += &format!("{} {role}\n", view.member(member).address);
     }
-    for holder in holders.as_slice().iter().filter(|holder| !holder.primary) {
+    for holder in holders.as_slice().iter().filter(|holder| !holder.current_replica) {
         let role = if holder.former { "former" } else { "stand-in" };
         text += &format!("{} {role}\n", view.member(holder.member).address);
     }

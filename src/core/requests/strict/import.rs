@@ -58,14 +58,14 @@ impl Strict {
         record: &Copied<'_>,
         keeps_values: bool,
     ) -> Receipt {
-        let Copied { partition, key, value, is_set, .. } = *record;
+        let Copied { partition, key, value, is_set: is_structured, .. } = *record;
         let refused = |outcome| Receipt { outcome, position: None };
-        let form = Form::of(is_set, value);
-        let is_valid = |value: Value<'_>| match Item::decode(value.bytes).filter(|_| is_set) {
+        let form = Form::of(is_structured, value);
+        let is_valid = |value: Value<'_>| match Item::decode(value.bytes).filter(|_| is_structured) {
             Some(item) => item.belongs_to(&key) && item.value.len() <= self.shared.settings.item_bytes_max,
             None => value.bytes.len() <= VALUE_BYTES_MAX,
         };
-        if form.is_set() || !value.is_none_or(is_valid) {
+        if form.is_siblings() || !value.is_none_or(is_valid) {
             return refused(Outcome::Invalid);
         }
         if self.shared.replica.has_wiped(record.version) {

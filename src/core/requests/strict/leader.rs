@@ -94,7 +94,7 @@ pub fn review_members(
     Some(Update { deactivate, activate, ..Update::default() })
 }
 
-/// The voters that there should be, if they differ. A voter is replaced once it leaves, is evicted or has lost its votes,
+/// The voters that there should be, if they differ. A voter is replaced once it leaves, is removed or has lost its votes,
 /// or if a site with fewer voters has a member to spare.
 #[must_use]
 pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
@@ -109,11 +109,11 @@ pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
     let sites =
         eligible.map(|(id, _)| (*id, if has_sites { view.current().site_of(MemberId(*id)) } else { 0 }));
     let mut chosen = choose_voters(&sites.collect(), rank);
-    // An evicted voter that nobody can replace still helps if it returns.
-    let evicted =
+    // A removed voter that nobody can replace still helps if it returns.
+    let removed =
         chains.voters.keys().copied().filter(|id| has_votes(id) && !is_leaving(*id) && !chosen.contains(id));
-    let evicted: Vec<Id> = evicted.take(3_usize.saturating_sub(chosen.len())).collect();
-    chosen.extend(evicted);
+    let removed: Vec<Id> = removed.take(3_usize.saturating_sub(chosen.len())).collect();
+    chosen.extend(removed);
     let has_majority = chosen.len() < 2 * chosen.iter().filter(|id| chains.is_active(**id)).count();
     let voters: Voters = chosen.iter().map(|id| (*id, chains.members[id].process.directory)).collect();
     (has_majority && voters != chains.voters).then_some(voters)

@@ -199,25 +199,31 @@ impl Mirror {
     /// Stores the records of a response, and returns how many of the requested items it finishes.
     pub(super) fn take_records(&mut self, strict: &Strict, bytes: &[u8]) -> Result<usize, Failure> {
         let (replica, mut unfit, mut copied) = (&strict.shared.replica, None, 0);
-        let finished = transfer::records(bytes, |&Copied { partition, key, version, value, is_set }| {
-            if unfit.is_some() {
-                return;
-            }
-            self.change(strict, partition, || {
-                strict.shared.clock.observe(version.time);
-                if replica.meta(partition, &key).is_some_and(|local| version < local.version) {
-                    replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX });
+        let finished =
+            transfer::records(bytes, |&Copied { partition, key, version, value, is_set: is_structured }| {
+                if unfit.is_some() {
+                    return;
                 }
-                let write =
-                    Write { key, version, value, form: Form::of(is_set, value), request: RequestKey(0) };
-                let apply = |may_use_reserve| {
-                    replica.apply(partition, &write, may_use_reserve, false).0 == WriteOutcome::Applied
-                };
-                let fits = apply(false) || (strict.may_overdraw(partition, &write) && apply(true));
-                unfit = (!fits).then_some(partition);
-                copied += 1;
+                self.change(strict, partition, || {
+                    strict.shared.clock.observe(version.time);
+                    if replica.meta(partition, &key).is_some_and(|local| version < local.version) {
+                        replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX });
+                    }
+                    let write = Write {
+                        key,
+                        version,
+                        value,
+                        form: Form::of(is_structured, value),
+                        request: RequestKey(0),
+                    };
+                    let apply = |may_use_reserve| {
+                        replica.apply(partition, &write, may_use_reserve, false).0 == WriteOutcome::Applied
+                    };
+                    let fits = apply(false) || (strict.may_overdraw(partition, &write) && apply(true));
+                    unfit = (!fits).then_some(partition);
+                    copied += 1;
+                });
             });
-        });
         self.copied += copied;
         unfit.map_or(finished.ok_or(Failure::Broken), |partition| Err(Failure::NoSpace(partition)))
     }

@@ -94,8 +94,8 @@ impl Strict {
     /// The chains that differ from the layout, in the terms of anti-entropy. `leftovers` needs a scan of the engine.
     #[must_use]
     pub fn backlog(&self, view: &ClusterView, with_leftovers: bool) -> Backlog {
-        let is_owned = |partition: &u16| view.replicas_of(*partition).contains(&view.me());
-        let owned = (0..view.partitions()).filter(is_owned).count();
+        let is_replica = |partition: &u16| view.replicas_of(*partition).contains(&view.me());
+        let owned = (0..view.partitions()).filter(is_replica).count();
         let Some(chains) = self.chains_if_active() else {
             return Backlog { syncing: owned.max(1), owned, ..Backlog::default() };
         };
@@ -103,14 +103,14 @@ impl Strict {
         // A chain that is down cannot be copied, and must not keep a node that serves others unready.
         let serves = self.ramcloud.is_none() && chains.chains.iter().any(|it| it.members.contains(&self.me));
         for (partition, chain) in (0..).zip(&chains.chains) {
-            let is_missing = is_owned(&partition) && !chain.members.contains(&self.me);
+            let is_missing = is_replica(&partition) && !chain.members.contains(&self.me);
             backlog.syncing += usize::from(is_missing && (chains.is_up(chain) || !serves));
             let is_head = with_leftovers && chain.members.first() == Some(&self.me);
             backlog.pulls += usize::from(is_head && chain.members != targets.of(partition));
         }
         if with_leftovers {
             backlog.leftovers =
-                self.shared.replica.partitions_held().iter().filter(|it| !is_owned(it)).count();
+                self.shared.replica.partitions_held().iter().filter(|it| !is_replica(it)).count();
             backlog.pulls += usize::from(super::leader::review_voters(&chains, view).is_some());
         }
         backlog

@@ -63,7 +63,7 @@ impl Strict {
         if link.members().is_empty() && self.ramcloud.is_some() && self.has_quorum.load(Ordering::Relaxed) {
             return Routed::Hold;
         }
-        if link.members().is_empty() || (request.hops == 0 && self.is_cut_off_from(turn, link.members())) {
+        if link.members().is_empty() || (request.hops == 0 && self.is_isolated_from(turn, link.members())) {
             self.shared.shed(turn, &self.local(request.client), Metric::DroppedUnavailable);
             return Routed::Done;
         }
@@ -168,7 +168,7 @@ impl Strict {
     }
 
     /// Whether this node is on a minority side that lacks a part of the chain.
-    fn is_cut_off_from(&self, turn: &Turn<'_>, members: &[Id]) -> bool {
+    fn is_isolated_from(&self, turn: &Turn<'_>, members: &[Id]) -> bool {
         !self.has_quorum.load(Ordering::Relaxed)
             && members
                 .iter()

@@ -39,7 +39,7 @@ impl<'a> Targets<'a> {
         self.chains.is_active(id)
     }
 
-    /// The active replicas of a partition. Writes need two, so a fallback replica steps in before the eviction of the others.
+    /// The active replicas of a partition. Writes need two, so a fallback replica steps in before the removal of the others.
     #[must_use]
     pub fn of(&self, partition: u16) -> Ids {
         let active = |indexes: &'a [u16]| {

@@ -39,8 +39,7 @@ impl<'a> Reserve<'a> {
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
             // Under a quota the filesystem reports space that the node cannot get.
-            let _ =
-                node.backups.on_backup_space(DiskSpace { reserve_bytes: self.bytes(), free_bytes: 0 });
+            let _ = node.backups.on_backup_space(DiskSpace { reserve_bytes: self.bytes(), free_bytes: 0 });
         }
     }
 

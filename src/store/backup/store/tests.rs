@@ -65,7 +65,7 @@ impl Rig {
         while let Some(task) =
             self.store.next_task(now, Lane::Write).or_else(|| self.store.next_task(now, Lane::Sync))
         {
-            self.store.on_done(now, &task, self.disk.obey(&task));
+            self.store.on_done(now, &task, self.disk.execute(&task));
         }
     }
 
@@ -130,7 +130,7 @@ fn a_fenced_log_takes_no_append_copy_or_deletion() {
     while let Some(task) =
         rig.store.next_task(NOW, Lane::Write).or_else(|| rig.store.next_task(NOW, Lane::Sync))
     {
-        assert_eq!(rig.store.on_done(NOW, &task, rig.disk.obey(&task)), None);
+        assert_eq!(rig.store.on_done(NOW, &task, rig.disk.execute(&task)), None);
     }
 }
 

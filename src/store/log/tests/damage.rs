@@ -69,7 +69,7 @@ fn a_flipped_bit_in_an_entry_or_a_lost_segment_header_costs_nothing() {
     let (_, mut disk) = written(100, 100);
     disk.harm(Harm::Flip, Spot::First);
     disk.harm(Harm::Flip, Spot::Last);
-    disk.obey(&Task::Write { slot: 0, at: 0, bytes: vec![0; PAGE_BYTES] });
+    disk.execute(&Task::Write { slot: 0, at: 0, bytes: vec![0; PAGE_BYTES] });
     let (integrity, contents) = repaired(&mut disk);
     assert_eq!((integrity, contents.len()), (Integrity::Whole, 100));
 }
@@ -135,8 +135,8 @@ fn too_many_missing_segments_are_not_repaired() {
             (Disk::small(), Head { log: 1, segment: u64::from(missing) + 1, generation: 1 });
         let batch = format::BatchHead { first: 1, ..Default::default() }
             .empty_batch(head.place(GEOMETRY, PAGE_BYTES));
-        disk.obey(&Task::Make { slot: 0 });
-        disk.obey(&Task::Write { slot: 0, at: 0, bytes: [head.encode(), batch].concat() });
+        disk.execute(&Task::Make { slot: 0 });
+        disk.execute(&Task::Write { slot: 0, at: 0, bytes: [head.encode(), batch].concat() });
         assert_eq!(RepairPlan::plan(&mut disk, 1).is_ok(), is_repaired);
     }
 }
@@ -163,7 +163,7 @@ fn the_scrub_finds_what_replay_would_refuse_and_memory_repairs_it() {
         );
         assert!(!node.log.state().is_damaged(), "seed {seed}");
         while 1 < disk.count() {
-            disk.obey(&Task::Remove { slot: disk.count() - 1 });
+            disk.execute(&Task::Remove { slot: disk.count() - 1 });
         }
         let rest = load(&mut disk, &Log::new(0, 0), &mut |_| Ok(()));
         assert!(!matches!(rest, Ok(None)), "seed {seed}: a recreated slot passes for a new log");

@@ -35,7 +35,7 @@ pub(super) const PIECE_BYTES_MIN: usize = 256;
 const PIECES_MAX: usize = 14;
 const HEADER_BYTES: usize = 26;
 /// The upper half of [`Meta::contents`]. The lower half replaces the client version.
-const SET_FIELD_BYTES: usize = 4;
+const SIBLINGS_FIELD_BYTES: usize = 4;
 const ITEM_FIELD_BYTES: usize = 6;
 const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + ITEM_FIELD_BYTES;
 /// The header has the length of a large value in units of this, rounded up.
@@ -147,9 +147,10 @@ impl Header {
         head[24..26].copy_from_slice(&self.slot.to_le_bytes());
         if !self.is_plain() {
             let field = &mut head[self.key_end()..];
-            field[..SET_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
+            field[..SIBLINGS_FIELD_BYTES].copy_from_slice(&self.detail.to_le_bytes()[4..]);
             if self.is_item() {
-                field[SET_FIELD_BYTES..ITEM_FIELD_BYTES].copy_from_slice(&self.expiry_high.to_le_bytes());
+                field[SIBLINGS_FIELD_BYTES..ITEM_FIELD_BYTES]
+                    .copy_from_slice(&self.expiry_high.to_le_bytes());
             }
         }
     }
@@ -170,13 +171,13 @@ impl Header {
         if !header.is_plain() {
             header.detail |= u64::from(u32::from_le_bytes(field(head, header.key_end()))) << 32;
             if header.is_item() {
-                header.expiry_high = u16::from_le_bytes(field(head, header.key_end() + SET_FIELD_BYTES));
+                header.expiry_high = u16::from_le_bytes(field(head, header.key_end() + SIBLINGS_FIELD_BYTES));
             }
         }
         header
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub(super) fn is_siblings(&self) -> bool {
         self.flags & SET != 0
     }
 
@@ -276,7 +277,7 @@ impl Header {
     /// The length of the header, the key and the optional fields.
     pub(super) fn prefix_bytes(&self) -> usize {
         self.key_end()
-            + usize::from(self.is_set()) * SET_FIELD_BYTES
+            + usize::from(self.is_siblings()) * SIBLINGS_FIELD_BYTES
             + usize::from(self.is_item()) * ITEM_FIELD_BYTES
     }
 
@@ -318,7 +319,7 @@ impl Header {
         };
         if self.is_plain() {
             plain
-        } else if self.is_set() {
+        } else if self.is_siblings() {
             Meta { form: Form::Set, client_version: 0, contents: self.detail, ..plain }
         } else {
             Meta { form: Form::Item, expires_at: self.stored_expiry(), ..plain }

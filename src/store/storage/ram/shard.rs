@@ -63,7 +63,7 @@ pub(super) struct Shard {
     /// The horizon of the last background sweep if that left a backlog, else 0.
     backlog_before: u64,
     /// It has held a set of siblings.
-    has_held_sets: bool,
+    has_held_siblings: bool,
     /// Sets that were forgotten without something newer in their place, at least.
     losses: u64,
     /// Distinguishes this shard's cursors from those of its predecessors and of other processes.
@@ -117,7 +117,7 @@ impl Shard {
             due_from: [u64::MAX; _],
             departures: Vec::new(),
             backlog_before: 0,
-            has_held_sets: false,
+            has_held_siblings: false,
             losses: 0,
             usage: Usage::default(),
             intake: intake::Intake::default(),
@@ -132,7 +132,7 @@ impl Shard {
         self.pool.give(self.quota_bytes());
         let mut successor =
             Self::new(self.number, self.hasher.clone(), Arc::clone(&self.pool), self.log.clone());
-        successor.losses = self.losses + u64::from(self.has_held_sets);
+        successor.losses = self.losses + u64::from(self.has_held_siblings);
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
         successor.departures = std::mem::take(&mut self.departures);
@@ -186,7 +186,7 @@ impl Shard {
         let Some(old) = self.find(place, key).filter(|old| old.header.version <= version) else {
             return false;
         };
-        self.losses += u64::from(old.header.is_set());
+        self.losses += u64::from(old.header.is_siblings());
         self.remove(place, old.position, old.head);
         true
     }
@@ -225,7 +225,7 @@ impl Shard {
             .map(|(slot, _)| slot)
     }
 
-    /// All owners hold what was written up to this time.
+    /// All replicas hold what was written up to this time.
     pub(super) fn agree(&mut self, slot: usize, up_to: u64) {
         self.change(slot, |partition, _, _| partition.agree(up_to));
     }
@@ -236,7 +236,7 @@ impl Shard {
             self.log_forgotten(partition);
             // From now on the index is not charged to the budget, although `free_doomed` has yet to free it.
             let index = self.change(slot, |partition, _, _| partition.take());
-            self.losses += u64::from(self.has_held_sets && 0 < index.len());
+            self.losses += u64::from(self.has_held_siblings && 0 < index.len());
             self.doomed.push((index, 0));
         }
     }

@@ -28,9 +28,9 @@ use violet_client::{Format, MessageId, Operation, Request, Response, Status, Val
 
 use super::deadlines::{Deadlines, Waiting};
 use super::ids::Ids;
-use super::parcels::Parcels;
 use super::ports::{BATCH, Leaving, Ports};
 use super::punctual::{ProcessorTime, be_punctual};
+use super::sent_batches::SentBatches;
 use super::sessions::{IdKind, Sessions};
 use super::sheet::{SHEET, Sheet};
 use super::slot::{Fate, Slot, State};
@@ -79,7 +79,7 @@ struct Engine<'a> {
     leaving: Vec<Vec<(u32, u64)>>,
     next_port: usize,
     /// Puts requests together, if they share datagrams.
-    parcels: Option<Box<Parcels>>,
+    sent_batches: Option<Box<SentBatches>>,
     /// Most requests of an open loop that are started in a turn.
     starts_max: usize,
     next_number: u64,
@@ -146,7 +146,7 @@ pub(super) fn conduct(
         paused: BinaryHeap::new(),
         leaving: vec![Vec::with_capacity(BATCH); ports.count()],
         next_port: 0,
-        parcels: (1 < conduct.batch).then(|| Box::new(Parcels::new(conduct.batch))),
+        sent_batches: (1 < conduct.batch).then(|| Box::new(SentBatches::new(conduct.batch))),
         // As many as may fill a datagram for each server, but no more datagrams than leave together.
         starts_max: (conduct.batch * conduct.servers.len()).clamp(BATCH, BATCH * conduct.batch),
         next_number: 0,
@@ -232,7 +232,7 @@ impl Engine<'_> {
             let now = self.now();
             self.turn_page(now);
             for (datagram, from) in ports.datagrams() {
-                match self.parcels {
+                match self.sent_batches {
                     None => self.on_datagram(datagram, from, now),
                     Some(_) => self.on_joined(datagram, from, now),
                 }
@@ -427,7 +427,7 @@ impl Engine<'_> {
 
     fn flush_full(&mut self, port: usize, ports: &mut Ports) {
         // What shares datagrams is sorted first, so all of it has to be there.
-        if BATCH <= self.leaving[port].len() && self.parcels.is_none() {
+        if BATCH <= self.leaving[port].len() && self.sent_batches.is_none() {
             self.flush_port(port, ports);
         }
     }
@@ -442,7 +442,7 @@ impl Engine<'_> {
 
     /// Sends what is to leave by a socket.
     fn flush_port(&mut self, port: usize, ports: &mut Ports) {
-        if self.parcels.is_some() {
+        if self.sent_batches.is_some() {
             return self.flush_joined(port, ports);
         }
         let mut leaving = std::mem::take(&mut self.leaving[port]);

@@ -3,7 +3,7 @@
 //!
 //! Every request has a slot, and a running number that never comes again; both stand in its id ([`ids`]), so a reply
 //! finds its request by an index. What a thread does is [`engine`]: take replies, look at [`deadlines`], start what is
-//! due by the [`schedule`], send it all in batches ([`ports`]), in datagrams of their own or shared ones ([`parcels`]), and
+//! due by the [`schedule`], send it all in batches ([`ports`]), in datagrams of their own or shared ones ([`sent_batches`]), and
 //! sleep only if there is nothing to do. What to ask
 //! and what to make of the answers is the [`Workload`]'s; what was counted is a [`crate::tally::Tally`]. [`phase`] runs
 //! one engine in each of several threads and makes a [`violet_results::result::Phase`] of them.
@@ -14,12 +14,12 @@ mod by_start;
 mod deadlines;
 mod engine;
 mod ids;
-mod parcels;
 pub mod phase;
 mod plan;
 mod ports;
 mod punctual;
 mod schedule;
+mod sent_batches;
 mod sessions;
 mod sheet;
 mod slot;
@@ -32,7 +32,7 @@ use std::time::Duration;
 use violet_client::{Key, Response, Status};
 
 pub use engine::run;
-pub use phase::{Glimpse, Observer, run_phase};
+pub use phase::{Observer, PhaseProgress, run_phase};
 pub use plan::{Conduct, Pace, PhasePlan, Plan, Work, course_policy, waits};
 pub use sessions::{IdKind, Sessions};
 

@@ -1,7 +1,7 @@
 //! One phase: an engine in each of several threads, watched from here, and one [`Phase`] made of what they counted.
 //!
 //! The threads hand in sheets four times a second. They are merged by quarter. So the account second by second has the
-//! percentiles of all threads together, and the observer gets a [`Glimpse`] of each moment. Memory does not grow with
+//! percentiles of all threads together, and the observer gets a [`PhaseProgress`] of each moment. Memory does not grow with
 //! the number of requests.
 //!
 //! **When the generator was the limit.** The figures are called its own, not the servers', when in an open loop
@@ -52,7 +52,7 @@ const REPLY_HEAD_BYTES: usize = 512;
 /// The state of a running phase. While it is warmed up nothing counts, and all counts are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Glimpse {
+pub struct PhaseProgress {
     /// Seconds since requests count; negative while it is warmed up.
     pub at_seconds: f64,
     /// Seconds until requests are no longer made; `None` if the keys decide.
@@ -78,7 +78,7 @@ pub struct Glimpse {
 }
 
 /// Watches a phase. [`ControlFlow::Break`] ends it: nothing new is asked, and what is under way is waited for.
-pub type Observer<'a> = &'a mut dyn FnMut(&Glimpse) -> ControlFlow<()>;
+pub type Observer<'a> = &'a mut dyn FnMut(&PhaseProgress) -> ControlFlow<()>;
 
 /// Runs one phase on these keys. `observer` is shown the state about four times a second and may stop the phase.
 ///
@@ -230,7 +230,7 @@ fn watch(
                 shown = Instant::now();
                 let at_seconds = started.elapsed().as_secs_f64() - conduct.warm_up.as_secs_f64();
                 let left = conduct.window.map(|window| (window.as_secs_f64() - at_seconds).max(0.0));
-                if observer(&book.glimpse(at_seconds, left)).is_break() {
+                if observer(&book.progress(at_seconds, left)).is_break() {
                     signals.iter().for_each(|signals| signals.stop.store(true, Ordering::Relaxed));
                 }
             }
@@ -295,12 +295,12 @@ impl Book {
         }
     }
 
-    fn glimpse(&self, at_seconds: f64, left_seconds: Option<f64>) -> Glimpse {
+    fn progress(&self, at_seconds: f64, left_seconds: Option<f64>) -> PhaseProgress {
         let latest =
             self.open.last_key_value().map(|(_, (second, latency))| reduced((*second, latency.clone())));
         let latest = latest.or(self.complete.last().copied()).unwrap_or_default();
         let per_second = QUARTERS as f64;
-        Glimpse {
+        PhaseProgress {
             at_seconds,
             left_seconds,
             offered: self.total.offered,

@@ -64,7 +64,7 @@ pub enum Fate {
 
 impl Slot {
     /// Whether its request has left more than once.
-    pub fn was_repeated(&self) -> bool {
+    pub fn was_retried(&self) -> bool {
         self.first_sent < self.last_sent
     }
 

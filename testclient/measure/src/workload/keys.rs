@@ -125,9 +125,9 @@ impl Keys {
     }
 
     /// How many keys are surely stored.
-    pub fn surely_there(&self) -> usize {
+    pub fn surely_present(&self) -> usize {
         let of_shard = |shard: &Shard| {
-            (0..shard.ledger.key_count()).filter(|&index| shard.ledger.is_surely_there(index)).count()
+            (0..shard.ledger.key_count()).filter(|&index| shard.ledger.is_surely_present(index)).count()
         };
         self.shards.iter().map(of_shard).sum()
     }

@@ -317,7 +317,7 @@ impl Ledger {
     }
 
     /// Whether a key is surely stored: its last acknowledged write is a PUT, and no removal may have come after it.
-    pub fn is_surely_there(&self, index: usize) -> bool {
+    pub fn is_surely_present(&self, index: usize) -> bool {
         let State { floor, removal, .. } = self.states[index];
         removal < floor && !self.is_unknown(index as u32, Found::Absent)
     }
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(read(&mut ledger, Found::Foreign), Some(Fault::Invented));
         assert_eq!(read(&mut ledger, Found::Version(2)), Some(Fault::Wrong), "never written");
         let mut ledger = stored();
-        assert!(ledger.is_surely_there(KEY));
+        assert!(ledger.is_surely_present(KEY));
         assert_eq!(read(&mut ledger, Found::Version(2)), None);
         assert_eq!(read(&mut ledger, Found::Absent), Some(Fault::Missing));
         assert_eq!(read(&mut ledger, Found::Foreign), Some(Fault::Wrong));
@@ -398,7 +398,7 @@ mod tests {
         ledger.end_write(0, true);
         assert_eq!(read(&mut ledger, Found::Absent), None);
         assert_eq!(read(&mut ledger, Found::Version(4)), Some(Fault::Revived));
-        assert!(!ledger.is_surely_there(KEY));
+        assert!(!ledger.is_surely_present(KEY));
     }
 
     #[test]
@@ -462,7 +462,7 @@ mod tests {
         ledger.begin_remove(0, KEY);
         ledger.end_write(0, false);
         assert_eq!(read(&mut ledger, Found::Absent), None);
-        assert!(!ledger.is_surely_there(KEY));
+        assert!(!ledger.is_surely_present(KEY));
     }
 
     #[test]
@@ -497,7 +497,7 @@ mod tests {
             Some(Fault::Missing),
             "a removal of another key is none"
         );
-        assert!(ledger.is_surely_there(KEY));
+        assert!(ledger.is_surely_present(KEY));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use violet_measure::tally::Kind;
 use violet_measure::values::Sizes;
 use violet_results::cell::{Asked, Cell};
 use violet_world::packet::node_address;
-use violet_world::{Links, Place, Session, Wishes, made, needs_root};
+use violet_world::{Links, Place, Session, Wishes, needs_root, resources};
 
 use super::outcome::{Measured, Summary, series, skip};
 use super::rows::{Course, Loss};
@@ -62,9 +62,9 @@ pub fn measure(runner: &Runner<'_>, course: Course) -> Measured {
 
 /// Moves this thread to the client's place.
 fn open_network(seed: u64, loss: Loss) -> Result<Session> {
-    made::keep_private().context("cannot set up a mount namespace")?;
+    resources::keep_private().context("cannot set up a mount namespace")?;
     let wishes = Wishes { nodes: Some(NODES), sites: Vec::new(), seed: Some(seed) };
-    let place = Place::new(&Path::new(made::COPIES).join("bench"), None, None)?;
+    let place = Place::new(&Path::new(resources::COPIES).join("bench"), None, None)?;
     let network = Session::open(place, Links::from_preset("course", &wishes)?)?;
     match loss {
         Loss::Nowhere => network.change("set * * loss=0%")?,

@@ -1,4 +1,4 @@
-//! The agent: waits for a crew, and makes the loads that it orders.
+//! The agent: waits for a pool, and makes the loads that it orders.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,7 +20,7 @@ use crate::load::host::{self, this_machine};
 use crate::machine::Ticks;
 use crate::plan::orders::own::OwnLoader;
 use crate::plan::orders::{CheckOrder, Loader};
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_results::result::Machine;
 
 /// How long a greeting may take.
@@ -29,7 +29,7 @@ const GREETING_MAX: Duration = Duration::from_secs(5);
 const GREETING_BYTES_MAX: u32 = 4_096;
 /// How often the listener looks whether it shall end.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long a crew waits for the one before it to be gone; less than it waits for its welcome.
+/// How long a pool waits for the one before it to be gone; less than it waits for its welcome.
 const HANDOVER_MAX: Duration = Duration::from_secs(2);
 /// Connections at a time, strangers included.
 const CONNECTIONS_MAX: usize = 16;
@@ -91,7 +91,7 @@ pub fn run(arguments: &AgentArguments) -> Result<bool> {
     Ok(true)
 }
 
-/// Serves crews, one run at a time, until told to stop.
+/// Serves pools, one run at a time, until told to stop.
 pub fn serve(listener: &TcpListener, token: Option<&str>, stop: &Stop) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let is_busy = Arc::new(AtomicBool::new(false));
@@ -128,7 +128,7 @@ pub fn serve(listener: &TcpListener, token: Option<&str>, stop: &Stop) -> io::Re
     Ok(())
 }
 
-/// The right to make load, which one crew has at a time.
+/// The right to make load, which one pool has at a time.
 struct Turn<'a>(&'a AtomicBool);
 
 impl Drop for Turn<'_> {
@@ -137,7 +137,7 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Whether the right to make load is free, or becomes so at once: the run before may be over for its crew and not yet
+/// Whether the right to make load is free, or becomes so at once: the run before may be over for its pool and not yet
 /// here.
 fn takes_turn(is_busy: &AtomicBool) -> bool {
     let until = Instant::now() + HANDOVER_MAX;
@@ -150,7 +150,7 @@ fn takes_turn(is_busy: &AtomicBool) -> bool {
     true
 }
 
-/// Exchanges greetings; `None` if the crew was refused.
+/// Exchanges greetings; `None` if the pool was refused.
 fn greet<'a>(
     mut stream: &TcpStream,
     token: Option<&str>,
@@ -303,9 +303,9 @@ fn carry_out(loader: &mut OwnLoader, queue: &Receiver<Task>, writer: &Writer, st
                     continue;
                 }
                 sleep_exactly(stop, at_unix_nanos);
-                let mut watch = |glimpse: &Glimpse| {
+                let mut watch = |progress: &PhaseProgress| {
                     // A connection that is gone is noticed by the thread that reads it.
-                    let _ = say(writer, &FromAgent::Glimpse { glimpse: *glimpse });
+                    let _ = say(writer, &FromAgent::Progress { progress: *progress });
                 };
                 let outcome = loader.load(&order, stop, &mut watch);
                 let message = match outcome {

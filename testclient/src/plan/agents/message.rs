@@ -1,4 +1,4 @@
-//! What agents and crews say to each other: JSON, each message behind its length in four bytes, the largest first.
+//! What agents and pools say to each other: JSON, each message behind its length in four bytes, the largest first.
 
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::orders::{CheckOrder, Checked, Order};
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 
 /// Of the messages. Both sides must speak the same.
@@ -14,7 +14,7 @@ pub const PROTOCOL: u32 = 3;
 /// Longest message in bytes; a phase of a day with a hundred servers is a hundredth of it.
 const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 
-/// From the crew.
+/// From the pool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum ToAgent {
@@ -73,9 +73,11 @@ pub enum FromAgent {
         unix_nanos: u64,
     },
     /// How a phase goes.
-    Glimpse {
+    #[serde(rename = "glimpse")]
+    Progress {
         /// Its state.
-        glimpse: Glimpse,
+        #[serde(rename = "glimpse")]
+        progress: PhaseProgress,
     },
     /// The phase is over.
     Done {

@@ -1,12 +1,12 @@
-//! What a crew asks of its agents one by one: stages of `check` of the first, and of each how its machine has been.
+//! What a pool asks of its agents one by one: stages of `check` of the first, and of each how its machine has been.
 
 use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::crew::{Crew, GREETING_MAX, LOOK, hear};
 use super::message::{FromAgent, ToAgent, receive, send};
+use super::pool::{AgentPool, GREETING_MAX, LOOK, hear};
 use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::{Context, Result, anyhow};
@@ -15,7 +15,7 @@ use violet_results::result::Machine;
 /// Without word for so long, an agent that runs stages is lost: filling a cluster takes minutes.
 const STAGE_MAX: Duration = Duration::from_secs(900);
 
-impl Crew {
+impl AgentPool {
     /// Has stages run by the first agent that is there.
     pub(super) fn check_by_one(
         &mut self,
@@ -25,8 +25,8 @@ impl Crew {
     ) -> Result<()> {
         let place = *self.present().first().context("all agents were lost")?;
         let who = format!("agent {}", self.members[place].name);
-        let lost = |crew: &mut Self, why: &str| {
-            crew.lose(place, why);
+        let lost = |pool: &mut Self, why: &str| {
+            pool.lose(place, why);
             Err(anyhow!("{who} was lost: {why}"))
         };
         tell(Checked::By { who: who.clone() });

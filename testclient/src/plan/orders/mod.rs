@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use self::settings::{FormatName, Settings};
 use crate::interrupt::Stop;
 use crate::names::Mark;
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_results::result::{Check, Loop, Phase};
 
 /// What the requests of a phase do.
@@ -112,7 +112,7 @@ pub trait Loader {
     ///
     /// # Errors
     /// One sentence, when it could not be made.
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase>;
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&PhaseProgress)) -> Result<Phase>;
 
     /// Runs stages of `check`, one after the other and from one place only: what one client sees is their subject.
     ///

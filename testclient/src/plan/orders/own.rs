@@ -16,7 +16,7 @@ use crate::interrupt::Stop;
 use crate::names::KeyNames;
 use crate::values::{Contents, Random};
 use crate::workload::{KeyOrder, Keys, Route, Target};
-use violet_measure::load::{self, Glimpse, Observer, PhasePlan};
+use violet_measure::load::{self, Observer, PhasePlan, PhaseProgress};
 use violet_results::cell::{Asked, Cell};
 use violet_results::result::{Loop, Phase};
 
@@ -108,9 +108,9 @@ impl OwnLoader {
 }
 
 impl Loader for OwnLoader {
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase> {
-        let mut observer = |glimpse: &Glimpse| {
-            watch(glimpse);
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&PhaseProgress)) -> Result<Phase> {
+        let mut observer = |progress: &PhaseProgress| {
+            watch(progress);
             if stop.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         if let Work::PutGet { same_key } = order.work {

@@ -236,8 +236,8 @@ impl Judge {
     }
 
     /// Whether a key is there for certain, whatever is under way.
-    pub fn is_surely_there(&self, number: u64) -> bool {
-        self.books().ledger.is_surely_there(number as usize)
+    pub fn is_surely_present(&self, number: u64) -> bool {
+        self.books().ledger.is_surely_present(number as usize)
     }
 
     /// For these keys, writes that are as close together as clocks may differ count as simultaneous.
@@ -424,7 +424,7 @@ mod tests {
         assert_eq!((read(old), read(Found::Absent)), (Some(Fault::Revived), None));
         let new = write(OperationKind::Put);
         assert_eq!((read(new), read(Found::Absent)), (None, Some(Fault::Missing)));
-        assert!(judge.is_surely_there(0) && !judge.is_surely_there(1));
+        assert!(judge.is_surely_present(0) && !judge.is_surely_present(1));
         let lost_at = judge.now();
         judge.excuse_loss([0]);
         assert_eq!((read(new), read(Found::Absent), read(old)), (None, None, Some(Fault::Stale)));

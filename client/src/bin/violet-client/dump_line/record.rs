@@ -39,7 +39,7 @@ pub enum Form {
 pub(super) struct Fields {
     pub name: Vec<u8>,
     pub value: Vec<u8>,
-    pub is_set: bool,
+    pub is_siblings: bool,
     pub version: i32,
     pub written: Option<Version>,
     pub expires_at: Option<u64>,
@@ -49,20 +49,20 @@ pub(super) struct Fields {
 impl Record {
     /// Validates a line. It becomes an item only if a plain record cannot hold it.
     pub(super) fn new(fields: Fields) -> Result<Self, String> {
-        let Fields { name, value, is_set, version, written, expires_at, token } = fields;
+        let Fields { name, value, is_siblings, version, written, expires_at, token } = fields;
         let key = key_of(&name).map_err(|_| format!("key: must be 1 to {NAME_BYTES_MAX} bytes"))?;
-        let value_bytes_max = if is_set { SET_BYTES_MAX } else { LARGE_VALUE_BYTES_MAX };
+        let value_bytes_max = if is_siblings { SET_BYTES_MAX } else { LARGE_VALUE_BYTES_MAX };
         if value_bytes_max < value.len() {
             return Err(format!("value: {} bytes; allowed: up to {value_bytes_max}", value.len()));
         }
         let needs_item = KEY_BYTES_MAX < name.len() || expires_at.is_some() || token.is_some();
-        if is_set && needs_item {
+        if is_siblings && needs_item {
             return Err(format!(
                 "siblings_hex: cannot have expires, a token or a key over {KEY_BYTES_MAX} bytes"
             ));
         }
-        if is_set || (!needs_item && value.len() <= VALUE_BYTES_MAX) {
-            let form = if is_set { Form::Siblings } else { Form::Plain };
+        if is_siblings || (!needs_item && value.len() <= VALUE_BYTES_MAX) {
+            let form = if is_siblings { Form::Siblings } else { Form::Plain };
             return Ok(Self { key, written, value, version, form });
         }
         let earliest = if token.is_some() { 1 } else { EXPIRES_AT_MIN };

@@ -17,7 +17,7 @@ fn config(memory_mib: u64) -> Config {
 
 fn run(plane: &mut DiskPlane, disk: &mut Disk, now: Instant) {
     while let Some(task) = plane.next_task(now) {
-        let outcome = disk.obey(&task);
+        let outcome = disk.execute(&task);
         plane.on_done(now, task, outcome);
     }
 }

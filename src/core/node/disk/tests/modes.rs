@@ -11,7 +11,7 @@ fn config(values: Values, memory_mib: u64, disk_mib: u64) -> Config {
 
 fn flush(plane: &mut DiskPlane, disk: &mut Disk) {
     while let Some(task) = plane.next_task(NOW) {
-        let outcome = disk.obey(&task);
+        let outcome = disk.execute(&task);
         plane.on_done(NOW, task, outcome);
     }
 }

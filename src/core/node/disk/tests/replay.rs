@@ -38,7 +38,7 @@ fn random_log() -> Disk {
             _ => assert!(write(&node, number, time, Some(&value), |_| true)),
         }
         while let Some(task) = (time % 200 == 0).then(|| plane.next_task(now)).flatten() {
-            let outcome = disk.obey(&task);
+            let outcome = disk.execute(&task);
             plane.on_done(now, task, outcome);
         }
     }

@@ -111,7 +111,7 @@ impl Coordinator {
             && (op.existed() || op.kind == Kind::Put)
             && view.is_settled()
             && holders.len() == view.replicas_of(op.partition).len()
-            && holders.iter().all(|holder| holder.primary && is_able(holder))
+            && holders.iter().all(|holder| holder.current_replica && is_able(holder))
     }
 
     /// Handles the tail's report that it has replied to the client.

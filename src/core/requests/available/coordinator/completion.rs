@@ -98,8 +98,8 @@ impl Coordinator {
     /// reached another holder but not this one, and be retried here.
     pub(super) fn took_over_recently(&self, turn: &Turn<'_>, partition: u16) -> bool {
         let (view, window) = (turn.view, self.shared.settings.reply_window);
-        let mut before = view.replicas_of(partition).iter().take_while(|owner| **owner != view.me());
-        before.any(|owner| turn.now.since(view.member(*owner).peer.coordinated_until()) < window)
+        let mut before = view.replicas_of(partition).iter().take_while(|replica| **replica != view.me());
+        before.any(|replica| turn.now.since(view.member(*replica).peer.coordinated_until()) < window)
     }
 
     /// Extra timeout for a path that has delayed the request by `waited`.
@@ -296,7 +296,7 @@ impl Coordinator {
                 self.shared.forward(turn, from, &check.arrival(op));
             }
             CompletionRecord::Done(code) => {
-                self.repeat_reply(turn, &check.arrival(op), Status::from_code(code, Format::Protobuf));
+                self.answer_retry(turn, &check.arrival(op), Status::from_code(code, Format::Protobuf));
             }
         }
     }
@@ -307,7 +307,7 @@ impl Coordinator {
         turn.outbox.count(Metric::DroppedFenced);
     }
 
-    fn repeat_reply(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, status: Status) {
+    fn answer_retry(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, status: Status) {
         self.reply_cache.record_or_count(turn, arrival.request, Progress::Done(status));
         self.answer_again(turn, arrival, status);
     }
@@ -319,7 +319,7 @@ impl Coordinator {
         // Its write or outcome may have arrived during the check.
         let resumed = match self.reply_cache.look_up(turn.now, arrival.id()) {
             Some(Progress::Retired) => return self.shared.drop_retired(turn, &op.client),
-            Some(Progress::Done(status)) => return self.repeat_reply(turn, arrival, status),
+            Some(Progress::Done(status)) => return self.answer_retry(turn, arrival, status),
             Some(Progress::Replicated) => true,
             Some(Progress::Running | Progress::Asking) | None => resumed,
         };

@@ -237,7 +237,7 @@ impl Coordinator {
     #[cold]
     pub(crate) fn on_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
         let Message::Record { token, coverage, write: ref record } = *message else { return };
-        if record.form.is_set() && self.holder.parks_merge(turn, sender, message, record) {
+        if record.form.is_siblings() && self.holder.parks_merge(turn, sender, message, record) {
             return;
         }
         if self.key_in_doubt(token) != Some(record.key) {

@@ -201,7 +201,7 @@ impl Coordinator {
         }
     }
 
-    /// Other members may have taken over while this node was paused or cut off.
+    /// Other members may have taken over while this node was paused or isolated.
     pub(super) fn abandon_leads(&self) {
         let state = &mut *self.handovers.state.lock();
         *state = State { serial: state.serial, ..State::default() };

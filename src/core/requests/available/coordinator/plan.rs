@@ -63,7 +63,7 @@ impl Coordinator {
         op.found = Found::at_coordinator(held.is_some_and(|meta| !meta.removed));
         op.had_tombstone |= held.is_some_and(|meta| meta.removed);
         match decision {
-            Decision::Unchanged(_) if holders.iter().any(|holder| holder.primary) => {
+            Decision::Unchanged(_) if holders.iter().any(|holder| holder.current_replica) => {
                 (op.kind, op.version) = (Kind::RemoveIfPresent, self.shared.clock.next(turn.now));
                 return Plan::AskHolders;
             }
@@ -100,7 +100,7 @@ impl Coordinator {
         if self.shared.rules.needs_tombstone(turn, self.shared.is_short(turn, holders)) {
             op.kind = if tombstone.is_some() { Kind::RemoveAgain } else { Kind::RemoveAbsent };
             // With no replica reachable the key is assumed to exist.
-            op.found = Found::at_coordinator(!holders.iter().any(|holder| holder.primary));
+            op.found = Found::at_coordinator(!holders.iter().any(|holder| holder.current_replica));
             return Some(Plan::Store(Versioning::Next));
         }
         (op.kind, op.version) = (Kind::RemoveAgain, tombstone?.version);
@@ -130,7 +130,7 @@ impl Coordinator {
     /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.
     pub(super) fn may_have_stale_tombstone(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
         !self.shared.rules.state(turn.view, mutation.partition).has_current_records()
-            && mutation.holders.iter().any(|holder| holder.primary && holder.member != turn.view.me())
+            && mutation.holders.iter().any(|holder| holder.current_replica && holder.member != turn.view.me())
             && !self.is_writing(&mutation.key)
     }
 }

@@ -164,13 +164,13 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
-        for &primary in turn.view.replicas_of(partition) {
-            let is_holder = holders.iter().any(|holder| holder.member == primary);
+        for &replica in turn.view.replicas_of(partition) {
+            let is_holder = holders.iter().any(|holder| holder.member == replica);
             let me = turn.view.me();
             let is_covered =
-                holders.iter().any(|holder| holder.member != me && holder.fallback_for == Some(primary));
-            if !is_holder && !is_covered && !turn.view.member(primary).peer.is_retained() {
-                self.holder.keep_hint(turn, turn.view.member(primary).id, write);
+                holders.iter().any(|holder| holder.member != me && holder.fallback_for == Some(replica));
+            if !is_holder && !is_covered && !turn.view.member(replica).peer.is_retained() {
+                self.holder.keep_hint(turn, turn.view.member(replica).id, write);
             }
         }
     }
@@ -447,11 +447,11 @@ impl Coordinator {
         }
         let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
-        for &primary in turn.view.replicas_of(op.partition) {
-            let id = turn.view.member(primary).id;
+        for &index in turn.view.replicas_of(op.partition) {
+            let id = turn.view.member(index).id;
             let has_heard =
                 |target: &Target| target.member == id && target.state == TargetState::Acknowledged;
-            if primary != turn.view.me() && !op.targets.iter().any(has_heard) {
+            if index != turn.view.me() && !op.targets.iter().any(has_heard) {
                 self.holder.keep_hint(turn, id, &write);
             }
         }

@@ -71,7 +71,7 @@ impl Coordinator {
                     }
                     let Some(to) = turn.view.index_of(target.member) else { continue };
                     let (key, version) = (op.key.as_bytes().to_vec(), (op.version.time, op.version.writer));
-                    let fence = Notice::Fence { token, key, version, is_set: held.form.is_set() };
+                    let fence = Notice::Fence { token, key, version, is_siblings: held.form.is_siblings() };
                     let peer = &turn.view.member(to).peer;
                     peer.note_asked(turn.now);
                     // A crashed replica is about to count as silent, and the failover should not wait another timeout.
@@ -146,9 +146,9 @@ impl Coordinator {
     fn make_remove_unconditional(&self, turn: &mut Turn<'_>, token: Token, op: &WriteOp) {
         let write = op.tombstone();
         let _ = self.shared.replica.apply(op.partition, &write, true, false);
-        for &primary in turn.view.replicas_of(op.partition) {
-            let id = turn.view.member(primary).id;
-            if primary != turn.view.me() && !op.targets.iter().any(|target| target.member == id) {
+        for &index in turn.view.replicas_of(op.partition) {
+            let id = turn.view.member(index).id;
+            if index != turn.view.me() && !op.targets.iter().any(|target| target.member == id) {
                 self.holder.keep_hint(turn, id, &write);
             }
         }
@@ -172,13 +172,13 @@ impl Coordinator {
 
     /// Sends the write to a fallback replica or stores a hint here, and marks the late target overdue or skipped.
     fn replace(&self, turn: &mut Turn<'_>, token: Token, late: &Target, write: &Write<'_>) {
-        let owner = late.hint_for.unwrap_or(late.member);
+        let replica = late.hint_for.unwrap_or(late.member);
         let Some((op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
-        let is_former = late.hint_for.is_none() && !self.is_replica(turn, op.partition, owner);
+        let is_former = late.hint_for.is_none() && !self.is_replica(turn, op.partition, replica);
         let may_replace = op.targets.len() < TARGETS_MAX && !is_former;
         let successor = if may_replace { self.successor(turn, &op) } else { None };
         if successor.is_none() && op.kind != Kind::RemoveIfPresent {
-            self.holder.keep_hint(turn, owner, write);
+            self.holder.keep_hint(turn, replica, write);
         }
         if write.value.is_none() && late.hint_for.is_some() {
             // The late fallback replica may have the value, and the tombstone must not be collected while it does.
@@ -186,7 +186,7 @@ impl Coordinator {
         }
         let target = successor.map(|member| Target {
             member: turn.view.member(member).id,
-            hint_for: Some(owner),
+            hint_for: Some(replica),
             state: TargetState::Waiting,
             sent_at: turn.now,
         });

@@ -9,7 +9,7 @@ use crate::peer::Message;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::available::arrival::{Arrival, Deferred, WaitingOp};
 use crate::requests::op::Op;
-use crate::requests::shared::clients::REPEAT_AFTER_MIN;
+use crate::requests::shared::clients::RETRY_AFTER_MIN;
 use crate::requests::shared::pending::Next;
 use crate::time::Duration;
 
@@ -48,7 +48,7 @@ impl FrontEnd {
     #[cold]
     pub(super) fn check_coordinator(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, to: u16) {
         let (member, time) = (turn.view.member(to), turn.suspect_after / RETRY_BYPASS_DIVISOR);
-        let asked_at = turn.now - REPEAT_AFTER_MIN.min(time * 3 / 4);
+        let asked_at = turn.now - RETRY_AFTER_MIN.min(time * 3 / 4);
         let is_unchecked = member.peer.flow.is_rarely_used()
             && member.peer.silent_for(turn.now) <= time
             && member.peer.heard_at() < asked_at;
@@ -130,7 +130,7 @@ impl FrontEnd {
             // The copy must count as a retry too, although it follows one so closely.
             let request = self.shared.request_key(&op.as_op());
             self.shared.clients.note_forwarded(
-                turn.now - REPEAT_AFTER_MIN,
+                turn.now - RETRY_AFTER_MIN,
                 request,
                 &op.client().reply_to,
                 true,

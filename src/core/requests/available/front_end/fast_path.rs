@@ -79,7 +79,7 @@ impl FrontEnd {
             let understands = suits_any_release
                 || holder.member == turn.view.me()
                 || shared.link.speaks(peer, WITNESSED_SETS_SINCE);
-            holder.primary && understands && peer.flow.has_spare_room(bytes)
+            holder.current_replica && understands && peer.flow.has_spare_room(bytes)
         };
         turn.view.is_settled()
             && holders.iter().all(is_able)

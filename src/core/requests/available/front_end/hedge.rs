@@ -122,13 +122,13 @@ impl FrontEnd {
             let ranked = |asked: &Asked| Some((rank(asked)?, rtt(asked.member), asked.member));
             let best = candidates.filter_map(ranked).min().map(|(.., member)| member);
             // A first request, or one that follows a hit, is not a retransmission.
-            let is_repeat = |asked: &Asked| {
+            let is_retry = |asked: &Asked| {
                 use AskedState::{Late, Unknown, Waiting};
                 Some(asked.member) == best && matches!(asked.state, Waiting(_) | Late | Unknown)
             };
-            (Next::Keep, (late, best, op.asked.iter().any(is_repeat)))
+            (Next::Keep, (late, best, op.asked.iter().any(is_retry)))
         });
-        let Some(((late, best, is_repeat), _)) = chosen else { return };
+        let Some(((late, best, is_retry), _)) = chosen else { return };
         if let Some((member, asked_at)) = late {
             self.shared.note_late(turn, member, asked_at);
             if let Some(index) = turn.view.index_of(member) {
@@ -137,7 +137,7 @@ impl FrontEnd {
         }
         if let Some(member) = best {
             turn.outbox.count(Metric::ReadsHedged);
-            turn.outbox.count_many(Metric::Retransmissions, u64::from(is_repeat));
+            turn.outbox.count_many(Metric::Retransmissions, u64::from(is_retry));
             self.ask_more(turn, token, &[member]);
         }
     }

@@ -27,11 +27,11 @@ const REPAIR_COST: Duration = Duration::from_nanos(1_000_000_000 / REPAIRS_PER_S
 fn needed(known: &[Known]) -> Option<(MemberId, InlineVec<MemberId>)> {
     let newest = *known.iter().max_by_key(|known| known.version)?;
     let lacks = |other: &&Known| {
-        let is_older = other.primary && other.version < newest.version;
+        let is_older = other.current_replica && other.version < newest.version;
         is_older && !(other.removed && newest.removed)
     };
-    let lacking: InlineVec<MemberId> = known.iter().filter(lacks).map(|other| other.member).collect();
-    (!lacking.is_empty()).then_some((newest.member, lacking))
+    let stale: InlineVec<MemberId> = known.iter().filter(lacks).map(|other| other.member).collect();
+    (!stale.is_empty()).then_some((newest.member, stale))
 }
 
 impl FrontEnd {
@@ -49,7 +49,7 @@ impl FrontEnd {
         let mut known: InlineVec<Known> = op.known().collect();
         if let Some((member, version)) = answered {
             known.retain(|other| other.member != member);
-            known.push(Known { member, primary: true, version, removed: false });
+            known.push(Known { member, current_replica: true, version, removed: false });
         }
         let is_older = |index| {
             index != turn.view.me() && !self.shared.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE)
@@ -58,8 +58,8 @@ impl FrontEnd {
             // An older release would not check for a collected tombstone.
             known.retain(|other| other.version != Version::default());
         }
-        let Some((holder, lacking)) = needed(&known) else { return };
-        for member in lacking {
+        let Some((holder, stale)) = needed(&known) else { return };
+        for member in stale {
             if !self.may_repair(turn.now) {
                 turn.outbox.count(Metric::ReadRepairsSkipped);
                 continue;
@@ -95,20 +95,20 @@ mod tests {
     use super::*;
 
     fn known(id: u64, time: u64, removed: bool) -> Known {
-        Known { member: MemberId(id), primary: true, version: Version { time, writer: 0 }, removed }
+        Known { member: MemberId(id), current_replica: true, version: Version { time, writer: 0 }, removed }
     }
 
     #[test]
     fn a_replica_that_is_behind_is_repaired_by_one_that_is_not() {
         let check = |all: &[Known], expected: Option<(u64, &[u64])>| {
-            let expected = expected.map(|(holder, lacking)| {
-                (MemberId(holder), lacking.iter().map(|id| MemberId(*id)).collect::<InlineVec<_>>())
+            let expected = expected.map(|(holder, stale)| {
+                (MemberId(holder), stale.iter().map(|id| MemberId(*id)).collect::<InlineVec<_>>())
             });
             assert_eq!(needed(all), expected, "{all:?}");
         };
         let (new, old, nothing) = (known(1, 9, false), known(2, 5, false), known(3, 0, true));
         check(&[new, old, nothing], Some((1, &[2, 3])));
-        check(&[new, Known { primary: false, ..old }], None);
+        check(&[new, Known { current_replica: false, ..old }], None);
         check(&[new], None);
         check(&[], None);
         check(&[nothing, known(4, 0, true)], None);

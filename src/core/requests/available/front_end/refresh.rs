@@ -25,12 +25,12 @@ impl FrontEnd {
     #[cold]
     fn refresh(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
         // On the minority side of a network partition, the new version would supersede the majority's writes.
-        let is_cut_off = self.shared.states.condition().network != Network::Connected && {
+        let is_isolated = self.shared.states.condition().network != Network::Connected && {
             let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
             2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() < members.count()
         };
         let replicas = turn.view.replicas_of(Shared::partition_of(turn, key));
-        if is_cut_off
+        if is_isolated
             || (inject!(self.shared.replica, refreshes_need_equal_healthy_nodes)
                 && !replicas.iter().all(|replica| turn.is_usable(*replica)))
         {

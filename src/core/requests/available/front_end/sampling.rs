@@ -71,7 +71,7 @@ impl FrontEnd {
             && op.role == ReadRole::Answer
             && !op.quorum
             && !token.is_multiple_of(EXPLORE_ONE_IN)
-            && op.asked.iter().all(|asked| asked.primary && asked.state == AskedState::Not)
+            && op.asked.iter().all(|asked| asked.current_replica && asked.state == AskedState::Not)
             && self.reads.len() < shared.settings.pending_max / 4
             && !shared.replica.eviction.is_on()
             && !shared.watch.is_on(turn.now)

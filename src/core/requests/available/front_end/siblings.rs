@@ -157,7 +157,7 @@ impl FrontEnd {
             let Some(to) = turn.view.index_of(member).filter(|to| *to != me) else { continue };
             siblings_read.read.set(member, AskedState::Waiting(ReadRole::Record));
             let (role, at_least) = (ReadRole::Record, Version::default());
-            let as_owner = siblings_read.read.treats_as_replica(member);
+            let as_replica = siblings_read.read.treats_as_replica(member);
             let message = Message::Read {
                 token,
                 role,
@@ -166,7 +166,7 @@ impl FrontEnd {
                 id,
                 key,
                 at_least,
-                as_owner,
+                as_owner: as_replica,
             };
             self.shared.send(turn, to, &message);
         }

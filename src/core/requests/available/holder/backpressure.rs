@@ -24,8 +24,8 @@ impl Holder {
         let Shared { replica, states, clock, .. } = &*self.shared;
         let partition = Shared::partition_of(turn, &write.key);
         let held = replica.meta(partition, &write.key);
-        let changes_nothing =
-            !write.form.is_set() && held.is_some_and(|held| !held.is_set() && write.version <= held.version);
+        let changes_nothing = !write.form.is_siblings()
+            && held.is_some_and(|held| !held.is_siblings() && write.version <= held.version);
         if changes_nothing || inject!(replica, replicas_ignore_backpressure) {
             return false;
         }

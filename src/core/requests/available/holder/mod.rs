@@ -132,9 +132,9 @@ impl Holder {
             if !only_if_present && write.request != RequestKey(0) {
                 self.reply_cache.record_or_count(turn, request, Progress::Replicated);
             }
-            if let Some(owner) = hint_for
+            if let Some(recipient) = hint_for
                 && (existed || !only_if_present)
-                && !self.keep_hint(turn, owner, &write)
+                && !self.keep_hint(turn, recipient, &write)
             {
                 outcome = WriteOutcome::NoSpace;
             }
@@ -203,20 +203,20 @@ impl Holder {
 
     /// Stores a hint and tries to deliver it immediately, so that a replica that only lost a datagram is not stale for
     /// long. Returns false if the hint was dropped.
-    pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, owner: MemberId, write: &Write<'_>) -> bool {
-        if owner == turn.view.member(turn.view.me()).id {
+    pub(super) fn keep_hint(&self, turn: &mut Turn<'_>, recipient: MemberId, write: &Write<'_>) -> bool {
+        if recipient == turn.view.member(turn.view.me()).id {
             // An ejected node counts itself as unavailable, but already has the writes that it coordinates.
             return true;
         }
-        let kept = self.shared.replica.hints.keep(owner, write);
+        let kept = self.shared.replica.hints.keep(recipient, write);
         turn.outbox.count(if kept { Metric::HintsKept } else { Metric::HintsDropped });
         let bytes = write.value.map_or(0, |value| value.bytes.len());
         let has_room =
             |to: &u16| turn.is_usable(*to) && turn.view.member(*to).peer.flow.has_spare_room(bytes);
         let replica = &self.shared.replica;
-        if let Some(to) = turn.view.index_of(owner).filter(has_room)
-            && let due = turn.retry_at(turn.now, HINT_TIME, [owner])
-            && replica.hints.try_send(owner, write, (turn.now, due), replica.limits().hints_in_flight)
+        if let Some(to) = turn.view.index_of(recipient).filter(has_room)
+            && let due = turn.retry_at(turn.now, HINT_TIME, [recipient])
+            && replica.hints.try_send(recipient, write, (turn.now, due), replica.limits().hints_in_flight)
         {
             self.shared.send(turn, to, &Message::Hint { write: *write });
         }

@@ -21,7 +21,8 @@ impl Holder {
     /// Serves another front end's read.
     pub(crate) fn on_read(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
         let Sender { member: from, late_by } = sender;
-        let Message::Read { token, role, client, format, id, key, at_least, as_owner } = *message else {
+        let Message::Read { token, role, client, format, id, key, at_least, as_owner: as_replica } = *message
+        else {
             return;
         };
         // The front end may have hedged by now, and the client should get only one reply.
@@ -33,12 +34,8 @@ impl Holder {
             self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
         }
         let partition = Shared::partition_of(turn, &key);
-        let serves = self.shared.rules.may_read(
-            turn,
-            partition,
-            &key,
-            Reader::Peer { member: from, as_replica: as_owner },
-        );
+        let serves =
+            self.shared.rules.may_read(turn, partition, &key, Reader::Peer { member: from, as_replica });
         let certainty = if serves { Certainty::Local } else { Certainty::Unknown };
         let miss = |removed| Message::ReadMiss { token, certainty, removed };
         if role == ReadRole::Record {

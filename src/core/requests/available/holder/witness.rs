@@ -81,9 +81,9 @@ impl Holder {
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let Some(index) = turn.view.index_of(coordinator) else { return false };
         // This may be a retry of a finished write, which must not execute again.
-        let may_be_repeat = self.may_have_missed_requests(turn, partition, holders.as_slice())
+        let may_be_retry = self.may_have_missed_requests(turn, partition, holders.as_slice())
             && !inject!(self.shared.replica, retries_are_witnessed);
-        !may_be_repeat && self.become_witness(turn, index, write)
+        !may_be_retry && self.become_witness(turn, index, write)
     }
 
     fn become_witness(&self, turn: &Turn<'_>, coordinator: u16, write: &Write<'_>) -> bool {
@@ -131,11 +131,11 @@ impl Holder {
     /// The coordinator of a witnessed write, if it is usable and has not restarted.
     fn coordinator_of(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> Option<u16> {
         let (member, generation) = witnessed.coordinator;
-        let is_there = |index: &u16| {
+        let is_present = |index: &u16| {
             let same_start = turn.view.member(*index).peer.generation() == generation;
             same_start && turn.is_usable(*index)
         };
-        turn.view.index_of(member).filter(is_there)
+        turn.view.index_of(member).filter(is_present)
     }
 
     /// Queries late coordinators and replays the writes of failed ones. A query waits until `arrives_by`: before that,
@@ -301,9 +301,9 @@ impl Holder {
         let Some(outcome) = self.replace(turn, partition, &write) else { return false };
         if outcome == WriteOutcome::Applied {
             self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);
-            for &primary in turn.view.replicas_of(partition) {
-                if primary != turn.view.me() {
-                    self.keep_hint(turn, turn.view.member(primary).id, &write);
+            for &index in turn.view.replicas_of(partition) {
+                if index != turn.view.me() {
+                    self.keep_hint(turn, turn.view.member(index).id, &write);
                 }
             }
         }

@@ -134,7 +134,7 @@ impl Shard {
         if !new.is_large() {
             self.tier().scratch = field;
         }
-        self.has_held_sets |= new.is_set();
+        self.has_held_siblings |= new.is_siblings();
         self.count_in(&new);
         self.pool.give(held(old).saturating_sub(new.cost()));
         Written::Stored { existed: old.is_some_and(Found::is_value) }

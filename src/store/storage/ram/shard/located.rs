@@ -33,11 +33,15 @@ impl Shard {
                 (self.cold(old), old.is_none_or(|old| old.header.version < record.version));
             // Another replica sends the same record again to replace an unreadable copy.
             let is_repair = old.zip(cold).zip(record.value).is_some_and(|((old, cold), value)| {
-                old.header.version == record.version && !record.form.is_set() && cold.matches(value.bytes)
+                old.header.version == record.version
+                    && !record.form.is_siblings()
+                    && cold.matches(value.bytes)
             });
             let written = match old {
-                Some(_) if cold.is_some() && is_newer && record.form.is_set() => return Written::NoSpace,
-                Some(old) if cold.is_none() && (record.form.is_set() || old.header.is_set()) => {
+                Some(_) if cold.is_some() && is_newer && record.form.is_siblings() => {
+                    return Written::NoSpace;
+                }
+                Some(old) if cold.is_none() && (record.form.is_siblings() || old.header.is_siblings()) => {
                     self.join(place, key, old, record, limit)
                 }
                 Some(old) if !is_newer && !is_repair => return self.reject_older(place, key, old, record),
@@ -185,12 +189,12 @@ impl Shard {
         let (mut heads, mut page_bytes) = (Vec::new(), 0);
         let next = self.walk(slot, cursor, |head| {
             let header = self.slabs.header(head);
-            let is_there = match State::of(&header) {
+            let is_present = match State::of(&header) {
                 state @ State::Resident { .. } => with_residents && state == State::resident_in(log_slot),
                 State::Unwritten => false,
                 State::Hot { .. } | State::Cold => self.location(head, &header).slot == log_slot,
             };
-            if is_there {
+            if is_present {
                 heads.push(head);
                 page_bytes += self.plain_header(head, &header).cost();
             }

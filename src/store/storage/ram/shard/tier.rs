@@ -73,7 +73,7 @@ impl State {
 /// Whether the value of a record, as `values=memory` would store it, may leave memory.
 pub(super) fn is_evictable(plain: &Header) -> bool {
     let is_long = COLD_RECORD_BYTES < plain.prefix_bytes() + plain.value_bytes();
-    is_long && !plain.is_set()
+    is_long && !plain.is_siblings()
 }
 
 /// What records add to the figures of a shard.

@@ -39,7 +39,7 @@ impl Shard {
         // Backwards, so that the record that fills a hole is never one of the remaining victims.
         for (place, head) in victims.into_iter().rev() {
             if let Some(position) = self.position_of(place, head) {
-                self.losses += u64::from(self.slabs.header(head).is_set());
+                self.losses += u64::from(self.slabs.header(head).is_siblings());
                 self.remove(place, position, head);
                 dropped += 1;
             }

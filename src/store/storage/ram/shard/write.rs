@@ -25,7 +25,7 @@ impl Shard {
     ) -> Written {
         loop {
             let written = match old {
-                Some(old) if record.form.is_set() || old.header.is_set() => {
+                Some(old) if record.form.is_siblings() || old.header.is_siblings() => {
                     self.join(place, key, old, record, limit)
                 }
                 Some(old) if record.version <= old.header.version => {
@@ -193,7 +193,7 @@ impl Shard {
         if record.value.is_some() {
             self.count_value(place.slot, record.version, || hash);
         }
-        self.has_held_sets |= record.form.is_set();
+        self.has_held_siblings |= record.form.is_siblings();
         self.count_in(&new);
         self.pool.give(held.saturating_sub(cost));
         if new.is_removed() && self.backlog_before != 0 {

@@ -51,7 +51,7 @@ pub(super) fn restored(disk: &mut Disk, now: Instant) -> (Ram, Arc<Log>, Writer)
 
 pub(super) fn write_all(log: &Log, writer: &mut Writer, disk: &mut Disk, now: Instant) {
     while let Some(task) = writer.next_task(now, log) {
-        let outcome = disk.obey(&task);
+        let outcome = disk.execute(&task);
         writer.on_done(now, log, outcome);
     }
 }

@@ -3,13 +3,13 @@
 use super::*;
 use crate::ids::{Form, RequestKey};
 
-fn set_of(context: &[u8], bytes: &[u8], writer: u64, time: u64, over: &Siblings) -> Siblings {
+fn siblings_of(context: &[u8], bytes: &[u8], writer: u64, time: u64, over: &Siblings) -> Siblings {
     let context = CausalContext::decode(context).expect("a context");
     let value = Value { bytes, version: 3 };
     over.update(&context, value, writer, time).expect("a possible context").siblings
 }
 
-fn write_set(engine: &Ram, number: u32, time: u64, set: &Siblings) -> Written {
+fn write_siblings(engine: &Ram, number: u32, time: u64, set: &Siblings) -> Written {
     let mut bytes = Vec::new();
     set.encode(&mut bytes);
     let value = Some(Value { bytes: &bytes, version: 0 });
@@ -34,11 +34,15 @@ fn sets_are_merged_and_others_replace_what_is_older() {
     let (engine, budget) = engine(8 << 20);
     let none = Siblings::default();
     let [a, b, c] = [(b"a", 1, 10), (b"b", 2, 20), (b"c", 3, 30)]
-        .map(|(bytes, writer, time)| set_of(b"", bytes, writer, time, &none));
-    assert_eq!(write_set(&engine, 1, 20, &b), Written::Stored { existed: false });
-    assert_eq!(write_set(&engine, 1, 20, &b), Written::Older { existed: true });
-    assert_eq!(write_set(&engine, 1, 10, &a), Written::Stored { existed: true }, "older, and not there yet");
-    assert_eq!(write_set(&engine, 1, 10, &a), Written::Older { existed: true });
+        .map(|(bytes, writer, time)| siblings_of(b"", bytes, writer, time, &none));
+    assert_eq!(write_siblings(&engine, 1, 20, &b), Written::Stored { existed: false });
+    assert_eq!(write_siblings(&engine, 1, 20, &b), Written::Older { existed: true });
+    assert_eq!(
+        write_siblings(&engine, 1, 10, &a),
+        Written::Stored { existed: true },
+        "older, and not there yet"
+    );
+    assert_eq!(write_siblings(&engine, 1, 10, &a), Written::Older { existed: true });
     assert_eq!(engine.meta(partition_of(1), &key(1)).map(|meta| meta.version), Some(at(20)));
     assert_eq!(held(&engine, 1), ["b", "a"]);
     // A plain value or a removal takes what is older, also when it comes late.
@@ -47,18 +51,18 @@ fn sets_are_merged_and_others_replace_what_is_older() {
     assert_eq!(remove(&engine, 1, 17), Written::Stored { existed: true });
     assert_eq!(remove(&engine, 1, 17), Written::Older { existed: true });
     assert_eq!(held(&engine, 1), ["b"]);
-    assert_eq!(write_set(&engine, 1, 30, &c), Written::Stored { existed: true });
-    assert_eq!(write_set(&engine, 1, 10, &a), Written::Older { existed: true }, "it was removed");
+    assert_eq!(write_siblings(&engine, 1, 30, &c), Written::Stored { existed: true });
+    assert_eq!(write_siblings(&engine, 1, 10, &a), Written::Older { existed: true }, "it was removed");
     assert_eq!(held(&engine, 1), ["c", "b"]);
     assert_eq!(put(&engine, 1, 40, b"over"), Written::Stored { existed: true });
-    assert_eq!(write_set(&engine, 1, 30, &c), Written::Older { existed: true });
+    assert_eq!(write_siblings(&engine, 1, 30, &c), Written::Older { existed: true });
     assert_eq!(get(&engine, 1).as_deref(), Some(&b"over"[..]));
     assert_eq!(remove(&engine, 1, 50), Written::Stored { existed: true });
-    assert_eq!(write_set(&engine, 1, 30, &c), Written::Older { existed: false });
+    assert_eq!(write_siblings(&engine, 1, 30, &c), Written::Older { existed: false });
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (0, 1));
-    let d = set_of(b"", &[7; 9_000], 4, 60, &none);
-    assert_eq!(write_set(&engine, 1, 60, &d), Written::Stored { existed: false });
-    write_set(&engine, 1, 30, &c);
+    let d = siblings_of(b"", &[7; 9_000], 4, 60, &none);
+    assert_eq!(write_siblings(&engine, 1, 60, &d), Written::Stored { existed: false });
+    write_siblings(&engine, 1, 30, &c);
     assert_eq!(held(&engine, 1), ["\\x07".repeat(9_000)], "all else was removed");
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (1, 0));
     assert_eq!(budget.used_bytes(), engine.usage().held_bytes);
@@ -71,15 +75,15 @@ fn a_set_as_long_as_it_can_be_is_kept() {
     let (engine, _) = engine(8 << 20);
     let mut set = Siblings::default();
     for time in 1..20 {
-        set = set_of(b"", &[time as u8; 9_900], time, time, &set);
+        set = siblings_of(b"", &[time as u8; 9_900], time, time, &set);
     }
     let mut bytes = Vec::new();
     set.encode(&mut bytes);
     assert!(50_000 < bytes.len(), "{}", bytes.len());
-    assert_eq!(write_set(&engine, 1, 19, &set), Written::Stored { existed: false });
+    assert_eq!(write_siblings(&engine, 1, 19, &set), Written::Stored { existed: false });
     let mut read = Vec::new();
     let meta = engine.read(partition_of(1), &key(1), &mut read).unwrap().expect("it is there");
-    assert!(meta.is_set() && read == bytes);
+    assert!(meta.is_siblings() && read == bytes);
     assert_eq!(engine.usage().payload_bytes, 4 + bytes.len());
 }
 
@@ -89,7 +93,7 @@ fn add(engine: &Ram, number: u32, time: u64) -> u64 {
     let mut change = |existing: Existing| {
         assert!(existing.meta.is_none_or(|meta| meta.version < at(time)));
         writer = Dot::writer_after(1, existing.losses);
-        Some((at(time), set_of(b"", &time.to_le_bytes(), writer, time, &existing.siblings)))
+        Some((at(time), siblings_of(b"", &time.to_le_bytes(), writer, time, &existing.siblings)))
     };
     let mut bytes = Vec::new();
     let written = engine
@@ -142,7 +146,7 @@ proptest! {
                     let context = if kind == 2 { b"" } else { &contexts[contexts.len() - 1][..] };
                     let mut change = |existing: Existing| {
                         let writer = writer * 2 + to as u64;
-                        Some((at(time), set_of(context, &[time as u8], writer, time, &existing.siblings)))
+                        Some((at(time), siblings_of(context, &[time as u8], writer, time, &existing.siblings)))
                     };
                     engine.rewrite(0, (&key(0), RequestKey(0)), false, &mut change, &mut bytes).unwrap();
                     let mut seen = Vec::new();
@@ -152,9 +156,9 @@ proptest! {
                 }
             }
         }
-        let write = |engine: &Ram, (time, bytes, is_set): &(u64, Option<Vec<u8>>, bool)| {
-            let value = bytes.as_ref().map(|bytes| Value { bytes, version: 7 * i32::from(!*is_set) });
-            engine.write(0, &key(0), &Record { version: at(*time), value, form: Form::of(*is_set, value), ..Record::default() }, false);
+        let write = |engine: &Ram, (time, bytes, is_structured): &(u64, Option<Vec<u8>>, bool)| {
+            let value = bytes.as_ref().map(|bytes| Value { bytes, version: 7 * i32::from(!*is_structured) });
+            engine.write(0, &key(0), &Record { version: at(*time), value, form: Form::of(*is_structured, value), ..Record::default() }, false);
         };
         for order in orders {
             let number = order.index(sent.len() * 2);
@@ -164,7 +168,7 @@ proptest! {
             for (from, to) in [(0, 1), (1, 0)] {
                 let mut bytes = Vec::new();
                 let Some(meta) = engines[from].read(0, &key(0), &mut bytes).unwrap() else { continue };
-                write(&engines[to], &(meta.version.time, (!meta.removed).then_some(bytes), meta.is_set()));
+                write(&engines[to], &(meta.version.time, (!meta.removed).then_some(bytes), meta.is_siblings()));
             }
         }
         prop_assert_eq!(engines[0].digest(0), engines[1].digest(0));

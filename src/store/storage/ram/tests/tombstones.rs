@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_tombstone_goes_only_when_it_is_old_and_all_owners_hold_it() {
+fn a_tombstone_goes_only_when_it_is_old_and_all_replicas_hold_it() {
     let (engine, _) = engine(8 << 20);
     // Those of other members come in any order.
     for (time, number) in [30, 10, 20].into_iter().zip(numbers_of(0, 3)) {

@@ -121,7 +121,7 @@ impl Engine<'_> {
         slot.state = State::Idle;
         self.in_flight -= 1;
         self.fates[slot.number as usize % FATES] =
-            if slot.was_repeated() { Fate::AnsweredAfterRetry } else { Fate::AnsweredAtOnce };
+            if slot.was_retried() { Fate::AnsweredAfterRetry } else { Fate::AnsweredAtOnce };
         let is_overload = response.status == Status::Overload;
         let wait_ms = response.overload_wait_ms.unwrap_or(0);
         if is_overload && self.slots[index].is_counted {

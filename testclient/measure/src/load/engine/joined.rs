@@ -1,4 +1,4 @@
-//! Requests that share datagrams, and the replies to them. What [`Parcels`] put together is taken apart here, and every
+//! Requests that share datagrams, and the replies to them. What [`SentBatches`] put together is taken apart here, and every
 //! request is looked at as if it had travelled alone.
 
 use std::net::SocketAddr;
@@ -9,28 +9,28 @@ use violet_client::wire::protobuf::Envelope;
 use violet_client::{Format, MessageId, Response, Status};
 
 use super::super::Nanos;
-use super::super::parcels::Parcel;
 use super::super::ports::{BATCH, Ports};
+use super::super::sent_batches::SentBatch;
 use super::super::slot::State;
 use super::Engine;
 
 impl Engine<'_> {
     /// Sends what is to leave by a socket, in as few datagrams as may be.
     pub(super) fn flush_joined(&mut self, port: usize, ports: &mut Ports) {
-        let Some(mut parcels) = self.parcels.take() else { return };
+        let Some(mut sent_batches) = self.sent_batches.take() else { return };
         let mut leaving = std::mem::take(&mut self.leaving[port]);
         // What was left out of one reply may have been answered by the next since.
         leaving.retain(|&(index, number)| self.is_waiting(index, number));
-        parcels.sort(&self.slots, &mut leaving);
+        sent_batches.sort(&self.slots, &mut leaving);
         let mut rest = &leaving[..];
         while !rest.is_empty() {
-            let count = parcels.pack(&self.slots, rest, self.conduct.format, &self.ids);
+            let count = sent_batches.pack(&self.slots, rest, self.conduct.format, &self.ids);
             let (aboard, later) = rest.split_at(count);
             rest = later;
             let now = self.now();
             aboard.iter().for_each(|&(index, number)| self.note_sending(index as usize, number, now));
             let mut datagrams = [(&[][..], 0); BATCH];
-            let ready = parcels.ready();
+            let ready = sent_batches.ready();
             let datagrams = &mut datagrams[..ready.len()];
             datagrams.iter_mut().zip(ready).for_each(|(place, datagram)| *place = datagram);
             let failed = ports.send(port, datagrams) as u64;
@@ -41,7 +41,7 @@ impl Engine<'_> {
         }
         leaving.clear();
         self.leaving[port] = leaving;
-        self.parcels = Some(parcels);
+        self.sent_batches = Some(sent_batches);
     }
 
     /// Takes a reply apart if it is one to several requests. What is missing in it goes again at once.
@@ -51,21 +51,21 @@ impl Engine<'_> {
             Format::Raw => datagram.first_chunk().map(|id| MessageId(*id)),
             Format::Protobuf => Envelope::parse(datagram).map(|envelope| envelope.id),
         };
-        let Some(parcel) = id.and_then(|id| self.ids.read(id)).and_then(Parcel::of_id) else {
+        let Some(sent_batch) = id.and_then(|id| self.ids.read(id)).and_then(SentBatch::of_id) else {
             return self.on_datagram(datagram, from, now);
         };
         let Ok(response) = decode_response(format, batch::COMMAND, datagram) else {
             return self.count_unasked(from, now, |counts| counts.undecodable += 1);
         };
         if response.status != Status::Success {
-            return self.on_refusal(parcel, response, now);
+            return self.on_refusal(sent_batch, response, now);
         }
-        let waiting = self.waiting(parcel).count();
+        let waiting = self.waiting(sent_batch).count();
         let replies = batch::replies(response.value.map_or(&[], |value| value.bytes));
         for reply in replies.filter_map(|(_, reply)| reply) {
             self.on_datagram(reply, from, now);
         }
-        let missing: Vec<usize> = self.waiting(parcel).collect();
+        let missing: Vec<usize> = self.waiting(sent_batch).collect();
         // A server that answers none of them would be asked without end. They wait for their time.
         if missing.len() < waiting {
             for index in missing {
@@ -76,10 +76,10 @@ impl Engine<'_> {
     }
 
     /// The server refuses a whole datagram, and so each request in it.
-    fn on_refusal(&mut self, parcel: Parcel, response: Response<'_>, now: Nanos) {
-        for index in self.waiting(parcel).collect::<Vec<_>>() {
+    fn on_refusal(&mut self, sent_batch: SentBatch, response: Response<'_>, now: Nanos) {
+        for index in self.waiting(sent_batch).collect::<Vec<_>>() {
             let slot = &mut self.slots[index];
-            if slot.was_repeated() {
+            if slot.was_retried() {
                 // The server has not looked whether it executed it before. Under a new id it would do so again.
                 slot.restarts = self.conduct.overload_restarts_max;
             }
@@ -87,9 +87,9 @@ impl Engine<'_> {
         }
     }
 
-    /// The slots of those requests in a parcel that have no answer.
-    fn waiting(&self, parcel: Parcel) -> impl Iterator<Item = usize> {
-        let passengers = parcel.places().filter_map(|place| self.parcels.as_ref()?.passenger(place));
+    /// The slots of those requests in a batch that have no answer.
+    fn waiting(&self, sent_batch: SentBatch) -> impl Iterator<Item = usize> {
+        let passengers = sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.passenger(place));
         passengers.filter(|&(index, number)| self.is_waiting(index, number)).map(|(index, _)| index as usize)
     }
 
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_that_is_refused_is_not_asked_under_a_new_id() {
+    fn a_retry_that_is_refused_is_not_asked_under_a_new_id() {
         let patience = [Duration::from_millis(200); 4];
         let (_, statuses, requests) = run_against(Format::Protobuf, &patience, second_time(Status::Overload));
         assert_eq!((statuses, requests), (vec![Some(Status::Overload); 80], 80));

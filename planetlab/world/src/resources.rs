@@ -65,7 +65,7 @@ impl Namespace {
 
 /// Everything that one run made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
+pub struct RunResources {
     /// The run's name, which is in the names of all namespaces.
     pub run: String,
     /// The run's directory, in which this record is.
@@ -88,7 +88,7 @@ pub struct Made {
     pub control: Option<Socket>,
 }
 
-impl Made {
+impl RunResources {
     /// Reads the record in a directory; nothing if there is none.
     pub fn read(directory: &Path) -> Result<Option<Self>> {
         Self::read_file(&directory.join(RECORD))
@@ -283,8 +283,8 @@ mod tests {
     use super::*;
     use crate::control;
 
-    fn made(directory: &Path) -> Made {
-        Made {
+    fn resources(directory: &Path) -> RunResources {
+        RunResources {
             run: "t".into(),
             directory: directory.into(),
             emulator: Process {
@@ -309,19 +309,19 @@ mod tests {
     #[test]
     fn a_record_is_read_back_as_it_was_written() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert_eq!(Made::read(directory.path()).unwrap(), None);
-        let made = made(directory.path());
-        made.write().expect("written");
-        assert_eq!(Made::read(directory.path()).unwrap(), Some(made.clone()));
-        assert!(made.remove().failed.is_empty());
-        assert!(!Made::copies().contains(&made));
+        assert_eq!(RunResources::read(directory.path()).unwrap(), None);
+        let resources = resources(directory.path());
+        resources.write().expect("written");
+        assert_eq!(RunResources::read(directory.path()).unwrap(), Some(resources.clone()));
+        assert!(resources.remove().failed.is_empty());
+        assert!(!RunResources::copies().contains(&resources));
     }
 
     #[test]
     fn a_garbled_record_is_named_and_nothing_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         fs::write(directory.path().join(RECORD), "{").expect("written");
-        let error = format!("{:#}", Made::read(directory.path()).expect_err("not a record"));
+        let error = format!("{:#}", RunResources::read(directory.path()).expect_err("not a record"));
         assert!(error.contains(RECORD), "{error}");
         assert!(directory.path().join(RECORD).exists());
     }
@@ -332,15 +332,15 @@ mod tests {
         let path = directory.path().join("control");
         let control =
             control::listen(&path, std::sync::Arc::new(|_: &str| anyhow::bail!("no"))).expect("free");
-        let made = Made { control: Some(control), ..made(directory.path()) };
-        made.write().expect("written");
-        let removal = made.remove();
+        let resources = RunResources { control: Some(control), ..resources(directory.path()) };
+        resources.write().expect("written");
+        let removal = resources.remove();
         assert!(removal.failed.is_empty(), "{removal:?}");
         assert_eq!(removal.removed, [format!("socket {}", path.display())]);
-        assert_eq!(Made::read(directory.path()).unwrap(), None);
+        assert_eq!(RunResources::read(directory.path()).unwrap(), None);
         fs::write(&path, "notes").expect("written");
         assert!(
-            made.remove().removed.is_empty() && path.exists(),
+            resources.remove().removed.is_empty() && path.exists(),
             "what came after the socket is not the run's"
         );
     }
@@ -351,9 +351,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let process = Process::of(i32::try_from(child.id()).expect("small"), false).expect("runs");
         let other = Process { start_ticks: process.start_ticks + 1, ..process };
-        let stays = Made { command: Some(other), ..made(directory.path()) }.remove();
+        let stays = RunResources { command: Some(other), ..resources(directory.path()) }.remove();
         assert!(stays.removed.is_empty() && process.is_alive(), "{stays:?}");
-        let ended = Made { command: Some(process), ..made(directory.path()) }.remove();
+        let ended = RunResources { command: Some(process), ..resources(directory.path()) }.remove();
         assert_eq!(ended.removed, [format!("process {}", process.pid)]);
         child.wait().expect("ended");
     }

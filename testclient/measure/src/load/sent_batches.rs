@@ -28,18 +28,18 @@ pub type Passenger = (u32, u64);
 
 /// Requests that left in one datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parcel {
+pub struct SentBatch {
     /// Running number of the first place.
     first: u64,
     /// How many places there are.
     count: usize,
 }
 
-impl Parcel {
+impl SentBatch {
     /// Of a request that has not left yet.
     const NONE: Self = Self { first: u64::MAX, count: 0 };
 
-    /// The parcel that an id names, as [`Ids::read`] takes it apart; `None` for that of a single request.
+    /// The batch that an id names, as [`Ids::read`] takes it apart; `None` for that of a single request.
     pub fn of_id((slot, first): (usize, u64)) -> Option<Self> {
         let count = slot ^ MARK;
         (1..=REQUESTS_MAX).contains(&count).then_some(Self { first, count })
@@ -52,7 +52,7 @@ impl Parcel {
 }
 
 /// Puts requests together, and knows where they are.
-pub struct Parcels {
+pub struct SentBatches {
     /// Most requests in one.
     size: usize,
     /// Who has which place; a place is used again after [`KNOWN`] others.
@@ -60,14 +60,14 @@ pub struct Parcels {
     /// Number of the next place.
     next: u64,
     /// By slot: what its request left in last.
-    latest: Vec<Parcel>,
+    latest: Vec<SentBatch>,
     /// What is ready to leave, and its servers. The memory is used again.
     ready: Vec<(Vec<u8>, usize)>,
     ready_count: usize,
 }
 
-impl Parcels {
-    /// Parcels of up to this many requests.
+impl SentBatches {
+    /// Batches of up to this many requests.
     pub fn new(size: usize) -> Self {
         Self {
             size,
@@ -87,19 +87,19 @@ impl Parcels {
 
     /// Sorts requests so that those stand side by side that travel together, the oldest first, each once.
     pub fn sort(&mut self, slots: &[Slot], leaving: &mut Vec<Passenger>) {
-        self.latest.resize(slots.len(), Parcel::NONE);
+        self.latest.resize(slots.len(), SentBatch::NONE);
         leaving.sort_unstable_by_key(|&(slot, number)| {
-            let (server, parcel) = self.way(slots, slot);
-            (server, parcel.first, number)
+            let (server, sent_batch) = self.way(slots, slot);
+            (server, sent_batch.first, number)
         });
         leaving.dedup();
     }
 
     /// Where a request goes, and what it left in before.
-    fn way(&self, slots: &[Slot], slot: u32) -> (u32, Parcel) {
+    fn way(&self, slots: &[Slot], slot: u32) -> (u32, SentBatch) {
         let index = slot as usize;
         let is_new = slots[index].first_sent == NEVER;
-        (slots[index].server, if is_new { Parcel::NONE } else { self.latest[index] })
+        (slots[index].server, if is_new { SentBatch::NONE } else { self.latest[index] })
     }
 
     /// Makes datagrams of sorted requests, as many as leave together; how many requests are in them.
@@ -117,14 +117,14 @@ impl Parcels {
             let count = rest.iter().take(self.size).take_while(goes_along).count().max(1);
             let (passengers, later) = rest.split_at(count);
             let (server, before) = way;
-            let parcel = if count == before.count { before } else { self.board(passengers) };
+            let sent_batch = if count == before.count { before } else { self.board(passengers) };
             let (datagram, to) = &mut self.ready[self.ready_count];
             *to = server as usize;
             datagram.clear();
             if count == 1 {
                 datagram.extend_from_slice(&slots[first as usize].datagram);
             } else {
-                batch.encode(format, ids.of(MARK | count, parcel.first), datagram);
+                batch.encode(format, ids.of(MARK | count, sent_batch.first), datagram);
             }
             self.ready_count += 1;
             rest = later;
@@ -133,14 +133,14 @@ impl Parcels {
     }
 
     /// Gives places to requests that have not travelled together before.
-    fn board(&mut self, passengers: &[Passenger]) -> Parcel {
-        let parcel = Parcel { first: self.next, count: passengers.len() };
-        for (place, &passenger) in parcel.places().zip(passengers) {
+    fn board(&mut self, passengers: &[Passenger]) -> SentBatch {
+        let sent_batch = SentBatch { first: self.next, count: passengers.len() };
+        for (place, &passenger) in sent_batch.places().zip(passengers) {
             self.passengers[place as usize % KNOWN] = passenger;
-            self.latest[passenger.0 as usize] = parcel;
+            self.latest[passenger.0 as usize] = sent_batch;
         }
-        self.next = parcel.places().end;
-        parcel
+        self.next = sent_batch.places().end;
+        sent_batch
     }
 
     /// The datagrams that [`Self::pack`] made.
@@ -166,7 +166,7 @@ mod tests {
     }
 
     struct Sender {
-        parcels: Parcels,
+        sent_batches: SentBatches,
         slots: Vec<Slot>,
         ids: Ids,
         format: Format,
@@ -174,18 +174,18 @@ mod tests {
 
     impl Sender {
         fn new(size: usize, format: Format, requests: &[(usize, u32)]) -> Self {
-            Self { parcels: Parcels::new(size), slots: slots(requests), ids: Ids::new(7), format }
+            Self { sent_batches: SentBatches::new(size), slots: slots(requests), ids: Ids::new(7), format }
         }
 
         /// Sends the requests of these slots: each datagram with its server.
         fn send(&mut self, slots: &[u32]) -> Vec<(Vec<u8>, usize)> {
             let mut leaving = slots.iter().map(|&slot| (slot, u64::from(slot))).collect();
-            self.parcels.sort(&self.slots, &mut leaving);
+            self.sent_batches.sort(&self.slots, &mut leaving);
             let (mut rest, mut sent) = (&leaving[..], Vec::new());
             while !rest.is_empty() {
-                let count = self.parcels.pack(&self.slots, rest, self.format, &self.ids);
+                let count = self.sent_batches.pack(&self.slots, rest, self.format, &self.ids);
                 rest = &rest[count..];
-                sent.extend(self.parcels.ready().map(|(datagram, server)| (datagram.to_vec(), server)));
+                sent.extend(self.sent_batches.ready().map(|(datagram, server)| (datagram.to_vec(), server)));
             }
             slots.iter().for_each(|&slot| self.slots[slot as usize].first_sent = 1);
             sent
@@ -194,9 +194,9 @@ mod tests {
         /// The slots in a datagram, and whether the ids lead back to them.
         fn aboard(&self, datagram: &[u8]) -> Vec<u8> {
             let id = decode_request(datagram, Accept::Auto).unwrap().id;
-            let parcel = self.ids.read(id).and_then(Parcel::of_id).expect("it is a parcel");
+            let sent_batch = self.ids.read(id).and_then(SentBatch::of_id).expect("it is a parcel");
             let found: Vec<u8> = requests(self.format, datagram).unwrap().map(|request| request[0]).collect();
-            let known = parcel.places().map(|place| self.parcels.passenger(place).unwrap());
+            let known = sent_batch.places().map(|place| self.sent_batches.passenger(place).unwrap());
             assert_eq!(known.map(|(slot, _)| slot as u8).collect::<Vec<_>>(), found);
             found
         }
@@ -255,8 +255,11 @@ mod tests {
         let mut sender = Sender::new(2, Format::Raw, &[(20, 0); 2]);
         let sent = sender.send(&[0, 1]);
         assert_eq!(sender.aboard(&sent[0].0), [0, 1]);
-        sender.parcels.next += KNOWN as u64 - 1;
-        assert_eq!((sender.parcels.passenger(0), sender.parcels.passenger(1)), (None, Some((1, 1))));
-        assert_eq!(sender.parcels.passenger(u64::MAX), None);
+        sender.sent_batches.next += KNOWN as u64 - 1;
+        assert_eq!(
+            (sender.sent_batches.passenger(0), sender.sent_batches.passenger(1)),
+            (None, Some((1, 1)))
+        );
+        assert_eq!(sender.sent_batches.passenger(u64::MAX), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The crew: agents that make the loads of a plan together.
+//! The pool: agents that make the loads of a plan together.
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -13,7 +13,7 @@ use super::share::share;
 use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked, Loader, Order, Work};
 use anyhow::{Context, Result, anyhow, bail};
-use violet_measure::load::Glimpse;
+use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 
 /// How long a connection and a greeting may take.
@@ -38,35 +38,35 @@ pub(super) struct Member {
 
 /// All agents of a run, in the order of the command line.
 #[derive(Debug)]
-pub struct Crew {
+pub struct AgentPool {
     pub(super) members: Vec<Member>,
     losses: Vec<String>,
     faults: Vec<String>,
 }
 
-/// A crew that has met: where it runs, and what should be known about it.
+/// A pool that has met: where it runs, and what should be known about it.
 pub struct Met {
-    /// The crew.
-    pub crew: Crew,
+    /// The pool.
+    pub pool: AgentPool,
     /// The agents' machines.
     pub machines: Vec<Machine>,
     /// Warnings, one sentence each.
     pub warnings: Vec<String>,
 }
 
-impl Crew {
+impl AgentPool {
     /// Greets all agents and reads their clocks.
     ///
     /// # Errors
     /// One sentence that names the agent and what would be right: a run with fewer agents is another run.
     pub fn meet(names: &[String], token: Option<&str>) -> Result<Met> {
         let mut met = Met {
-            crew: Self { members: Vec::new(), losses: Vec::new(), faults: Vec::new() },
+            pool: Self { members: Vec::new(), losses: Vec::new(), faults: Vec::new() },
             machines: Vec::new(),
             warnings: Vec::new(),
         };
         for name in names {
-            if met.crew.members.iter().any(|member| member.name == *name) {
+            if met.pool.members.iter().any(|member| member.name == *name) {
                 bail!("--agents names {name} twice");
             }
             let mut stream = connect(name)?;
@@ -75,7 +75,7 @@ impl Crew {
                 .with_context(|| format!("agent {name}: cannot measure the clock offset"))?;
             met.warnings.extend(offset.judge(name)?);
             stream.set_read_timeout(None).with_context(|| format!("agent {name}"))?;
-            met.crew.members.push(Member { name: name.clone(), stream, offset, is_lost: false });
+            met.pool.members.push(Member { name: name.clone(), stream, offset, is_lost: false });
         }
         Ok(met)
     }
@@ -118,8 +118,8 @@ impl Crew {
     }
 }
 
-impl Loader for Crew {
-    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&Glimpse)) -> Result<Phase> {
+impl Loader for AgentPool {
+    fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&PhaseProgress)) -> Result<Phase> {
         let ordered = self.give_orders(order);
         let (sender, news) = mpsc::channel();
         for &place in &ordered {
@@ -130,7 +130,7 @@ impl Loader for Crew {
         }
         drop(sender);
         let mut gathering = Gathering {
-            glimpses: vec![Glimpse::default(); self.members.len()],
+            by_agent: vec![PhaseProgress::default(); self.members.len()],
             parts: Vec::new(),
             left: ordered,
             heard: Instant::now(),
@@ -172,7 +172,7 @@ impl Loader for Crew {
 
 /// The news of a phase, as they come in.
 struct Gathering {
-    glimpses: Vec<Glimpse>,
+    by_agent: Vec<PhaseProgress>,
     parts: Vec<(String, Phase)>,
     left: Vec<usize>,
     heard: Instant,
@@ -182,59 +182,59 @@ impl Gathering {
     /// Until every agent has ended or is lost; why the phase failed, if an agent says so.
     fn gather(
         &mut self,
-        crew: &mut Crew,
+        pool: &mut AgentPool,
         news: &Receiver<(usize, io::Result<FromAgent>)>,
         limit: Option<Instant>,
         stop: &Stop,
-        watch: &mut dyn FnMut(&Glimpse),
+        watch: &mut dyn FnMut(&PhaseProgress),
     ) -> Option<String> {
         let (mut failure, mut is_stopping) = (None, false);
         while !self.left.is_empty() {
             if stop.is_set() && !std::mem::replace(&mut is_stopping, true) {
-                crew.tell(&self.left, &ToAgent::Stop);
+                pool.tell(&self.left, &ToAgent::Stop);
             }
             match news.recv_timeout(LOOK) {
                 Ok((place, message)) => {
                     self.heard = Instant::now();
                     match message {
-                        Ok(FromAgent::Glimpse { glimpse }) => {
-                            self.glimpses[place] = glimpse;
-                            watch(&sum_of(&self.glimpses));
+                        Ok(FromAgent::Progress { progress }) => {
+                            self.by_agent[place] = progress;
+                            watch(&sum_of(&self.by_agent));
                             continue;
                         }
                         Ok(FromAgent::Done { phase, faults }) => {
-                            let name = crew.members[place].name.clone();
+                            let name = pool.members[place].name.clone();
                             let named = |text: String| format!("agent {name}: {text}");
-                            crew.faults.extend(faults.into_iter().map(named));
+                            pool.faults.extend(faults.into_iter().map(named));
                             self.parts.push((name, *phase));
                         }
                         Ok(FromAgent::Failed { why }) => {
-                            failure = Some(format!("agent {}: {why}", crew.members[place].name));
+                            failure = Some(format!("agent {}: {why}", pool.members[place].name));
                         }
                         Ok(other) => {
-                            crew.lose(place, &format!("unexpected message during a phase: {other:?}"))
+                            pool.lose(place, &format!("unexpected message during a phase: {other:?}"))
                         }
-                        Err(error) => crew.lose(place, &error.to_string()),
+                        Err(error) => pool.lose(place, &error.to_string()),
                     }
                     self.left.retain(|&left| left != place);
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     let is_late = limit.is_some_and(|limit| limit < Instant::now());
                     if is_late || SILENCE_MAX < self.heard.elapsed() && limit.is_none() {
-                        self.give_up(crew);
+                        self.give_up(pool);
                     }
                 }
-                Err(RecvTimeoutError::Disconnected) => self.give_up(crew),
+                Err(RecvTimeoutError::Disconnected) => self.give_up(pool),
             }
         }
         failure
     }
 
-    fn give_up(&mut self, crew: &mut Crew) {
+    fn give_up(&mut self, pool: &mut AgentPool) {
         for place in std::mem::take(&mut self.left) {
-            crew.lose(place, "timed out waiting for the phase result");
+            pool.lose(place, "timed out waiting for the phase result");
             // Ends the thread that listens, and the load.
-            let _ = crew.members[place].stream.shutdown(std::net::Shutdown::Both);
+            let _ = pool.members[place].stream.shutdown(std::net::Shutdown::Both);
         }
     }
 }
@@ -243,29 +243,29 @@ impl Gathering {
 pub(super) fn hear(place: usize, mut stream: TcpStream, sender: &Sender<(usize, io::Result<FromAgent>)>) {
     loop {
         let message = receive::<FromAgent>(&mut stream);
-        let is_last = !matches!(message, Ok(FromAgent::Glimpse { .. } | FromAgent::Stage { .. }));
+        let is_last = !matches!(message, Ok(FromAgent::Progress { .. } | FromAgent::Stage { .. }));
         if sender.send((place, message)).is_err() || is_last {
             return;
         }
     }
 }
 
-/// All agents' glimpses as one.
-fn sum_of(glimpses: &[Glimpse]) -> Glimpse {
-    let mut sum = Glimpse::default();
-    for glimpse in glimpses {
-        sum.at_seconds = sum.at_seconds.max(glimpse.at_seconds);
-        sum.left_seconds = sum.left_seconds.into_iter().chain(glimpse.left_seconds).reduce(f64::max);
-        sum.offered += glimpse.offered;
-        sum.answered += glimpse.answered;
-        sum.good += glimpse.good;
-        sum.wrong += glimpse.wrong;
-        sum.timed_out += glimpse.timed_out;
-        sum.in_flight += glimpse.in_flight;
-        sum.answered_per_second += glimpse.answered_per_second;
+/// All agents' progress as one.
+fn sum_of(by_agent: &[PhaseProgress]) -> PhaseProgress {
+    let mut sum = PhaseProgress::default();
+    for progress in by_agent {
+        sum.at_seconds = sum.at_seconds.max(progress.at_seconds);
+        sum.left_seconds = sum.left_seconds.into_iter().chain(progress.left_seconds).reduce(f64::max);
+        sum.offered += progress.offered;
+        sum.answered += progress.answered;
+        sum.good += progress.good;
+        sum.wrong += progress.wrong;
+        sum.timed_out += progress.timed_out;
+        sum.in_flight += progress.in_flight;
+        sum.answered_per_second += progress.answered_per_second;
         // Percentiles do not add up; the worst says what there is to see.
-        sum.p50_ms = sum.p50_ms.max(glimpse.p50_ms);
-        sum.p99_ms = sum.p99_ms.max(glimpse.p99_ms);
+        sum.p50_ms = sum.p50_ms.max(progress.p50_ms);
+        sum.p99_ms = sum.p99_ms.max(progress.p99_ms);
     }
     sum
 }
@@ -364,29 +364,32 @@ mod tests {
     #[test]
     fn phases_are_merged_and_a_lost_agent_is_named() {
         let good = agent(|stream| {
-            send(stream, &FromAgent::Glimpse { glimpse: Glimpse { offered: 7, ..Glimpse::default() } })
-                .unwrap();
+            send(
+                stream,
+                &FromAgent::Progress { progress: PhaseProgress { offered: 7, ..PhaseProgress::default() } },
+            )
+            .unwrap();
             send(stream, &FromAgent::Done { phase: Box::new(fake::phase(30.0, 30, 0)), faults: Vec::new() })
                 .unwrap();
         });
         let bad = agent(|stream| stream.shutdown(std::net::Shutdown::Both).unwrap());
-        let Met { mut crew, machines, warnings } = Crew::meet(&[good, bad.clone()], None).unwrap();
+        let Met { mut pool, machines, warnings } = AgentPool::meet(&[good, bad.clone()], None).unwrap();
         assert_eq!(machines.len(), 2);
         assert!(warnings.len() == 2 && warnings[0].contains("clock offset is +3"), "{warnings:?}");
         let mut offered = 0;
         let stop = Stop::default();
-        let phase = crew.load(&order(None, 100), &stop, &mut |glimpse| offered = glimpse.offered).unwrap();
+        let phase = pool.load(&order(None, 100), &stop, &mut |progress| offered = progress.offered).unwrap();
         assert_eq!((phase.counts.good, offered), (30, 7));
-        let losses = crew.losses();
+        let losses = pool.losses();
         assert!(losses.len() == 1 && losses[0].starts_with(&format!("agent {bad} was lost")), "{losses:?}");
         // The other goes on alone.
-        assert_eq!(crew.load(&order(None, 100), &stop, &mut |_| {}).unwrap().counts.good, 30);
+        assert_eq!(pool.load(&order(None, 100), &stop, &mut |_| {}).unwrap().counts.good, 30);
     }
 
     #[test]
     fn what_is_no_agent_is_named_with_what_would_be_right() {
         let check = |name: &str, expected: &str| {
-            let message = Crew::meet(&[name.to_owned()], None).err().unwrap().to_string();
+            let message = AgentPool::meet(&[name.to_owned()], None).err().unwrap().to_string();
             assert!(message.contains(expected), "{message}");
         };
         check("nowhere", "expected HOST:PORT");
