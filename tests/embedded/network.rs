@@ -167,7 +167,7 @@ fn packed_bursts_are_received_as_one_and_told_apart_needs_root() {
 }
 
 fn is_settled(server: &Server) -> bool {
-    let stats: serde_json::Value = serde_json::from_str(&server.node().stats_json()).expect("JSON");
+    let stats: serde_json::Value = serde_json::from_str(&server.node().status.stats_json()).expect("JSON");
     stats["members_alive"] == 3 && stats["catching_up"] == false && stats["repair"]["unsettled"] == 0
 }
 

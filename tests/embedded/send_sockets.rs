@@ -44,7 +44,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
 }
 
 fn is_settled(server: &Server) -> bool {
-    let stats: serde_json::Value = serde_json::from_str(&server.node().stats_json()).expect("JSON");
+    let stats: serde_json::Value = serde_json::from_str(&server.node().status.stats_json()).expect("JSON");
     stats["members_alive"] == NODES && stats["catching_up"] == false && stats["repair"]["unsettled"] == 0
 }
 

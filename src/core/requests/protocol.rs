@@ -214,7 +214,7 @@ impl Protocol {
     }
 
     /// The memory of the completion records.
-    pub(crate) fn completion_bytes(&self) -> usize {
+    pub fn completion_bytes(&self) -> usize {
         match self {
             Self::Available(available) => available.reply_cache().bytes(),
             Self::Strict(strict) => strict.record_bytes(),

@@ -18,8 +18,8 @@ fn slow_start_is_reported_only_while_it_is_on_and_a_member_is_distant() {
         world.run_for(Duration::from_secs(5));
         let node = &world.hosts[0].process.as_ref().expect("it runs").node;
         for is_on in [true, false] {
-            node.report_slow_start(is_on);
-            assert_eq!(node.stats_json().contains(r#""wan_slow_start":true"#), is_on && is_distant);
+            node.status.report_slow_start(is_on);
+            assert_eq!(node.status.stats_json().contains(r#""wan_slow_start":true"#), is_on && is_distant);
         }
     }
 }

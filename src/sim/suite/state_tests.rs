@@ -10,7 +10,7 @@ use crate::world::World;
 use violet_link::Settings;
 
 fn unready(world: &World, node: usize) -> Option<String> {
-    world.hosts[node].process.as_ref().expect("it runs").node.unready()
+    world.hosts[node].process.as_ref().expect("it runs").node.status.unready()
 }
 
 #[test]
@@ -26,7 +26,12 @@ fn a_departed_member_stays_absent_when_idle() {
         let node = &world.hosts[0].process.as_ref().expect("it runs").node;
         let view = node.view();
         let members = 0..view.members().len() as u16;
-        assert_eq!(members.filter(|member| node.is_present(&view, *member)).count(), 3, "{:?}", world.now);
+        assert_eq!(
+            members.filter(|member| node.view.is_present(&view, *member)).count(),
+            3,
+            "{:?}",
+            world.now
+        );
         world.run_for(Duration::from_millis(100));
     }
 }
@@ -47,7 +52,7 @@ fn a_leaving_member_is_never_reported_down() {
     world.network.links.set_base(Settings { reorder, reorder_by, ..quiet() });
     let count = |world: &World, state: ReportedState| -> usize {
         let processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
-        processes.flat_map(|it| it.node.state().members).filter(|member| member.doing == state).count()
+        processes.flat_map(|it| it.node.status.state().members).filter(|member| member.doing == state).count()
     };
     for (left, node) in (1..).zip((3..7).rev()) {
         assert!(world.leave(node));
@@ -74,7 +79,7 @@ fn a_node_is_ready_with_its_data_and_stays_so_when_others_die() {
         world.run_for(Duration::from_millis(100));
         assert!((0..3).all(|node| unready(&world, node).is_none()), "at {:?}", world.now);
     }
-    let state = world.hosts[0].process.as_ref().expect("it runs").node.state();
+    let state = world.hosts[0].process.as_ref().expect("it runs").node.status.state();
     let down = state.members.iter().filter(|member| member.doing == ReportedState::Down);
     assert_eq!((state.members.len(), down.count(), state.syncing.0), (4, 1, 0));
     world.start(3);

@@ -53,14 +53,17 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
     );
     let mut response = Vec::new();
     for time in 1..200 {
-        assert!(node.answer_bulk(
+        assert!(node.bulk.answer_bulk(
             MemberId::PROGRAM,
             &legacy_request(&record(time, &[0; 10_000])),
             &mut |_, _, _| unreachable!(),
             &mut response
         ));
     }
-    assert!(node.should_delay_bulk(&legacy_request(&record(1, b"v"))) && !node.should_delay_bulk(&STATUS));
+    assert!(
+        node.bulk.should_delay_bulk(&legacy_request(&record(1, b"v")))
+            && !node.bulk.should_delay_bulk(&STATUS)
+    );
     assert_eq!(response[0], Kept::Stored.code());
     assert!(response[60..].iter().all(|code| *code == Kept::Refused.code()), "{response:?}");
 }

@@ -28,7 +28,7 @@ fn a_join_reads_the_log_in_order_and_no_value_by_itself() {
     for consistency in [Config::default().consistency, Consistency::Strict] {
         let mut cluster = filled(2, consistency, only_scans);
         assert_eq!(join(&mut cluster, 2), KEYS - 20);
-        assert_eq!((cluster.node(2).unsettled(), cluster.wrong_keys()), (0, Vec::new()));
+        assert_eq!((cluster.node(2).status.unsettled(), cluster.wrong_keys()), (0, Vec::new()));
     }
 }
 
@@ -52,7 +52,7 @@ fn a_node_whose_disk_is_too_small_stands_by_until_it_has_room() {
         cluster.world.join(2, 0);
         cluster.world.run_for(Duration::from_millis(50));
         cluster.world.hosts[2].fill_disk(true);
-        cluster.node(2).note_free_space(0);
+        cluster.node(2).capacity.note_free_space(0);
         cluster.rest(8);
         cluster
     };
@@ -61,11 +61,11 @@ fn a_node_whose_disk_is_too_small_stands_by_until_it_has_room() {
             < 20
     );
     let mut cluster = join_with_full_disk(Bugs::default());
-    assert!(cluster.node(2).is_standing_by());
-    assert_eq!(cluster.node(2).redundancy().under_replicated, 64);
+    assert!(cluster.node(2).planner.is_standing_by());
+    assert_eq!(cluster.node(2).status.redundancy().under_replicated, 64);
     assert_eq!(cluster.put(KEYS - 20..KEYS + 20), 40);
     cluster.world.hosts[2].fill_disk(false);
-    cluster.node(2).note_free_space(1 << 30);
+    cluster.node(2).capacity.note_free_space(1 << 30);
     cluster.rest(10);
     assert_eq!((cluster.node(2).replica().usage().keys, cluster.wrong_keys()), (KEYS, Vec::new()));
 }
@@ -75,8 +75,8 @@ fn a_leave_onto_a_nearly_full_disk_is_refused() {
     let mut cluster = Cluster::start_with(2, Config { replicas: 1, ..Config::default() }, Bugs::default());
     cluster.put(0..KEYS);
     for (free_bytes, fits) in [(0, false), (1 << 30, true)] {
-        cluster.node(0).note_free_space(free_bytes);
+        cluster.node(0).capacity.note_free_space(free_bytes);
         cluster.rest(2);
-        assert_eq!(cluster.node(1).begin_leaving().is_ok(), fits);
+        assert_eq!(cluster.node(1).planner.begin_leaving().is_ok(), fits);
     }
 }

@@ -15,12 +15,12 @@ fn a_hung_disk_sends_snapshots_and_dumps_to_the_other_copies() {
     cluster.world.set_disk(2, DiskState::Hung);
     let refusal = |node: &Node, action| {
         let (request, mut response) = (snapshot::Request { pin: 1, action }.encode(), Vec::new());
-        node.answer_snapshot(&request, &mut |_, _, _| panic!("this read would hang"), &mut response);
-        assert_eq!(node.bulk_commit_offset(MemberId::PROGRAM, &request), None);
+        node.bulk.answer_snapshot(&request, &mut |_, _, _| panic!("this read would hang"), &mut response);
+        assert_eq!(node.bulk.bulk_commit_offset(MemberId::PROGRAM, &request), None);
         Refusal::of_code(response[0])
     };
     let holds_dump =
-        |node: &Node| node.bulk_commit_offset(MemberId::PROGRAM, &Summary::request(&[0])).is_some();
+        |node: &Node| node.bulk.bulk_commit_offset(MemberId::PROGRAM, &Summary::request(&[0])).is_some();
     assert_eq!(refusal(cluster.node(2), snapshot::Action::Pin), None);
     assert!(holds_dump(cluster.node(2)));
     cluster.rest(4);

@@ -281,7 +281,7 @@ fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
         ["{}", r#"{"over_ms":3}"#, &format!(r#"{{"key":"{hex}"}}"#)].map(|query| {
             let (request, mut response) =
                 ([&[crate::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
-            assert!(node.answer_bulk(
+            assert!(node.bulk.answer_bulk(
                 crate::ids::MemberId::PROGRAM,
                 &request,
                 &mut |_, _, _| Ok(()),

@@ -66,7 +66,7 @@ fn check_client(requests: impl Fn(u64, u64) -> Vec<Vec<u8>>) {
         })
     }));
     assert_eq!(attempts, [&[Some(2); 6][..], &[Some(1); 14]].concat());
-    assert!(cluster.node(0).stats_json().contains(r#""fallbacks":["send-segments=off"]"#));
+    assert!(cluster.node(0).status.stats_json().contains(r#""fallbacks":["send-segments=off"]"#));
 }
 
 #[test]

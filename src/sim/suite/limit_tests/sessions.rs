@@ -37,7 +37,7 @@ fn a_connection_frees_its_results_and_records_on_every_replica() {
         let expected: String = (0..4_000).map(|it| format!("{}\r\n", it / 20 + 1)).collect();
         assert!(cluster.0.sessions[connection].received == expected.as_bytes(), "{mode:?}");
         for node in (0..3).map(|node| cluster.node(node)) {
-            let records = if mode == DEFAULT { 0 } else { node.completion_bytes() };
+            let records = if mode == DEFAULT { 0 } else { node.protocol().completion_bytes() };
             let bytes = [node.replica().numbers.bytes(), records];
             assert!(bytes.iter().all(|bytes| *bytes < 4_000), "{mode:?}: {bytes:?}");
         }

@@ -93,7 +93,7 @@ fn a_write_that_is_retried_on_another_stream_executes_once() {
 #[test]
 fn a_stream_needs_the_client_key_for_every_request() {
     let mut cluster = Cluster::new(1, KEYED);
-    let tag = cluster.node(0).cluster_tag().unwrap();
+    let tag = cluster.node(0).metadata.cluster_tag().unwrap();
     let signed = |key: &[u8], nonce| {
         let mut signer = Signer::new(AccessKey::client(key).unwrap(), tag.mark([nonce; 16]));
         let (proof, mut set) = (signer.proof().to_vec(), streamed(1, Verb::Set, b"v"));

@@ -85,16 +85,18 @@ fn a_refusal_names_the_smallest_disk_that_works() {
 fn a_floor_without_a_scope_holds_until_a_merge_and_then_leaves_the_log() {
     let mut disk = filled();
     let (node, mut plane) = start_with(&config(64), &mut disk, at(1)).unwrap();
-    node.persisted.lock().cluster = 7;
+    let mut persisted = node.metadata.persisted();
+    persisted.cluster = 7;
+    node.metadata.restore(persisted);
     node.replica.raise_floor(20);
-    node.persist_all();
+    node.metadata.persist_all();
     run(&mut plane, &mut disk, at(1));
 
     let (node, mut plane) = start_with(&config(64), &mut disk, at(2)).unwrap();
     assert!(node.replica.eviction.floors() == Floors::from_iter([(7, 20)]) && !has(&node, 0));
     node.replica.sweep_evicted(false);
     node.replica.widen_scope(&Floors::from_iter([(8, 0)]));
-    node.persist_all();
+    node.metadata.persist_all();
     (2..200).for_each(|seconds| run(&mut plane, &mut disk, at(seconds)));
 
     // An older release takes the highest floor that it finds.
