@@ -143,6 +143,9 @@ const BEGINNINGS: &[(&str, Group)] = &[
 /// Kernel calls by which threads wait for each other; only the frames around them tell which group they belong to.
 const FUTEX: [&str; 2] = ["sys_futex_[k]", "syscall"];
 
+/// Functions that only pass a call on, so that their samples belong to the caller's group.
+const WRAPPERS: [&str; 2] = ["cluster::Link::send_message", "cluster::Link::send_notice"];
+
 /// The group of one frame by itself.
 fn of_frame(frame: &str) -> Option<Group> {
     let of = |table: &[(&str, Group)], is_it: &dyn Fn(&str) -> bool| {
@@ -151,6 +154,9 @@ fn of_frame(frame: &str) -> Option<Group> {
     if let Some(name) = frame.strip_suffix(KERNEL) {
         let call = name.strip_prefix("sys_").and_then(|call| of(CALLS, &|name| name == call));
         return call.or_else(|| of(KERNEL_FUNCTIONS, &|known| known == name));
+    }
+    if WRAPPERS.contains(&frame) {
+        return None;
     }
     of(CALLS, &|name| name == frame).or_else(|| of(BEGINNINGS, &|start| frame.starts_with(start)))
 }

@@ -1,7 +1,7 @@
 //! Matches the frames of functions that were moved or renamed between two builds.
 //!
 //! A short name has no folders, so moving a module needs nothing here. Otherwise two frames match if each occurs in only
-//! one profile, they differ only by a [rename](RENAMES) or a [move within `node`](is_moved), and neither has another match.
+//! one profile, they differ only by a [rename](RENAMES) or a [move out of `Node`](is_moved), and neither has another match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,12 @@ const RENAMES: &[(&str, &str)] = &[
     ("_there", "_present"),
     ("glance", "peek"),
     ("comes_back_within", "absence_max"),
+    ("answer_peer", "send_message"),
 ];
+
+/// Where the methods that `Node` had in release 0.4.0 are now.
+const HOMES: [&str; 5] =
+    ["node::", "cluster::Link::", "replica::Replica::", "requests::Protocol::", "requests::Shared::"];
 
 /// Gives the frames of `stacks` the names that they have in `other`. Either may be from the older build.
 pub fn with_names_of(stacks: &Stacks, other: &Stacks) -> Stacks {
@@ -72,7 +77,8 @@ fn function(frame: &str) -> String {
 fn is_moved(from: &str, to: &str) -> bool {
     match from.strip_prefix("node::") {
         Some(rest) => {
-            to.starts_with("node::") && (rest.starts_with("Node::") || rest.starts_with(char::is_lowercase))
+            HOMES.iter().any(|home| to.starts_with(home))
+                && (rest.starts_with("Node::") || rest.starts_with(char::is_lowercase))
         }
         // Methods in an SVG have no module.
         None => from.starts_with("Node::") && to.starts_with(char::is_uppercase),
@@ -101,7 +107,12 @@ mod tests {
             ],
             [
                 "violet_core::node::Node::comes_back_within",
-                "violet_core::node::context::NodeContext::absence_max",
+                "violet_core::node::metadata::Metadata::absence_max",
+            ],
+            ["violet_core::node::Node::answer_peer", "violet_core::cluster::link::Link::send_message"],
+            [
+                "violet_core::node::Node::with_output_commit",
+                "violet_core::replica::Replica::with_output_commit",
             ],
             ["violet_core::cluster::Accord::on_evicted", "violet_core::cluster::ClusterConfig::on_removed"],
             ["violet_store::storage::Record::is_set", "violet_store::storage::Record::is_siblings"],
