@@ -309,7 +309,7 @@ pub struct Greeting {
     pub denies: Option<SocketAddr>,
     /// The receiver's cluster is not the sender's: it looks for a member that had the sender's address before.
     pub is_other_cluster: bool,
-    /// The cluster's last change of the replica count ([`crate::node::Node::replicas_change`]).
+    /// The cluster's last change of the replica count (`Metadata::replicas_change`).
     pub replicas_change: u64,
     /// Its settings that members must have in common. Empty to be written: the cluster config has them.
     pub settings: Vec<(String, String)>,

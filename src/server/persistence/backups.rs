@@ -37,7 +37,7 @@ const LAST_LOOKS_MAX: usize = 1_000;
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
 /// Direct I/O needs offsets, lengths and addresses that are multiples of this.
 const BLOCK_BYTES: usize = 4 << 10;
-/// See [`Node::take_heads`].
+/// See `BackupService::take_heads`.
 const HEADS_FILE: &str = "heads";
 
 /// The directory of the segments.

@@ -68,7 +68,7 @@ pub struct ClusterTag {
     pub is_listed: bool,
     /// The sender's cluster ID; 0 if it has none yet.
     pub cluster: u64,
-    /// How many replicas the cluster has changed to ([`crate::node::Node::replicas_change`]).
+    /// How many replicas the cluster has changed to (`Metadata::replicas_change`).
     pub replicas: u64,
 }
 

@@ -30,7 +30,7 @@ pub(super) enum Pending {
 }
 
 impl Strict {
-    /// See [`Node::recover`](crate::node::Node::recover).
+    /// See `RepairDriver::recover`.
     ///
     /// # Errors
     /// This node has no basis for a plan yet.
