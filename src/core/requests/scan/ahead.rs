@@ -1,7 +1,9 @@
-//! Lists distant copies ahead of a scan's cursor, so that one round trip serves many pages.
+//! Prefetches key names from distant members ahead of a scan's cursor, so that one round trip serves many pages.
 //!
-//! A *round* asks several members for several listings each. Their names wait here, with the kept survey. A scan promises only the
-//! keys that have existed since its start, so an early listing is as good as a late one. What a round misses is listed on demand.
+//! A *listing* is one request to a member for the key names in some of its partition copies; the response has one
+//! *part* per copy reached. A *round* asks several members for several listings each. The parts are buffered here, with
+//! the scan's cached survey (the members' reports on their copies). A scan promises only the keys that have existed
+//! since its start, so an early listing is as good as a late one. What a round misses is listed on demand.
 //!
 //! Invariant: a part is used only for the member, stamp and position that it was requested with.
 
@@ -15,38 +17,38 @@ use crate::sorted::VecMap;
 use std::collections::VecDeque;
 use violet_client::wire::item::NAME_BYTES_MAX;
 
-/// The names that one scan keeps or has asked for.
+/// The limit on the bytes of key names that one scan has buffered or requested ahead.
 const AHEAD_BYTES_MAX: usize = 192 << 10;
-/// The listings that a round asks of one member. They arrive as one burst.
+/// The most listings that a round requests from one member. Their responses arrive as one burst.
 pub(super) const MEMBER_LISTINGS_MAX: u64 = 4;
 
 const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize && MEMBER_LISTINGS_MAX.is_power_of_two());
 
-/// Names a request within its step: the member, and a number below [`MEMBER_LISTINGS_MAX`].
+/// Identifies a request within one step of a page: the member asked, and a number below [`MEMBER_LISTINGS_MAX`].
 pub(super) type Slot = (MemberId, u64);
 type CopyId = (u16, MemberId, Stamp);
 
-/// What a scan has listed ahead under one survey.
+/// The key names that a scan has prefetched since its latest survey.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
-    /// The sources by partition. They are chosen once, because the nearest replica changes with the measured RTTs.
+    /// The copies to list, by partition. They are chosen once, because the nearest replica changes with the measured RTTs.
     pub(super) plan: VecMap<u16, Vec<Source>>,
     copies: VecMap<CopyId, ListedCopy>,
     pub(super) pace: Pace,
-    /// The listings of this round that have reached a limit, and the whole copies in them.
+    /// How many listings of this round were truncated, and how many complete copies they contained.
     full: (usize, usize),
 }
 
-/// What a scan has learned about its data and links. It outlives a survey.
+/// The estimates that size a scan's prefetch rounds. They carry over from one survey to the next.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// The copies that are expected to fit one listing.
+    /// How many copies are expected to fit in one listing.
     copies: usize,
-    /// The listings that one copy may need.
+    /// How many listings one copy is expected to need.
     depth: usize,
-    /// At most [`AHEAD_BYTES_MAX`], and less after a round that was too much for the links.
+    /// The prefetch budget: at most [`AHEAD_BYTES_MAX`], and halved when over a third of a round's requests time out.
     bytes: usize,
-    /// The requests of the last round.
+    /// The number of requests in the last round.
     asked: usize,
 }
 
@@ -58,16 +60,16 @@ impl Default for Pace {
 
 #[derive(Debug, Default)]
 struct ListedCopy {
-    /// Each continues the one before it.
+    /// The buffered parts. Each begins at the position where the previous one ended.
     parts: VecDeque<PackedPart>,
-    /// It includes those that the cursor has passed.
+    /// The number of parts received, including those that the cursor has passed.
     received: usize,
 }
 
 #[derive(Debug)]
 struct PackedPart {
     position: u64,
-    /// Each follows its length byte.
+    /// The key names, each prefixed with a length byte.
     names: Box<[u8]>,
     next: Option<u64>,
 }
@@ -91,11 +93,11 @@ impl PackedPart {
     }
 }
 
-/// The distant listings for one page.
+/// The prefetched listings that one page can use.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) listings: Listings,
-    /// The partitions from the cursor on that they cover.
+    /// The sources of the partitions that `listings` covers, starting at the cursor.
     pub(super) plan: Plan,
     /// The page has room for a partition that is not listed yet.
     pub(super) is_short: bool,
@@ -106,7 +108,7 @@ impl Ahead {
         Self { pace, ..Self::default() }
     }
 
-    /// Drops what a cursor has passed.
+    /// Drops the buffered parts that the cursor has passed.
     pub(super) fn advance(&mut self, cursor: &Cursor) {
         let current: Vec<_> =
             copies_of(cursor, cursor.partition, self.sources(cursor).next().map_or(&[], |it| it.1)).collect();
@@ -119,7 +121,7 @@ impl Ahead {
         });
     }
 
-    /// What is here of the page at a cursor, which covers at most `width` partitions.
+    /// Collects the prefetched parts for the page at `cursor`, which covers at most `width` partitions.
     pub(super) fn find(&self, cursor: &Cursor, width: usize, is_far: impl Fn(MemberId) -> bool) -> Found {
         let (mut found, mut bytes) = (Found::default(), 0);
         // A page inside a partition has one source.
@@ -145,7 +147,7 @@ impl Ahead {
         found
     }
 
-    /// The requests for what the scan needs next. Parts that it needs later make room for them.
+    /// Returns the requests of the next round. Buffered parts that the scan needs only later are dropped to make room.
     pub(super) fn begin_round(
         &mut self,
         cursor: &Cursor,
@@ -184,7 +186,7 @@ impl Ahead {
         requests
     }
 
-    /// Keeps the response to one of those requests.
+    /// Buffers the response to a request from [`Self::begin_round`].
     pub(super) fn on_listed(&mut self, member: MemberId, request: &ListRequest, mut parts: &[Part]) {
         if let [whole @ .., Part { next: Some(_), .. }] = parts {
             self.full = (self.full.0 + 1, self.full.1 + whole.len());
@@ -206,14 +208,14 @@ impl Ahead {
         }
     }
 
-    /// The round has timed out with this many requests unanswered.
+    /// Handles the timeout of a round: halves the budget if over a third of its requests are unanswered.
     pub(super) fn on_timeout(&mut self, unanswered: usize) {
         if self.pace.asked < 3 * unanswered {
             self.pace.bytes = (self.pace.bytes / 2).max(NAMES_BYTES_MAX);
         }
     }
 
-    /// Aims at listings that are three quarters full, since the rest of a full one costs another round.
+    /// Sizes the next round. It aims at listings that are three quarters full, since a truncated one costs another round.
     fn adapt(&mut self) {
         let ((listings, copies), pace) = (std::mem::take(&mut self.full), &mut self.pace);
         let fitting = (3 * copies)

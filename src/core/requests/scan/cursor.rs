@@ -16,9 +16,9 @@ use crate::ids::{MemberId, Token};
 use crate::peer::scan::Stamp;
 use std::ops::Range;
 
-/// The partitions of one page. Their survey takes about as many bytes as a page.
+/// The most partitions that one page covers. Their survey takes about as many bytes as a page.
 pub const WIDTH_MAX: u16 = 512;
-/// The members that list for one page, and so the sources of one partition: twice the most replicas.
+/// The most members that list keys for one page, and so the most sources of one partition: twice the maximum replica count.
 pub const SOURCES_MAX: usize = 14;
 
 const LAYOUT: u8 = 1;
@@ -33,7 +33,7 @@ pub struct Cursor {
     pub(super) width: u16,
     /// The copies of `partition` that remain to be listed; none before its survey.
     pub(super) sources: Vec<Source>,
-    /// The engine's cursor in the first of them.
+    /// The storage engine's cursor within the first of `sources`.
     pub(super) position: u64,
     /// The ID under which nodes keep their surveys for this scan.
     pub(super) scan: Option<Token>,

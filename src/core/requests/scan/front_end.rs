@@ -29,13 +29,13 @@ use violet_client::wire::batch::pieces::{self, Overflow};
 use violet_client::wire::scan::{DISABLED, INCOMPLETE, Page, Query, Report};
 use violet_client::{Status, Value, wire};
 
-/// The pages in progress on one node. Further requests are shed.
+/// The most pages in progress on one node. Further requests are shed.
 pub const PAGES_MAX: usize = 64;
 /// An obstacle is reported only after this long, which outlasts a failover or a false suspicion.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// A page that still waits for a member after this long is given up.
 const PAGE_MAX: Duration = Duration::from_secs(3);
-/// What a round of listing ahead may take beyond the RTT, for disk reads and the transfer.
+/// The time that a prefetch round may take beyond the RTT, for disk reads and the transfer.
 const ROUND_TIME: Duration = Duration::from_millis(200);
 
 /// A client's request for a page.
@@ -47,14 +47,15 @@ pub(super) struct PageOp {
     prefix: Vec<u8>,
     cursor: Cursor,
     step: Step,
-    /// The survey that its plan rests on, which an earlier page may have made.
+    /// The survey on which the page's plan is based. An earlier page may have made it.
     surveyed: Option<Surveyed>,
     /// The requests of this step that have no response yet.
     waiting: VecMap<Slot, Request>,
     /// In sync mode, the log offset that this node's own listing depends on.
     required: u64,
-    /// It begins a scan, or follows the end of this node's survey. Other pages must advance the cursor, or a client that changes
-    /// its node for each would never finish.
+    /// Whether the page may leave the cursor where it is: only at the start of a scan, or past the end of this node's
+    /// cached survey. Other pages must advance it, or a client that asks a different node for each page would never
+    /// finish.
     may_be_empty: bool,
     wants_report: bool,
     /// The members that the latest survey did not reach.
@@ -63,7 +64,7 @@ pub(super) struct PageOp {
 
 #[derive(Debug)]
 enum Step {
-    /// It is new, or has met an obstacle.
+    /// The page is new, or waits to retry after an [`Obstacle`].
     Idle,
     Survey(Surveyed),
     /// A round of listing ahead, with the plan that the page follows if that fails.
@@ -275,7 +276,7 @@ impl Scanner<'_> {
         found
     }
 
-    /// Asks for the listings that were not found ahead.
+    /// Requests the listings that were not prefetched.
     fn begin_listings(&self, turn: &mut Turn<'_>, mut op: Box<PageOp>, plan: Plan, found: Found) {
         let (plan, listings) =
             if found.plan.is_empty() { (plan, Listings::new()) } else { (found.plan, found.listings) };
@@ -315,7 +316,7 @@ impl Scanner<'_> {
                 peer.note_asked(turn.now);
                 self.send(turn, to, &Notice::Scan(token, request));
             } else {
-                // Its release is not known yet.
+                // The member's frame version is not known yet.
                 self.shared.send(turn, to, &Message::Ping);
             }
         }
@@ -370,7 +371,7 @@ impl Scanner<'_> {
         self.shared.await_replies(turn, batch);
     }
 
-    /// A request adds the number of its [`Slot`] to the token of its step.
+    /// Allocates the token of a step. Each of the step's requests adds the number of its [`Slot`] to it.
     pub(super) fn new_token(&self) -> Token {
         self.scans.pages.token().wrapping_add(self.scans.first_token).wrapping_mul(MEMBER_LISTINGS_MAX)
     }

@@ -1,6 +1,7 @@
 //! Answers the requests of a scan's front end, which may be this node.
 //!
-//! Invariant: names leave only if their copy still has its stamp after they were read, and only once that state is committed.
+//! Invariant: key names are sent only if their copy still has its stamp after they were read, and only once that state
+//! is committed.
 
 use super::Scanner;
 use super::cursor::WIDTH_MAX;
@@ -15,11 +16,12 @@ use crate::requests::shared::pending::Next;
 use crate::requests::strict::Strict;
 use crate::time::{Duration, Instant};
 
-/// The listings that wait for the disk or for backups. Further requests are ignored, and their front ends resend them.
+/// The most listings that may wait for the disk or for backups. Further requests are ignored, and their front ends
+/// resend them.
 pub const LISTINGS_MAX: usize = 32;
 /// A listing that has taken this long starts no more disk reads.
 const READ_FOR: Duration = Duration::from_millis(20);
-/// Tells the token of a listing from those of the other waiters for the disk.
+/// Set in the token of a listing, to distinguish its disk reads from those of other requests.
 const LISTING_BIT: Token = 1 << 63;
 
 /// A listing and who has asked for it.
@@ -80,7 +82,7 @@ impl Scanner<'_> {
         read.waiter.is_some_and(|token| token & LISTING_BIT != 0)
     }
 
-    /// Takes the result of such a read, which is `None` after an I/O error.
+    /// Handles the result of a listing's disk read. `bytes` is `None` after an I/O error.
     pub(crate) fn on_cold_read(&self, turn: &mut Turn<'_>, read: &ColdRead, bytes: Option<&[u8]>) {
         let value = bytes.filter(|bytes| read.value.matches(bytes));
         if value.is_none() {
@@ -98,7 +100,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Checks a listing's round, or drops it if it has waited too long.
+    /// Polls the backup round that a listing waits for, or drops the listing if it has waited too long.
     pub(super) fn on_listing_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         if let Some(((), Some(op))) = self.scans.listings.update(token, |_| (Next::Remove, ()))
             && op.round.is_some()

@@ -13,7 +13,7 @@ use crate::requests::shared::pending::Next;
 use crate::time::{Duration, Instant};
 use std::ops::Range;
 
-/// Further scans survey for each page.
+/// The most surveys that a node caches. Further scans repeat their survey for each page.
 pub const KEPT_SURVEYS_MAX: usize = 16;
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
@@ -28,7 +28,8 @@ pub(super) struct Surveyed {
 }
 
 impl Scanner<'_> {
-    /// Whether a survey is slow, and every member accepts a cursor that names one.
+    /// Whether to cache a survey: the cache has room, a live member is distant, and all live members accept cursors
+    /// with a scan ID.
     pub(super) fn keeps_surveys(&self, turn: &Turn<'_>) -> bool {
         let others = || {
             (0..)

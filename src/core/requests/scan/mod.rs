@@ -61,7 +61,7 @@ impl Scans {
     }
 }
 
-/// Those tables with the state that their handlers use.
+/// The [`Scans`] tables together with the node state that their handlers use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scanner<'a> {
     pub(super) scans: &'a Scans,

@@ -60,7 +60,7 @@ impl Scanner<'_> {
         missed.map(|(_, member)| member.address).collect()
     }
 
-    /// Plans the window up to its first obstacle, which is an error only at the start.
+    /// Chooses the sources of the partitions in `window`, up to the first obstacle. Fails only if it can plan no partition.
     pub(super) fn plan(
         &self,
         turn: &Turn<'_>,
@@ -88,7 +88,8 @@ impl Scanner<'_> {
         Ok(plan)
     }
 
-    /// A side without a majority must assume that the others are running, and have keys that it lacks.
+    /// Checks that this node has joined, is not fenced and reaches a majority. A minority must assume that the other
+    /// members are running and have keys that it lacks.
     fn check_connected(&self, turn: &Turn<'_>, surveys: &Surveys) -> Result<(), Obstacle> {
         let condition = self.shared.states.condition();
         if !condition.has_joined() || condition.is_fenced() {
@@ -147,7 +148,8 @@ impl Scanner<'_> {
         }
     }
 
-    /// The best copy, and every current one that differs. Among equals it prefers this node, near ones, and those that are `listing`.
+    /// Chooses the best copy, and every current one with different records. Among equal copies it prefers this node,
+    /// then near members, then those in `listing`, which already list for this page.
     fn choose_copies(
         &self,
         turn: &Turn<'_>,
