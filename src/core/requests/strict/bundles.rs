@@ -20,13 +20,13 @@ use smallvec::SmallVec;
 use std::mem::ManuallyDrop;
 use violet_client::{Key, Response};
 
-/// Keys that are prefetched together. More would evict each other from the L1 cache before they are used.
+/// The most keys that are prefetched together. More would evict each other from the L1 cache before they are used.
 pub(super) const STAGE_KEYS: usize = 16;
 
 /// One item per key of a prefetch stage, on the stack.
 type Stage<T> = SmallVec<[T; STAGE_KEYS]>;
 
-/// What a handler sends when it ends. The default collects nothing, so every body leaves at once.
+/// Collects a handler's messages and replies, to send them when it ends. With the default value, each is sent at once.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     bundles: Option<Vec<Bundle>>,
@@ -39,15 +39,16 @@ pub(super) struct Output {
 #[derive(Debug)]
 struct Bundle {
     to: Id,
-    /// That member's index in the view.
+    /// The receiver's index in the view.
     index: u16,
-    /// The log offset that it waits for, or 0. Bodies that need no fsync have a bundle of their own.
+    /// The log offset that must be fsynced before the bundle is sent, or 0. Bodies that need no fsync have their own
+    /// bundle.
     after_offset: u64,
     bodies: Entries,
 }
 
 impl Output {
-    /// The default for a single request. It never owns anything, and dropping it would cost 1% of a GET.
+    /// The unbuffered output for a single request. It never owns anything, and dropping it would cost 1% of a GET.
     #[inline]
     pub(super) fn immediate() -> ManuallyDrop<Self> {
         ManuallyDrop::new(Self::default())
@@ -71,7 +72,8 @@ impl Strict {
         }
     }
 
-    /// Runs the handler of a batch. Its reads also share an epoch check, or with `backups` a round.
+    /// Runs the handler of a batch with bundled output. Its reads share an epoch check, or with `backups` a replication
+    /// round.
     pub(super) fn batching(&self, turn: &mut Turn<'_>, handler: impl FnOnce(&mut Turn<'_>, &mut Output)) {
         self.bundling(turn, |turn, output| {
             output.reads = Some(Box::default());
@@ -168,7 +170,7 @@ impl Strict {
         });
     }
 
-    /// Returns whether there are any.
+    /// Prefetches the keys in `bodies`. Returns `false` if `bodies` is empty.
     fn prefetch_bodies<'a>(&self, turn: &Turn<'_>, bodies: impl Iterator<Item = &'a [u8]>) -> bool {
         let (mut keys, mut is_any) = (Stage::<(u16, Key)>::new(), false);
         for bytes in bodies {
@@ -189,7 +191,7 @@ impl Strict {
         is_any
     }
 
-    /// Starts loading what requests for these keys will touch.
+    /// Prefetches into the CPU cache the memory that requests for these keys will touch.
     pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = (u16, &'a Key)>) {
         let keys = keys.inspect(|(partition, _)| self.slots.prefetch(*partition));
         self.shared.replica.prefetch(&keys.collect::<Stage<_>>());

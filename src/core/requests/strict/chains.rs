@@ -22,9 +22,9 @@ pub type Epoch = u64;
 /// The voters, each with the [directory](Process::directory) that holds its votes.
 pub type Voters = VecMap<Id, u64>;
 
-/// Members that a chain remembers as sources for a recovery.
+/// The most former members that a chain remembers as sources for a recovery. An empty chain remembers one more.
 const FORMER_MAX: usize = 2;
-/// A chain keeps its old members until the new ones have joined, one at a time.
+/// The longest chain. It exceeds the replica limit because old members stay until the new ones have joined, one at a time.
 pub const CHAIN_MAX: usize = REPLICAS_MAX + 1;
 
 /// One run of a member.
@@ -53,18 +53,18 @@ impl Process {
 /// A member as the register lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The only process that may act for it.
+    /// The only process that may act as this member.
     pub process: Process,
-    /// The epoch that first listed that process. Its predecessors have never known this one.
+    /// The epoch that first listed `process`. The member's earlier processes have never seen this epoch.
     pub since: Epoch,
-    /// It is reachable, and may join chains.
+    /// Whether the member is reachable and may join chains.
     pub is_active: bool,
 }
 
 /// The replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chain {
-    /// The register's epoch when it last changed.
+    /// The register's epoch at the last change of this chain.
     pub epoch: Epoch,
     /// From head to tail. Either all are active or none is. Empty if all have lost data.
     pub members: Ids,
@@ -77,7 +77,7 @@ pub struct Chain {
 /// The value of the register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chains {
-    /// Random; nodes of different registers never cooperate.
+    /// The register's random ID. Nodes of different registers never cooperate.
     pub register: u64,
     /// The number of this value.
     pub epoch: Epoch,
@@ -85,35 +85,35 @@ pub struct Chains {
     pub members: VecMap<Id, Member>,
     /// Who decides on the next value.
     pub voters: Voters,
-    /// By partition.
+    /// The chains, indexed by partition.
     pub chains: Vec<Chain>,
-    /// Set with `backups`.
+    /// The masters' logs, with `backups` only.
     pub logs: Option<Logs>,
 }
 
 /// What the voters decide on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// The first value.
+    /// Creates the register's first value.
     Found(Founding),
-    /// Any later one.
+    /// Derives the next value from the current one.
     Update(Update),
-    /// The first value with `backups`.
+    /// Creates the register's first value in a cluster with `backups`.
     FoundWithLogs(Founding),
-    /// A later one that also changes logs.
+    /// An update that also changes the masters' logs.
     UpdateLogs(Update, LogUpdate),
-    /// A later one with the result of comparing copies, by partition. Since frame version 6.
+    /// An update with each partition's result of comparing copies. Since frame version 6.
     Resume(Update, Vec<Choice>),
 }
 
 /// The next members of a chain whose members have all stopped. It takes at most three bytes, so a frame holds all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Choice {
-    /// What the update alone gives.
+    /// The chain stays as the [`Update`] leaves it.
     Default,
-    /// A bit for each of its [holders](Chain::holders).
+    /// A bitmap that selects among the chain's [holders](Chain::holders).
     Holders(u16),
-    /// The one with this index in [`Chains::members`].
+    /// The single member with this index in [`Chains::members`].
     Other(u16),
 }
 
@@ -132,14 +132,14 @@ impl Choice {
     }
 }
 
-/// The inputs of the first value.
+/// The inputs from which every node derives the register's first value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Founding {
-    /// [`Chains::register`].
+    /// The random ID of the new register.
     pub register: u64,
     /// Each member's process and site.
     pub members: VecMap<Id, (Process, u64)>,
-    /// [`Chains::voters`].
+    /// The initial voters.
     pub voters: Voters,
     /// The replica count.
     pub replicas: usize,
@@ -147,7 +147,7 @@ pub struct Founding {
     pub partitions_log2: u8,
 }
 
-/// The difference to the next value.
+/// The difference between one value of the register and the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Update {
     /// Members that become inactive and leave their chains.
@@ -168,9 +168,9 @@ pub struct Update {
 /// for its own removal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Which chain.
+    /// The partition whose chain should change.
     pub partition: u16,
-    /// It applies only to this epoch of the chain.
+    /// The proposal applies only while the chain has this epoch.
     pub epoch: Epoch,
     /// The new chain.
     pub members: Vec<Id>,
@@ -245,7 +245,7 @@ impl Chains {
         forced
     }
 
-    /// The same value with the chains that were chosen under the value `before` it.
+    /// Replaces the members of chains according to `choices`, whose bits and indexes refer to the previous value `before`.
     #[must_use]
     pub fn with_choices(mut self, before: &Self, choices: &[Choice]) -> Self {
         for ((chain, old), choice) in self.chains.iter_mut().zip(&before.chains).zip(choices) {
@@ -295,7 +295,7 @@ impl Chains {
         next
     }
 
-    /// A proposal that cannot be granted still ends the epoch, because its head waits for that.
+    /// Applies a proposal. One that cannot be granted still ends the chain's epoch, because the sealed head waits for that.
     fn apply(&mut self, proposal: &Proposal) {
         let Some(chain) = self.chains.get_mut(usize::from(proposal.partition)) else { return };
         if chain.epoch != proposal.epoch {
@@ -341,7 +341,7 @@ impl Chains {
         }
     }
 
-    /// Whether a member is inactive, does not vote and is in no chain, nor the last resort of one that is down.
+    /// Whether a member is inactive, does not vote, is in no chain, and is not a former member of a chain that is down.
     #[must_use]
     pub fn is_unused(&self, id: Id) -> bool {
         let needs =
@@ -379,7 +379,7 @@ impl Chains {
         self.members.get(&id).is_some_and(|member| member.process.origin != process.origin)
     }
 
-    /// Whether a process has the votes of a voter.
+    /// Whether the member is a voter and `process` runs on the directory that holds its votes.
     #[must_use]
     pub fn votes(&self, id: Id, process: &Process) -> bool {
         self.voters.get(&id) == Some(&process.directory)
@@ -391,7 +391,7 @@ impl Chains {
         self.voters.len() / 2 + 1
     }
 
-    /// About 7 bytes per partition.
+    /// Encodes the value, in about 7 bytes per partition.
     ///
     /// # Panics
     /// Never: chains refer only to listed members.

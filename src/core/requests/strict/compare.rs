@@ -23,24 +23,24 @@ use std::cmp::Reverse;
 /// The last write of a copy. As with Raft's term and index, a copy has every committed write of those at a lower position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The epoch in which the head ordered it, or in which the copy was made.
+    /// The epoch in which the head ordered the write, or in which the copy was made.
     pub epoch: Epoch,
-    /// Its number.
+    /// The write's sequence number.
     pub sequence: Sequence,
 }
 
-/// What a copy's position says about its records, from the least to the most.
+/// How reliably a copy's records match its position, from least to most reliable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Content {
-    /// It has lost records, or a newcomer has begun to overwrite it.
+    /// The copy has lost records, or this node has begun to overwrite it.
     Partial,
-    /// It was written by a release without positions.
+    /// The copy was written by a release that logs no positions.
     Unnumbered,
-    /// It has the logged digest although the log has gaps. Completion records may be missing.
+    /// The copy has the logged digest although the log has gaps. Completion records may be missing.
     Salvaged,
-    /// It was copied from a head. Its completion records are right if the node has joined the chain with it.
+    /// The copy was fetched from a head. Its completion records are correct if the node has joined the chain with it.
     Copied,
-    /// It is the state at that position.
+    /// The copy is exactly the partition's state at its position.
     #[default]
     Exact,
 }
@@ -48,9 +48,9 @@ pub enum Content {
 /// What a node persists about its copy of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Label {
-    /// Its last write.
+    /// The position of the copy's last write.
     pub position: Position,
-    /// How far the records match that.
+    /// How reliably the records match `position`.
     pub content: Content,
     /// A gap in the log may hide a later position.
     pub is_lower_bound: bool,
@@ -59,7 +59,7 @@ pub struct Label {
 /// What a node reports about its copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// As persisted.
+    /// The copy's persisted label.
     pub label: Label,
     /// The root of its digest.
     pub digest: u64,
@@ -67,7 +67,7 @@ pub struct Report {
     pub records: u64,
 }
 
-/// The faults that a directory has had, in [`Process::starts`].
+/// When a data directory may have lost writes. Both fields are values of [`Process::starts`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogHistory {
     /// Every process from this start on has fsynced all writes that it acknowledged or forwarded.
@@ -79,22 +79,22 @@ pub struct LogHistory {
 /// How far a restarted member's log can be believed to have the writes of its listed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trust {
-    /// Not at all: that process crashed with buffered writes, or had another directory.
+    /// The listed process crashed with writes that were not fsynced, or used another directory.
     None,
-    /// They were fsynced, but a part of the log is unreadable. A torn tail looks like a corrupt last batch.
+    /// The writes were fsynced, but a part of the log is unreadable. A torn tail looks like a corrupt last batch.
     Damaged,
-    /// They were fsynced, and the whole log is readable.
+    /// The writes were fsynced, and the whole log is readable.
     Whole,
 }
 
 /// A reachable copy.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// Its node, which is active after the change.
+    /// The node that has the copy. It is active after the change.
     pub id: Id,
-    /// What that node has reported.
+    /// The node's report on the copy.
     pub report: Report,
-    /// It matters only for members of the chain.
+    /// The trust in the node's log. It matters only for members of the chain.
     pub trust: Trust,
     /// The copy stays as reported until the next value of the register.
     pub is_stable: bool,
@@ -103,11 +103,11 @@ pub struct Candidate {
 /// The result of comparing the copies of all chains.
 #[derive(Clone, Debug, Default)]
 pub struct Comparison {
-    /// By partition.
+    /// The next members of each chain, indexed by partition.
     pub choices: Vec<Choice>,
-    /// The chains that resume.
+    /// The number of chains that resume.
     pub resumed: usize,
-    /// Those of them in which a returning member had a lesser copy.
+    /// The number of resumed chains that leave out a returning member, because its copy is not as good as the best.
     pub differing: usize,
     /// Members that should stay inactive, so that their damaged logs can be compared with those of absent members.
     pub waiting: VecSet<Id>,
@@ -157,7 +157,7 @@ impl Candidate {
         chain.members.contains(&self.id)
     }
 
-    /// Whether it is the state at its position.
+    /// Whether the copy is known to equal the partition's state at its position.
     fn is_sound(&self, chain: &Chain) -> bool {
         match self.content() {
             Content::Partial | Content::Unnumbered => false,
@@ -166,7 +166,8 @@ impl Candidate {
         }
     }
 
-    /// Members number their writes alike, but may have been copied in different epochs.
+    /// Whether two copies end with the same write. For chain members the sequence number decides, because they may have
+    /// been copied in different epochs.
     fn is_level_with(&self, other: &Self, chain: &Chain) -> bool {
         self.position() == other.position()
             || (self.is_member(chain)

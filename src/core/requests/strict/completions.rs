@@ -8,7 +8,7 @@ use hashbrown::HashTable;
 use violet_client::Status;
 use violet_client::wire::item::CONFLICT;
 
-/// A record survives this many sweeps, which must be at least this fraction of the reply window apart.
+/// A record survives this many sweeps. Sweeps must be at least the reply window divided by this number apart.
 pub const SWEEPS_PER_WINDOW: u32 = 4;
 
 /// A record has 58 bits of the request's hash, 4 of the sweep count and 2 of the status.
@@ -22,7 +22,7 @@ const STATUSES: [Status; 4] = [Status::Success, Status::NoSuchKey, Status::OutOf
 pub struct Completions {
     records: HashTable<u64>,
     sweeps: u64,
-    /// The sweep that would have dropped the last freed record.
+    /// The sweep count at which the last freed record would have expired.
     incomplete_until: u64,
 }
 
@@ -96,7 +96,7 @@ impl Completions {
         self.records.iter().copied()
     }
 
-    /// The memory that it takes.
+    /// The table's allocated memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.records.allocation_size()

@@ -19,9 +19,9 @@ use crate::time::{Duration, Instant};
 
 /// How long the tail collects confirmations.
 const CONFIRM_AFTER: Duration = Duration::from_millis(4);
-/// The unit in which the tail tells how long it has held a confirmation back. One byte covers four times `CONFIRM_AFTER`.
+/// The unit in which the tail reports how long it has delayed a confirmation. One byte covers four times `CONFIRM_AFTER`.
 const HELD_TICK: Duration = Duration::from_micros(64);
-/// Confirmations per frame, so that it needs no fragments.
+/// The most confirmations per frame, so that the frame is not fragmented.
 const CONFIRMS_MAX: usize = 48;
 
 /// The deadlines of the write path.
@@ -31,9 +31,9 @@ pub(super) struct Timers {
     resend_at: Instant,
     /// The partition at which the last check for retransmissions ran out of budget.
     pub(super) resend_from: u16,
-    /// The next partition whose completion records are swept, and when the current round began.
+    /// The next partition whose completion records are swept, and when that sweep is due.
     sweep: (u16, Instant),
-    /// The rounds that have begun since the sessions were aged.
+    /// The number of sweep rounds begun since the sessions were last aged.
     rounds: u32,
     /// Writes that were committed when this node became the tail.
     committed: Vec<Unconfirmed>,

@@ -18,33 +18,34 @@ const QUEUED_FOR_MAX: Duration = Duration::from_secs(2);
 pub struct Heartbeat {
     /// The sender.
     pub process: Process,
-    /// Its register; 0 if it knows none.
+    /// The ID of the sender's layout register; 0 if it knows none.
     pub register: u64,
-    /// The newest epoch that it knows.
+    /// The newest epoch that the sender knows.
     pub epoch: Epoch,
-    /// The members that it has not heard within the timeout.
+    /// The members that the sender has not heard within the timeout.
     pub suspects: Vec<Id>,
-    /// It could lead: it is a voter in steady contact with a majority. Without a register: none of its members has one.
+    /// Whether the sender could lead: it is a voter in steady contact with a majority. Before a register exists:
+    /// whether it is ready to found one, because no member that it knows has one.
     pub is_candidate: bool,
-    /// The lowest candidate that it is connected to.
+    /// The candidate with the lowest ID among the sender and the voters connected to it.
     pub leader: Option<Id>,
-    /// What heads must spare it.
+    /// The sender's memory pressure, by which heads throttle writes.
     pub pressure: Pressure,
 }
 
 /// The state of a member's memory, or the worst of a chain's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pressure {
-    /// It is nearly full.
+    /// Memory is nearly full.
     pub is_short: bool,
-    /// It has no space for more data.
+    /// There is no space for more data.
     pub is_full: bool,
-    /// It gets completion records faster than its memory sustains.
+    /// Completion records arrive faster than the memory sustains.
     pub is_overloaded: bool,
 }
 
 impl Pressure {
-    /// The worse of two.
+    /// Combines two states: each flag is set if it is set in either.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self {
@@ -59,7 +60,8 @@ impl Pressure {
 struct Peer {
     heartbeat: Heartbeat,
     heard_at: Instant,
-    /// The same in real time. After a local pause a member is not suspected, but not connected either.
+    /// When the member was last heard, in real time; `heard_at` is on the detector's clock. After a local pause a
+    /// member is thus not suspected, but not connected either.
     received_at: Instant,
     /// When the heartbeat itself arrived, in real time.
     arrived_at: Instant,
@@ -73,7 +75,7 @@ struct Peer {
 #[derive(Debug)]
 pub struct Detector {
     me: Id,
-    /// On that clock, which starts at zero.
+    /// The detector's clock, which starts at zero and skips most of a local pause.
     now: Instant,
     /// The real time of the last [`Detector::advance`].
     advanced_at: Instant,

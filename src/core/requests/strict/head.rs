@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 const QUESTION: u8 = 18;
 /// A freeze ends when its newcomer has not asked for this long.
 const FREEZE_IDLE_MAX: Duration = Duration::from_secs(3);
-/// Partitions that a head freezes at once only to reorder them.
+/// The most partitions that a head freezes at once only to reorder their chains.
 const REORDERS_MAX: usize = 64;
 
 /// A bulk request.
@@ -31,10 +31,12 @@ pub(super) enum Question {
     Chains,
     /// Freezes these partitions for the sender, or keeps them frozen. The answer has a [`Freeze`] for each.
     Freeze(Vec<(u16, Epoch)>),
-    /// The completion records of frozen partitions, without so many of the first. The answer is a [`RecordPage`].
-    /// It is empty while sessions stand in for some, because the releases that ask this would not copy them.
+    /// The completion records of frozen partitions, skipping this many in the first partition. The answer is a
+    /// [`RecordPage`]. It is empty while sessions have freed some records, because the releases that ask this do not
+    /// copy sessions.
     Completions(Vec<u16>, usize),
-    /// The same from a newcomer that asks for the sessions next. Since frame version 6.
+    /// Like `Completions`, but from a newcomer that copies the sessions next, so no records are withheld. Since frame
+    /// version 6.
     Records(Vec<u16>, usize),
     /// The sessions from this ID on that have freed records of frozen partitions. The answer is a list of [`Summary`], which
     /// is empty after the last.
@@ -54,7 +56,7 @@ pub(super) enum Freeze {
     Refused,
     /// Some writes are not committed yet.
     Draining,
-    /// It does not change any more, and has this digest.
+    /// All writes are committed, so the partition no longer changes. `root` is its digest.
     Drained { id: FreezeId, applied: Sequence, root: u64 },
 }
 

@@ -11,9 +11,9 @@ pub const HELD_BYTES_MAX: usize = 512 << 10;
 /// A paced write is held only below these limits, without and with a session, so that other requests find room.
 const PACED_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
 const PACED_SESSION_BYTES_MAX: usize = HELD_BYTES_MAX / 4 * 3;
-/// What a held request takes beside its encoding.
+/// The memory that a held request takes in addition to its encoding.
 const HELD_OVERHEAD_BYTES: usize = 48;
-/// How often held requests are tried without a reason to expect progress.
+/// How often held requests are retried if no event releases them earlier.
 const RETRY_EVERY: Duration = Duration::from_millis(25);
 
 /// The held requests of a node.
@@ -46,7 +46,7 @@ impl Held {
         self.0.lock().bytes < bytes_max
     }
 
-    /// Returns whether the request has fit.
+    /// Queues a request. Returns `false` if the queue is full.
     pub(super) fn push(&self, now: Instant, request: Request<'_>, timer: &Deadline) -> bool {
         let mut body = Vec::new();
         Body::Request(request).encode(&mut body);

@@ -22,7 +22,7 @@ use violet_client::wire::VALUE_BYTES_MAX;
 use violet_client::{Status, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Imports leave the rest of a partition's window to clients.
+/// Imports stop at this many unconfirmed writes of a partition, which leaves the rest of its window to clients.
 const IMPORT_WINDOW_MAX: usize = WINDOW_MAX / 2;
 /// Imports stop when this fraction (1/n) of the buffer for unconfirmed writes is used.
 const IMPORT_BUFFER_SHARE: usize = 4;
@@ -30,7 +30,7 @@ const IMPORT_BUFFER_SHARE: usize = 4;
 const HASH_BITS: u64 = u32::MAX as u64;
 
 impl Strict {
-    /// This node's part in a chain, if it would vouch for the epoch to a read.
+    /// This node's position in a partition's chain; `None` unless it would confirm the epoch to a read.
     #[must_use]
     pub fn link(&self, partition: u16) -> Option<Link> {
         if self.ramcloud.as_ref().is_some_and(|cloud| !cloud.is_writable()) {
@@ -42,7 +42,8 @@ impl Strict {
         Some(Link { epoch: link.epoch(), place, length, confirmed: link.confirmed() })
     }
 
-    /// Whether this node is the tail of a chain and would hear of its end. Only all members together can prove that.
+    /// Whether this node is the tail of a chain and has a quorum, so it would learn of a new epoch. Only all members
+    /// together can prove that it is still the tail.
     #[must_use]
     pub fn is_likely_tail(&self, partition: u16) -> bool {
         self.has_quorum.load(Ordering::Relaxed)
@@ -106,7 +107,7 @@ impl Strict {
         is_busy.then_some(Outcome::Busy)
     }
 
-    /// The outcome if the key stays as it is.
+    /// The outcome of an import that must leave the key unchanged; `None` if the record should be stored.
     fn reason_to_keep(
         &self,
         partition: u16,

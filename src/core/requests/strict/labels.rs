@@ -25,16 +25,17 @@ const CONTENTS: [Content; 5] =
     [Content::Partial, Content::Unnumbered, Content::Salvaged, Content::Copied, Content::Exact];
 const LOWER_BOUND: u8 = 128;
 
-/// What a replay has found of strict mode.
+/// The strict-mode state that a replay of the log has found.
 #[derive(Debug, Default)]
 pub struct Replayed {
     /// The last state entry, and its hash.
     state: Option<Vec<u8>>,
     state_hash: u64,
-    /// How many gaps the replay has passed, and how many of them precede the last proof of `state`.
+    /// How many gaps the replay has passed. `gaps_before_state` counts those before the last entry with `state` or its
+    /// hash.
     gaps: usize,
     gaps_before_state: usize,
-    /// By partition.
+    /// The last label note of each partition, indexed by partition.
     notes: Vec<Note>,
 }
 
@@ -111,7 +112,7 @@ impl Replayed {
 }
 
 impl Strict {
-    /// Labels the replayed partitions. Unless `are_logged`, the last process was of a release that ignores labels.
+    /// Labels the replayed partitions. `are_logged` is false if the previous process ran a release that ignores labels.
     pub(super) fn restore_labels(&self, replayed: &Replayed, are_logged: bool) {
         let has_gaps = replayed.has_gaps();
         let content = if has_gaps { Content::Partial } else { Content::Unnumbered };
@@ -160,7 +161,7 @@ impl Strict {
         (0..self.slots.count()).for_each(|partition| self.log_label(partition, &self.slots.lock(partition)));
     }
 
-    /// Repeats the labels that have changed, and confirms the last state entry.
+    /// Logs the changed labels a second time, followed by the hash of the last state entry.
     pub(super) fn repeat_labels(&self, now: Instant, register: &mut Register) {
         let replica = &self.shared.replica;
         if now.since(register.labels_repeated_at) < REPEAT_EVERY || replica.is_behind() {

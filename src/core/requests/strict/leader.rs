@@ -94,8 +94,8 @@ pub fn review_members(
     Some(Update { deactivate, activate, ..Update::default() })
 }
 
-/// The voters that there should be, if they differ. A voter is replaced once it leaves, is removed or has lost its votes,
-/// or if a site with fewer voters has a member to spare.
+/// The desired voters, if they differ from the current ones. A voter is replaced once it leaves, is removed or has lost
+/// its votes, or if a site with fewer voters has a member to spare.
 #[must_use]
 pub fn review_voters(chains: &Chains, view: &ClusterView) -> Option<Voters> {
     let member = |id: Id| view.index_of(MemberId(id)).map(|index| view.member(index));

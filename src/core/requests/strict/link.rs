@@ -25,7 +25,7 @@ pub type Offer = (u16, Epoch, FreezeId);
 /// The progress of a chain's growth or reordering.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// There is none.
+    /// No change of the chain is in progress.
     #[default]
     Open,
     /// The head orders no writes, so that the chain drains and a newcomer catches up.
@@ -39,13 +39,13 @@ pub enum Phase {
 /// What to do with a write from the predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// Apply it.
+    /// The write is the next in sequence, and should be applied.
     Next,
-    /// It was applied. The sender lacks the confirmation.
+    /// The write was already applied. The sender lacks the confirmation.
     Duplicate,
-    /// An earlier one is missing.
+    /// An earlier write is missing.
     Early,
-    /// It is of another epoch.
+    /// The write belongs to another epoch, or this node has no predecessor in the chain.
     Foreign,
 }
 
@@ -59,7 +59,7 @@ pub struct Link<W> {
     place: Option<usize>,
     phase: Phase,
     applied: Sequence,
-    /// The last applied writes.
+    /// The applied writes that the tail has not confirmed yet, oldest first.
     unconfirmed: VecDeque<W>,
 }
 
@@ -106,7 +106,7 @@ impl<W> Link<W> {
         self.place
     }
 
-    /// See [`Phase`].
+    /// The progress of the chain's growth or reordering at this node.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.phase

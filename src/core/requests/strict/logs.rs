@@ -9,21 +9,21 @@ use crate::backup::{LogId, SegmentNumber};
 use crate::sorted::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
 
-/// The last head that took writes without its predecessor being closed. No earlier segment can be the head.
+/// The last head segment of a log that took writes before its predecessor was closed. No earlier segment can be the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Anchor {
-    /// 0 if the log has never taken writes.
+    /// The segment's number; 0 if the log has never taken writes.
     pub segment: SegmentNumber,
-    /// Its backups.
+    /// The backup nodes that store the segment.
     pub backups: Vec<Id>,
 }
 
 /// A log whose master has failed, was deactivated or has restarted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DeadLog {
-    /// It does not change any more.
+    /// The log's final anchor.
     pub anchor: Anchor,
-    /// An operator has accepted that it is recovered with gaps.
+    /// An operator has accepted that the log is recovered with gaps.
     pub accepts_loss: bool,
     /// The partitions that have no new master yet, by the member that recovers them. No set is empty.
     pub shares: VecMap<Option<Id>, VecSet<u16>>,
@@ -32,9 +32,9 @@ pub struct DeadLog {
 /// All logs that are needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Logs {
-    /// One per active member.
+    /// The log of each active member, with its anchor.
     pub live: VecMap<LogId, Anchor>,
-    /// Those that still have partitions.
+    /// The dead logs that still have partitions to recover.
     pub dead: VecMap<LogId, DeadLog>,
 }
 
@@ -50,7 +50,7 @@ pub struct LogUpdate {
 }
 
 impl DeadLog {
-    /// Its partitions, each with the member that recovers it.
+    /// The log's partitions, each with the member that is assigned to recover it, if any.
     pub fn partitions(&self) -> impl Iterator<Item = (u16, Option<Id>)> {
         self.shares.iter().flat_map(|(assignee, share)| share.iter().map(|partition| (*partition, *assignee)))
     }
@@ -73,7 +73,7 @@ impl Logs {
         log.since <= epoch && !self.live.contains_key(&log) && !self.dead.contains_key(&log)
     }
 
-    /// Whether they refer only to these members and partitions.
+    /// Whether all live logs belong to `members`, and all partition numbers are below `partitions`.
     pub(super) fn fits(&self, members: &VecMap<Id, Member>, partitions: usize) -> bool {
         self.live.keys().all(|log| members.contains_key(&log.master))
             && self
@@ -146,7 +146,7 @@ impl Logs {
         self.live.get(&log).is_some_and(|old| old.segment < anchor.segment)
     }
 
-    /// Drops from an update what it would not change.
+    /// Removes the parts of an update that would have no effect.
     pub(super) fn trim(&self, update: &mut LogUpdate) {
         update.anchors.retain(|log, anchor| self.is_newer(*log, anchor));
         update.assignments.retain(|id, partitions| {

@@ -45,25 +45,25 @@ pub enum Body<'a> {
     Write { partition: u16, epoch: Epoch, sequence: Sequence, write: &'a [u8] },
     /// Asks for a value that the sender's disk does not return.
     Fetch(Key, Version),
-    /// The answer.
+    /// The answer to [`Body::Fetch`].
     Fetched(Key, Version, Value<'a>),
-    /// A master's chunk for a backup. It is sent in two parts, and received in the first.
+    /// A master's log chunk for a backup. The sender passes two slices; after decoding, the first has the whole chunk.
     Append(Append, [&'a [u8]; 2]),
-    /// The answer.
+    /// A backup's answer to [`Body::Append`].
     Ack(Ack),
     /// A backup's disk space. Since frame version 6.
     Room(Room),
     /// Several bodies, none of them a bundle. Since frame version 6.
     Bundle(Bundled<'a>),
-    /// Asks a member to vouch for a group of reads. Since frame version 6.
+    /// Asks a member to confirm that the epochs of a group of reads are current. Since frame version 6.
     Check(Check<'a>),
-    /// The answer, with a bit for the place of each read whose epoch holds.
+    /// The answer to [`Body::Check`], with a bit set for each read whose epoch is current.
     #[expect(missing_docs, reason = "described above")]
     Vouch { token: Token, vouched: u64 },
     /// A [`Control::Confirm`], and for each partition the ticks for which the tail held it back. Older releases ignore those
     /// trailing bytes, and send none.
     Confirm(Vec<(u16, Epoch, Sequence)>, &'a [u8]),
-    /// Anything else.
+    /// A message outside the request path.
     Control(Control),
 }
 
@@ -75,7 +75,7 @@ pub struct Bundled<'a>(pub &'a [u8]);
 /// The epoch check of a group of reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Check<'a> {
-    /// The sender's register.
+    /// The ID of the sender's layout register.
     pub register: u64,
     /// Names the group.
     pub token: Token,
@@ -86,28 +86,28 @@ pub struct Check<'a> {
 /// One read of a [`Check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckedEpoch {
-    /// Its bit in the answer.
+    /// The read's bit index in the answer.
     pub place: u8,
-    /// Its key's partition.
+    /// The partition of the read's key.
     pub partition: u16,
-    /// The epoch in which it was executed.
+    /// The epoch in which the read was executed.
     pub epoch: Epoch,
 }
 
 /// A GET on its way through the members of a chain, or a mutation on its way to the head.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// The front end's register.
+    /// The ID of the front end's layout register.
     pub register: u64,
     /// Where the reply goes.
     pub client: Client,
-    /// How often it was routed.
+    /// How many times the request has been forwarded.
     pub hops: u8,
-    /// How long it has waited.
+    /// How long the request has waited so far.
     pub waited_ms: u16,
-    /// Which key.
+    /// The key to read or change.
     pub key: Key,
-    /// What it asks for.
+    /// The requested operation.
     pub command: Command<'a>,
 }
 
@@ -155,11 +155,11 @@ pub enum Control {
     Heartbeat(Heartbeat),
     /// A Paxos request about the change that follows this epoch.
     Ask(Epoch, Ask),
-    /// The answer.
+    /// A voter's answer to [`Control::Ask`].
     Vote(Epoch, Vote),
     /// The change that follows this epoch.
     Decided(Epoch, Change),
-    /// For the leader.
+    /// Asks the leader to change these chains.
     Propose(Vec<Proposal>),
     /// The writes of these partitions are committed up to these numbers.
     Confirm(Vec<(u16, Epoch, Sequence)>),
@@ -173,11 +173,11 @@ pub enum Control {
     Anchor(LogId, Anchor),
     /// Asks for a page of reports on the receiver's copies, for the change that follows this epoch. Since frame version 6.
     Survey(Epoch, u16),
-    /// The answer.
+    /// The answer to [`Control::Survey`].
     Reports(Page),
     /// In place of a retransmission: has the successor applied this write? Since frame version 8.
     Poll(u16, Epoch, Sequence),
-    /// It has not applied these writes.
+    /// Answers [`Control::Poll`]: the successor has not applied this range of writes.
     Missing(u16, Epoch, std::ops::RangeInclusive<Sequence>),
 }
 
@@ -186,13 +186,13 @@ pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, Vec::new()).expect("a vector takes any length")
 }
 
-/// What the copies of a [`Body::Write`] have in common.
+/// The payload ID that all transmissions of one [`Body::Write`] share.
 pub(super) fn write_id(partition: u16, epoch: Epoch, sequence: Sequence) -> PayloadId {
     PayloadId::of(("chained write", partition, epoch, sequence))
 }
 
 impl<'a> Body<'a> {
-    /// Its kind in the metrics.
+    /// The frame kind under which metrics count this body.
     #[inline]
     pub(super) fn kind(&self) -> FrameKind {
         match self {
@@ -221,7 +221,7 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// How a link treats it, if its value is large.
+    /// The traffic class and ID under which a link queues this body; `None` unless its value is large.
     #[inline]
     pub(super) fn payload(&self) -> Option<Payload> {
         (SMALL_BYTES_MAX < self.value_bytes()).then(|| match *self {
@@ -382,7 +382,7 @@ impl Bundled<'_> {
     }
 }
 
-/// It ends at the padding or at a truncated body.
+/// Yields the encoded bodies, and stops at the padding or at a truncated body.
 impl<'a> Iterator for Bundled<'a> {
     type Item = &'a [u8];
 
@@ -398,7 +398,7 @@ impl<'a> Iterator for Bundled<'a> {
 }
 
 impl Check<'_> {
-    /// Its reads, up to the first invalid one.
+    /// Decodes the reads to check, up to the first invalid one.
     pub fn entries(&self) -> impl Iterator<Item = CheckedEpoch> {
         let mut reader = Reader(self.epochs);
         std::iter::from_fn(move || {

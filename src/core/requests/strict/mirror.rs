@@ -47,7 +47,7 @@ pub(super) struct Mirror {
     pub(super) partitions: VecMap<u16, Epoch>,
     stage: Stage,
     has_digests: bool,
-    /// Partitions and their leaves.
+    /// The partitions to fetch with their values, each with a bitmap of the digest leaves that differ.
     to_stream: VecDeque<(u16, u32)>,
     to_list: VecDeque<(u16, u32)>,
     cursor: u64,
@@ -73,7 +73,7 @@ impl Mirror {
         Self { current_until, ..Self::new(partitions) }
     }
 
-    /// Ends the pass over recent changes.
+    /// Ends the pass over recent changes, and restarts with a full comparison of digests.
     fn begin_again(&mut self) {
         *self = Self { copied: self.copied, ..Self::new(std::mem::take(&mut self.partitions)) };
     }

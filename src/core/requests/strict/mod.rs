@@ -92,9 +92,9 @@ pub struct Strict {
     me: Id,
     /// Set when the log has been replayed.
     process: OnceLock<Process>,
-    /// The newest value of the register, once the slots follow it.
+    /// The newest value of the layout register, published after the slots have been updated to it.
     chains: ArcSwapOption<Chains>,
-    /// Its [`Chains::register`], or 0.
+    /// The [`Chains::register`] of `chains`, or 0 before the first value.
     register_id: AtomicU64,
     /// This node reaches a majority of the voters.
     has_quorum: AtomicBool,
@@ -114,7 +114,7 @@ pub struct Strict {
     timers: Mutex<confirmations::Timers>,
     copies: Mutex<newcomer::Copies>,
     ramcloud: Option<ramcloud::RamCloud>,
-    /// When [`Strict::tick`] is due, and its part for the register.
+    /// When [`Strict::tick`] is due; `register_due` is the deadline of its work on the layout register.
     due: Deadline,
     register_due: Deadline,
 }
@@ -238,7 +238,8 @@ impl Strict {
         self.due.get()
     }
 
-    /// Accounts for the results of counters, and drops what has waited too long for the disk. Its sender retries.
+    /// Accounts for the memory of counter results, and drops frames that have waited too long for the disk. Their
+    /// senders retry.
     pub(super) fn review_tables(&self, now: Instant) {
         self.shared.replica.numbers.review();
         while self.waiters.take_overdue(now).is_some() {}

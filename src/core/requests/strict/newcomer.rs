@@ -37,16 +37,16 @@ use violet_client::Status;
 const BUSY_TICK: Duration = Duration::from_millis(4);
 /// The interval of the search for work, unless the register or the layout changes.
 const SCAN_EVERY: Duration = Duration::from_millis(250);
-/// A partition is tried again after so long if its copy failed, and if it did not fit.
+/// The delay before a failed copy is retried. `NO_SPACE_RETRY_AFTER` applies if the partition did not fit.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A batch goes on without the partitions that still differ after this many freeze requests.
 const ROUNDS_MAX: u32 = 24;
 /// For this long after a start or a pause, the register may still list this node in chains that have dropped it.
 const REGISTER_LAGS_FOR: Duration = Duration::from_secs(5);
-/// A running node learns this late that chains have dropped it.
+/// The time allowed for a running node to learn that chains have dropped it.
 const DROP_NOTICED_WITHIN: Duration = Duration::from_secs(2);
-/// Batches overlap for this long after a long page.
+/// Batches run in parallel for this long after a response of at least `LONG_PAGE_BYTES`.
 const OVERLAP_FOR: Duration = Duration::from_secs(2);
 /// The ticket of a request for the register.
 const REGISTER_TICKET: u64 = 0;
@@ -73,7 +73,7 @@ pub(super) struct Copies {
     register_retry: Retry,
     /// The epoch and the layout of the last scan, and when the next one is due.
     scanned: (Epoch, u64, Instant),
-    /// Set while this node waits for something that takes milliseconds.
+    /// The time of an early tick, set while this node waits for something that takes only milliseconds.
     busy_at: Option<Instant>,
 }
 
@@ -89,7 +89,7 @@ impl Copies {
 struct Batch {
     partitions: VecMap<u16, Epoch>,
     stage: Stage,
-    /// The request that is under way.
+    /// The ticket of the bulk request in flight.
     ticket: Option<u64>,
     rounds: u32,
     /// The head's release has sessions.
@@ -100,13 +100,13 @@ struct Batch {
 
 #[derive(Debug)]
 enum Stage {
-    /// A batch of its own, which freezes nothing.
+    /// Copies records by a scan of the head's log. Such a batch has no other stage and freezes nothing.
     Preload(Preload),
     Mirror(Mirror),
     Freeze,
-    /// The remaining partitions, and how many records of the first were received.
+    /// Copies completion records: the remaining partitions, and how many records of the first were received.
     Completions(VecDeque<u16>, usize),
-    /// The next session ID.
+    /// Copies client sessions, starting at this session ID.
     Sessions(u64),
     /// The log must be fsynced up to this offset.
     Fsync(u64),
@@ -422,7 +422,7 @@ impl Strict {
         known.is_some_and(|(chains, heartbeat)| !chains.lists(id, &heartbeat.process))
     }
 
-    /// Returns whether the batch goes on at once, and not at the next tick.
+    /// Applies a bulk response to a batch. Returns whether the batch continues at once, instead of at the next tick.
     fn take_response(
         &self,
         turn: &mut Turn<'_>,

@@ -15,7 +15,7 @@ use crate::time::{Duration, Instant};
 /// A condition is logged once it has lasted this long, and again when it ends.
 const LOG_AFTER: Duration = Duration::from_secs(3);
 
-/// What the log already says.
+/// The conditions that were already logged, so that each is logged once.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
     checked_at: Instant,

@@ -34,7 +34,7 @@ const NEW_WRITE_PERMILLE: u64 = 750;
 const WAIT_MS_PER_PERMILLE: u64 = 4;
 /// A member reports an overload when it is this many thousandths of a burst ahead of its rate.
 const OVERLOAD_PERMILLE: u64 = 1_250;
-/// The shortest report, which bounds the extra heartbeats.
+/// The shortest overload that is reported, which bounds the extra heartbeats.
 const OVERLOAD_MIN: Duration = Duration::from_millis(20);
 
 /// The rate limiters of a node.
@@ -52,18 +52,19 @@ pub(super) struct Pacing {
 
 #[derive(Debug)]
 struct Rates {
-    /// The records that stay in memory for the reply window.
+    /// Limits the rate of completion records that stay in memory for the whole reply window.
     kept: Pacer,
-    /// All records. The log names no sessions, so a replay also restores those that were freed.
+    /// Limits the rate of all completion records. The log names no sessions, so a replay also restores those that were
+    /// freed.
     logged: Pacer,
 }
 
-/// What a write leaves on each member.
+/// The properties of a write that determine the memory of its completion record on each member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
-    /// Its session will free it.
+    /// The client's session will free the record early.
     pub(super) is_tracked: bool,
-    /// It is a counter command.
+    /// The write is an increment or decrement, whose result is stored too.
     pub(super) has_result: bool,
 }
 
@@ -126,20 +127,20 @@ impl Pacing {
         self.applied.set_capacities(kept + kept / 4, logged + logged / 4);
     }
 
-    /// Whether this head may order a write that has waited so long.
+    /// Whether the rate limits let this head order a write that has waited for `waited_ms`.
     #[inline]
     pub(super) fn admits(&self, now: Instant, is_tracked: bool, waited_ms: u16) -> bool {
         let permille = (NEW_WRITE_PERMILLE + u64::from(waited_ms) / WAIT_MS_PER_PERMILLE).min(1_000);
         self.ordered.exceeded_until(permille, is_tracked) <= now
     }
 
-    /// Charges the head of a chain with so many members.
+    /// Charges the head's rate limiters for a write, once for each of the chain's `members`.
     #[inline]
     pub(super) fn on_ordered(&self, now: Instant, cost: Cost, members: usize) {
         self.ordered.charge(now, cost, members);
     }
 
-    /// Charges any member. Returns whether it has become overloaded.
+    /// Charges a member's rate limiters for an applied write. Returns whether the member has just become overloaded.
     #[inline]
     pub(super) fn on_applied(&self, now: Instant, cost: Cost) -> bool {
         self.applied.charge(now, cost, 1);
@@ -147,7 +148,7 @@ impl Pacing {
             && !self.is_overloaded.swap(true, Relaxed)
     }
 
-    /// When this member's overload ends, unless it has ended.
+    /// When this member's overload will end; `None` if it is not overloaded any more.
     pub(super) fn poll_overload(&self, now: Instant) -> Option<Instant> {
         let until = self.applied.exceeded_until(OVERLOAD_PERMILLE, false);
         (self.is_overloaded.fetch_and(now < until, Relaxed) && now < until).then_some(until)

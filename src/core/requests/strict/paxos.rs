@@ -35,11 +35,11 @@ pub enum Ask {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a few exist per change of the layout")]
 pub enum Vote {
-    /// It has promised this ballot, and had accepted that change.
+    /// The voter promises this ballot, and reports the last change that it accepted, if any.
     Promised(Ballot, Option<(Ballot, Change)>),
-    /// It has accepted the change of this ballot.
+    /// The voter has accepted the change of this ballot.
     Accepted(Ballot),
-    /// It has promised this higher ballot.
+    /// The voter has already promised this higher ballot.
     Refused(Ballot),
 }
 
@@ -51,7 +51,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Votes.
+    /// Handles a prepare or accept request, and returns the vote.
     pub fn on_ask(&mut self, ask: &Ask) -> Vote {
         let (Ask::Prepare(ballot) | Ask::Accept(ballot, _)) = *ask;
         if ballot < self.promised {
@@ -68,7 +68,7 @@ impl Acceptor {
     }
 }
 
-/// One attempt. The change that it decides may be another proposer's.
+/// One attempt to decide a change under one ballot. The decided change may be another proposer's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer {
     ballot: Ballot,
@@ -81,11 +81,11 @@ pub struct Proposer {
     votes: VecSet<Id>,
 }
 
-/// What a vote leads to.
+/// The proposer's next step after a vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "a step is returned, and never stored")]
 pub enum Step {
-    /// Nothing yet.
+    /// Wait for more votes.
     Wait,
     /// Send the new [`Proposer::ask`].
     Ask,
@@ -112,7 +112,7 @@ impl Proposer {
         }
     }
 
-    /// The voters that have not answered it.
+    /// The voters that have not answered in the current phase.
     pub fn missing(&self) -> impl Iterator<Item = Id> {
         self.voters.difference(&self.votes).copied()
     }

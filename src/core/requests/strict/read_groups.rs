@@ -29,11 +29,11 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Key, Response, Status, Value};
 
-/// Each read of a group has a bit.
+/// The most reads in a group, because each has a bit in a `u64`.
 const READS_MAX: usize = u64::BITS as usize;
 /// The waiting groups may take this fraction (1/n) of `memory-mib`.
 const MEMORY_SHARE: usize = 64;
-/// The size of a group's buffers from its second read on.
+/// The number of reads for which a group reserves space when it gets its second one.
 const READS_EXPECTED: usize = 16;
 const VALUE_BYTES_EXPECTED: usize = 2 << 10;
 
@@ -51,7 +51,7 @@ pub(super) struct ReadGroups {
 pub(super) struct ReadGroup {
     reads: Vec<GroupedRead>,
     values: Vec<u8>,
-    /// The other members of their chains.
+    /// The other members of the reads' chains.
     members: Vec<Asked>,
     /// A bit for each read that a member has declined.
     declined: u64,
@@ -63,7 +63,7 @@ pub(super) struct ReadGroup {
 #[derive(Debug)]
 struct Asked {
     id: Id,
-    /// A bit for each read that waits for it.
+    /// A bit for each read that waits for this member's answer.
     waiting: u64,
 }
 
@@ -77,7 +77,7 @@ struct GroupedRead {
     epoch: Epoch,
     /// `None` if the value is on disk, large or unconfirmed. The read then continues here after the check.
     status: Option<Status>,
-    /// The value's place in the group, and its version.
+    /// The value's range in the group's `values`, and its version.
     value: Option<(Range<usize>, i32)>,
 }
 

@@ -242,7 +242,8 @@ impl Strict {
         }
     }
 
-    /// A version names one value, so replacing it by itself changes nothing for the chain.
+    /// Rewrites an unreadable value with another member's copy. A version identifies one value, so the chain's state is
+    /// unchanged.
     pub(super) fn on_fetched(&self, turn: &Turn<'_>, key: Key, version: Version, value: Value<'_>) {
         let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &key));
         let _slot = self.slots.lock(partition);

@@ -14,23 +14,24 @@ use crate::ids::MemberId;
 use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 
-/// What an operator's request still needs. It ends with the register's epoch.
+/// The next step of an operator's recovery request. A new epoch of the register resets it.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Pending {
     #[default]
     Nothing,
     /// A comparison of copies, to learn whether these returning members resume their chains without a loss.
     Check(Update),
-    /// They do not: the leader keeps them inactive until others return.
+    /// The returning members cannot resume their chains without a loss, so the leader keeps them inactive until others
+    /// return.
     Stuck(Update),
-    /// The loss is accepted, and the voters must decide on this.
+    /// The loss is accepted, and the voters must decide on this update.
     Vote(Update),
-    /// The loss is accepted, and this is installed without a vote once the copies are compared.
+    /// The loss is accepted, and this update is installed without a vote once the copies are compared.
     Force(Update),
 }
 
 impl Strict {
-    /// See `RepairDriver::recover`.
+    /// Plans a forced recovery, and starts it if `accepts_loss`. See `RepairDriver::recover`.
     ///
     /// # Errors
     /// This node has no basis for a plan yet.

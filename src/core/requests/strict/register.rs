@@ -43,14 +43,14 @@ const POLL_EVERY: Duration = Duration::from_millis(1);
 const HEARTBEAT_EVERY_MAX: Duration = Duration::from_millis(88);
 /// A node sends at most one heartbeat in this time on average, so large clusters detect failures later.
 const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
-/// Proposals in one change or frame.
+/// The most proposals in one change or frame.
 pub const PROPOSALS_MAX: usize = 128;
-/// Partitions that one change assigns for recovery, so that it fits a frame.
+/// The limit on the partitions that one change assigns for recovery, so that it fits in a frame.
 const ASSIGNMENTS_MAX: usize = 8_192;
-/// Votes that wait for an fsync. Further requests are ignored, and repeated by their sender.
+/// The most votes that may wait for an fsync. Further requests are ignored, and their sender retries.
 const VOTES_MAX: usize = 16;
 
-/// The state of the driver.
+/// This node's state as voter, proposer and failure detector of the layout register.
 #[derive(Debug)]
 pub(super) struct Register {
     pub(super) seed: u64,
@@ -62,24 +62,24 @@ pub(super) struct Register {
     pub(super) acceptor: Acceptor,
     /// The log has the current `chains` and `acceptor`.
     pub(super) is_stored: bool,
-    /// The hash of that entry.
+    /// The hash of the last state entry in the log.
     pub(super) stored_hash: u64,
     pub(super) log_id: u64,
     pub(super) history: LogHistory,
     pub(super) labels_repeated_at: Instant,
-    /// Each with the log offset that it waits for and its receiver.
+    /// The unsent votes, each with the log offset that must be fsynced first, its receiver and its epoch.
     votes: VecDeque<(u64, Id, Epoch, Vote)>,
-    /// The running attempt, and when to repeat its request.
+    /// The running Paxos attempt, and when to resend its request.
     proposer: Option<(Proposer, Retry)>,
     round: u64,
     pub(super) detector: Detector,
     /// The current heartbeat, and when one was last sent.
     pub(super) heartbeat: (Heartbeat, Instant),
-    /// It has changed since, so the next one goes out early.
+    /// The heartbeat has changed since it was last sent, so the next one goes out early.
     has_news: bool,
     quorum_since: Option<Instant>,
     pub(super) rivals: Rivals,
-    /// The proposals of this node's chains, and at the leader those of all members.
+    /// The proposals for this node's chains, by partition. At the leader, `received` has those of all members.
     proposals: BTreeMap<u16, Proposal>,
     received: BTreeMap<u16, Proposal>,
     /// When to send this node's proposals to the leader.
@@ -224,7 +224,8 @@ impl Strict {
         }
     }
 
-    /// At the leader, queues the division of dead logs. What exceeds one change waits for the next division.
+    /// At the leader, queues the assignment of dead logs' partitions to members. Those that exceed one change wait for
+    /// the next call.
     pub(super) fn propose_assignments(&self, now: Instant, mut assignments: VecMap<Id, Vec<u16>>) {
         let each_max = ASSIGNMENTS_MAX.div_ceil(assignments.len().max(1));
         assignments.values_mut().for_each(|partitions| partitions.truncate(each_max));
@@ -476,7 +477,7 @@ impl Strict {
             .for_each(|some| self.send_control(turn, leader, Control::Propose(some.to_vec())));
     }
 
-    /// Begins an attempt, if this node leads and something should change.
+    /// Begins a Paxos attempt, if this node leads and the register should change.
     fn lead(&self, turn: &mut Turn<'_>, register: &mut Register) {
         let Some(chains) = register.chains.clone() else { return self.found(turn, register) };
         let followers = register.voters(self.me).filter(|(_, it)| it.leader == Some(self.me)).count();

@@ -1,7 +1,7 @@
 //! Retransmits unconfirmed writes to the successor.
 //!
-//! A missing confirmation does not say where in the chain a write is. So a costly one is resent only after the successor has
-//! answered a poll with the news that it lacks it.
+//! A missing confirmation does not say where in the chain a write is. So a large write is resent only after the
+//! successor has answered a poll by reporting it missing.
 
 use super::Strict;
 use super::bundles::Output;
@@ -20,11 +20,12 @@ use std::ops::RangeInclusive;
 
 /// How often unconfirmed writes are checked.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(10);
-/// The processing time of a chain. It is short, because all later writes of a partition wait for a lost one.
+/// The processing time that the resend timeout allows a chain. It is short, because all later writes of a partition
+/// wait for a lost one.
 pub(super) const CHAIN_TIME: Duration = PROCESSING_TIME.checked_div(2).expect("not zero");
 /// One retransmission of a partition stops after this many bytes.
 const RESEND_BYTES_MAX: usize = 64 << 10;
-/// The same for writes that the successor is known to lack.
+/// A retransmission of writes that the successor has reported missing stops after this many bytes.
 const MISSING_BYTES_MAX: usize = 1 << 20;
 /// A chain is congested while a large write is unconfirmed for this long beyond its RTTs.
 const CONGESTED_AFTER: Duration = Duration::from_millis(1_500);
@@ -70,7 +71,8 @@ impl Strict {
         self.timers.lock().resend_from = first_delayed.unwrap_or(from);
     }
 
-    /// Returns `false` if the link has no budget for it.
+    /// Resends a partition's unconfirmed writes, or polls the successor for them. Returns `false` if the link does not
+    /// allow that now.
     fn resend(&self, turn: &mut Turn<'_>, output: &mut Output, partition: u16, slot: &Slot) -> bool {
         let (chain, link) = (&slot.link, &self.shared.link);
         let Some((next, to)) = chain.successor().and_then(|id| Some((id, turn.view.index_of(MemberId(id))?)))
@@ -119,7 +121,8 @@ impl Strict {
         may_poll
     }
 
-    /// Sends the first of these unconfirmed writes. A retry is charged to the link to `resent_to`. Returns whether any was sent.
+    /// Sends the unconfirmed writes in `wanted`, up to about `bytes_max`. A retransmission is charged to the link to
+    /// `resent_to`. Returns whether any write was sent.
     fn send_writes(
         &self,
         turn: &mut Turn<'_>,
@@ -185,7 +188,7 @@ impl Strict {
         }
     }
 
-    /// Since when a chain has had no confirmation for its writes, and this node's successor in it.
+    /// For the chain that has waited longest for a confirmation: when the wait began, and this node's successor.
     pub(crate) fn oldest_unconfirmed(&self) -> Option<(Instant, MemberId)> {
         let waiting = (0..self.slots.count())
             .map(|partition| self.slots.lock(partition))
@@ -199,14 +202,16 @@ fn is_overdue(turn: &Turn<'_>, slot: &Slot) -> bool {
     network_time(turn, slot).max(backoff(slot.sent_at, slot.waiting_since)) <= waited
 }
 
-/// A head sees only its own link. This is how it learns that a later one is full.
+/// Whether this head has waited too long for a confirmation with a large write outstanding. A head sees only its own
+/// link, so this is how it learns that a later one is full.
 fn is_congested(turn: &Turn<'_>, slot: &Slot) -> bool {
     let waited = turn.now.since(slot.waiting_since).checked_sub(CONGESTED_AFTER);
     waited.is_some_and(|waited| slot.link.is_head() && network_time(turn, slot) <= waited)
         && slot.link.unconfirmed().iter().any(|write| SMALL_BYTES_MAX < write.bytes.len())
 }
 
-/// By the triangle inequality, the way to the tail and back takes at most the sum of the RTTs.
+/// The network timeout for a write and its confirmation. By the triangle inequality, the way to the tail and back takes
+/// at most the sum of the RTTs to the downstream members.
 fn network_time(turn: &Turn<'_>, slot: &Slot) -> Duration {
     let downstream = slot.link.members().iter().skip(slot.link.upstream().len() + 1);
     downstream.map(|id| turn.timeout([MemberId(*id)])).sum()

@@ -49,7 +49,7 @@ impl Strict {
             if comparison.waiting.is_empty() {
                 log_comparison(turn, &comparison);
                 register.gathering_since = None;
-                // Their members send the proposals again, and the choices alone can fill a frame.
+                // The choices alone can fill a frame, so the proposals are left out. Their senders retry.
                 return Some(Change::Resume(Update { proposals: Vec::new(), ..update }, comparison.choices));
             }
             update.activate.retain(|(id, _)| !comparison.waiting.contains(id));

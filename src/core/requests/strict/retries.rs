@@ -46,7 +46,7 @@ impl Strict {
         self.sessions.is_enabled.store(!versions.any(|it| (1..STRICT_SESSIONS_SINCE).contains(&it)), Relaxed);
     }
 
-    /// What its session means for a request that has no completion record.
+    /// Classifies a request that has no completion record by the state of its client session.
     #[inline]
     pub(super) fn standing(&self, partition: u16, slot: &Slot, request: &Request<'_>) -> Standing {
         let Some(id) = SessionId::of(request.client.id) else { return Standing::Untracked };
@@ -115,7 +115,8 @@ impl Strict {
         self.log_watermark(now, partition, slot, summary);
     }
 
-    /// Does [`Self::log_records_again`] for all partitions if that takes at most so many entries, and returns whether it has.
+    /// Runs [`Self::log_records_again`] for all partitions if that takes at most `entries_max` entries. Returns whether
+    /// it did.
     pub(crate) fn log_all_records_again(&self, now: Instant, entries_max: usize) -> bool {
         let mut partitions = 0..self.slots.count();
         let fits =
@@ -126,7 +127,7 @@ impl Strict {
         fits
     }
 
-    /// An upper bound: each record may have a result.
+    /// An upper bound on the entries that [`Self::log_records_again`] appends. It assumes that each record has a result.
     fn entries_to_log(&self, partition: u16) -> usize {
         let completions = &self.slots.lock(partition).completions;
         let watermarks =

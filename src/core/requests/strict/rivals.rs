@@ -3,7 +3,8 @@
 //! The old cluster still sends it heartbeats. One that arrives in time prevents the founding. A later one stops the founder,
 //! if that cluster has had this member and its sender is unknown to the new register.
 //!
-//! Invariant: only a restart ends that, because the old cluster's silence may be a network partition.
+//! Invariant: a stopped founder stays stopped until it restarts, because the old cluster's silence may be a network
+//! partition.
 
 use super::Strict;
 use super::chains::{Chains, Id};
@@ -15,7 +16,7 @@ use std::sync::atomic::Ordering;
 /// The evidence of another cluster.
 #[derive(Debug, Default)]
 pub(super) struct Rivals {
-    /// A node with a register takes this one for a member.
+    /// A node that already has a register sent a heartbeat before this node had one, so it considers this node a member.
     is_expected: bool,
     /// The latest node of another cluster that knew an earlier process at this address.
     former_peer: Option<Id>,
@@ -67,7 +68,8 @@ impl Strict {
         self.is_superseded() && register.chains.is_some()
     }
 
-    /// A node that has joined by its seeds is where the operator wants it, whoever had its address before.
+    /// Whether this node founded the register. Only a founder yields: a node that has joined by its seeds is where the
+    /// operator wants it, whoever had its address before.
     fn has_founded(&self, chains: &Chains) -> bool {
         chains.register == register_of(self.process().origin)
             || chains.members.get(&self.me).is_some_and(|member| member.since as u32 == 1)

@@ -22,20 +22,20 @@ use violet_client::Status;
 use violet_client::wire::item::{self, Verb};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Twice through the longest chain, since a read restarts when the epoch changes.
+/// The hop limit of a request: twice through the longest chain, since a read restarts when the epoch changes.
 pub const HOPS_MAX: u8 = 2 * super::chains::CHAIN_MAX as u8 + 2;
 /// What became of a request on this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Routed {
-    /// The ledger has counted it, or it waits in a read group.
+    /// The request is handled and counted in the metrics, or waits in a read group.
     Done,
-    /// It goes on to this member.
+    /// Forward the request to this member.
     To(super::chains::Id),
-    /// It continues as this command.
+    /// Route the request again as this command.
     As(Command<'static>),
-    /// It must wait.
+    /// Hold the request, and retry it later.
     Hold,
-    /// It is a read that needs an epoch check of its own.
+    /// The request is a read that needs an epoch check of its own.
     Check,
 }
 
@@ -126,7 +126,7 @@ impl Strict {
         self.route(turn, output, request, None, late_by.saturating_sub(counted));
     }
 
-    /// `op` is the decoded form of a request that has just entered at this node.
+    /// Executes, forwards, holds or drops a request. `op` is its decoded form, if it has just entered at this node.
     pub(super) fn route(
         &self,
         turn: &mut Turn<'_>,
@@ -198,7 +198,7 @@ impl Strict {
         }
     }
 
-    /// The client as this node must address it.
+    /// Clears the client's front end if that is this node, so that the reply is not relayed.
     pub(super) fn local(&self, mut client: Client) -> Client {
         client.front_end.take_if(|front_end| front_end.0 == self.me);
         client

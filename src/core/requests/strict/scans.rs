@@ -19,7 +19,7 @@ pub(crate) struct KnownChain {
     /// From head to tail.
     pub(crate) members: Ids,
     pub(crate) stamp: Stamp,
-    /// If it does not answer, a failover or a recovery from backups is expected to replace it.
+    /// Whether a failover or a recovery from backups is expected to replace the chain if it does not answer.
     pub(crate) can_recover: bool,
 }
 
@@ -61,7 +61,7 @@ impl Strict {
     pub(crate) fn poll_round(&self, now: Instant, round: u64) -> Option<Instant> {
         self.ramcloud.as_ref().filter(|cloud| !cloud.has_ended(round))?;
         self.due.wake_at(now + ROUND_POLL_EVERY);
-        // An earlier tick cancels that one, so every tick must ask.
+        // An earlier tick cancels this wake-up, so every tick must poll.
         Some(now + Duration::from_nanos(1))
     }
 

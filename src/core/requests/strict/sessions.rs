@@ -17,16 +17,16 @@ use violet_client::wire::session::SessionId;
 const SEQUENCE_MIN: u32 = 16;
 /// Sessions may take this fraction (1/n) of `memory-mib`.
 const MEMORY_SHARE: usize = 64;
-/// And at most this much, because each page for a newcomer scans them.
+/// The absolute limit on the memory of sessions, because each page for a newcomer scans them all.
 const BYTES_MAX: usize = 16 << 20;
-/// An entry of a half-full B-tree.
+/// The memory of one session's entry in a half-full B-tree.
 const ENTRY_BYTES: usize = 2 * size_of::<(u64, Session)>();
 const SHARDS: usize = 16;
 
 /// The sessions of a node.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// Locked after a slot. Further slots are only tried.
+    /// Lock order: a slot, then a shard. While a shard is held, other slots may only be taken with `try_lock`.
     shards: [Mutex<BTreeMap<u64, Session>>; SHARDS],
     partitions: u16,
     bytes: AtomicUsize,
@@ -38,11 +38,12 @@ pub(super) struct Sessions {
 #[derive(Debug)]
 struct Session {
     watermark: u32,
-    /// It was used since the last call of [`Sessions::age`].
+    /// Whether the session was used since the last call of [`Sessions::age`].
     is_active: bool,
-    /// In order of arrival.
+    /// The completion records that this session will free, in order of arrival.
     tracked: VecDeque<Tracked>,
-    /// A bit for each partition with a freed record: since that call, and in the interval before.
+    /// Two bits for each partition: whether a record was freed since the last [`Sessions::age`], and in the interval
+    /// before.
     freed: Box<[[u64; 2]]>,
 }
 
@@ -54,7 +55,7 @@ struct Tracked {
     hash: u64,
 }
 
-/// What its session means for a request without a completion record.
+/// The state of a request without a completion record, according to its client session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     /// Its client has acknowledged or abandoned it, so this is a delayed duplicate.

@@ -28,7 +28,7 @@ pub(super) struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    /// `bytes` is the write's encoding.
+    /// Keeps a copy of `bytes`, which must be the encoding of `write`.
     #[inline]
     pub(super) fn new(write: &Write<'_>, bytes: &[u8], received_at: Option<Instant>) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl Unconfirmed {
     }
 }
 
-/// One partition.
+/// This node's replication state for one partition.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     pub(super) link: Link<Unconfirmed>,
@@ -53,7 +53,7 @@ pub(super) struct Slot {
     /// When the oldest unconfirmed write was last sent, or the last one before it was confirmed. Zero if some
     /// write was not sent in this epoch.
     pub(super) sent_at: Instant,
-    /// Since when it has had unconfirmed writes and no confirmation.
+    /// Since when the partition has had unconfirmed writes without receiving a confirmation.
     pub(super) waiting_since: Instant,
     /// When the last write was applied here.
     pub(super) applied_at: Instant,
@@ -63,7 +63,7 @@ pub(super) struct Slot {
     pub(super) stalled_since: Option<Instant>,
     /// The member that the head is frozen for, and when it last asked.
     pub(super) frozen_for: (Id, Instant),
-    /// How often this process has frozen it.
+    /// How many times this process has frozen the partition, which is also the ID of the last freeze.
     pub(super) freezes: u64,
 }
 
@@ -87,7 +87,8 @@ impl Marks {
         Self((0..partitions.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// Under load most partitions are marked already, and a load does not take the cache line from other workers.
+    /// Adds a partition. It reads the bit first: under load most are set already, and a read does not take the cache
+    /// line from other workers.
     pub(super) fn add(&self, partition: u16) {
         let (word, bit) = (&self.0[usize::from(partition / 64)], 1 << (partition % 64));
         if word.load(Ordering::SeqCst) & bit == 0 {
@@ -110,13 +111,13 @@ impl Marks {
 #[derive(Debug)]
 pub(super) struct Slots {
     slots: Box<[Mutex<Slot>]>,
-    /// They may have unconfirmed writes.
+    /// The partitions that may have unconfirmed writes.
     pub(super) to_resend: Marks,
-    /// The members upstream are owed a confirmation.
+    /// The partitions whose upstream members are owed a confirmation.
     pub(super) to_confirm: Marks,
-    /// Their label has changed since it was last repeated in the log.
+    /// The partitions whose label has changed since it was last repeated in the log.
     pub(super) to_repeat: Marks,
-    /// They may be frozen.
+    /// The partitions that may be frozen.
     pub(super) frozen: Marks,
     /// Proposals that were made under a slot's lock, for the register's driver.
     pub(super) to_propose: Mutex<Vec<Proposal>>,
@@ -142,23 +143,23 @@ impl Slots {
         size_of_val(&*self.slots)
     }
 
-    /// Starts loading a partition's slot.
+    /// Prefetches a partition's slot into the CPU cache.
     #[inline]
     pub(super) fn prefetch(&self, partition: u16) {
         self.slots.get(usize::from(partition)).into_iter().for_each(prefetch_all);
     }
 
-    /// Locks a partition that this node has computed.
+    /// Locks a partition's slot. The number must be in range, as it is if this node has computed it.
     pub(super) fn lock(&self, partition: u16) -> MutexGuard<'_, Slot> {
         self.slots[usize::from(partition)].lock()
     }
 
-    /// The same without waiting, for a thread that holds other locks.
+    /// Locks a partition's slot without blocking, for a thread that holds other locks.
     pub(super) fn try_lock(&self, partition: u16) -> Option<MutexGuard<'_, Slot>> {
         self.slots[usize::from(partition)].try_lock()
     }
 
-    /// Locks a partition that another member has named.
+    /// Locks the slot of a partition that another member has named; `None` if the number is out of range.
     pub(super) fn get(&self, partition: u16) -> Option<MutexGuard<'_, Slot>> {
         self.slots.get(usize::from(partition)).map(Mutex::lock)
     }

@@ -20,7 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// Unconfirmed and early writes may take this fraction (1/n) of `memory-mib`.
 const BUFFERED_SHARE: usize = 64;
-/// While a member is nearly full, the heads of its chains use this fraction of that.
+/// While a member is nearly full, the heads of its chains use only this fraction (1/n) of their buffer for unconfirmed
+/// writes.
 const SHORT_BUFFERED_SHARE: usize = 16;
 /// A node that was full takes new keys again after this many bytes were freed.
 const FREED_BYTES_MIN: usize = 64 << 10;
@@ -33,7 +34,7 @@ pub(super) struct Space {
     pub(super) buffered_bytes_max: usize,
     /// The live bytes at which a write last needed the reserve; 0 if none did since memory was freed.
     full_at_bytes: AtomicUsize,
-    /// What copies have taken from the reserve since this node last had space.
+    /// The bytes that copied records have requested from the memory reserve since this node last had space.
     overdrawn_bytes: AtomicUsize,
     /// The last heartbeat said that this node is nearly full.
     is_short: AtomicBool,

@@ -14,7 +14,7 @@ pub struct StrictStatus {
     pub is_active: bool,
     /// The voters, ordered by ID.
     pub voters: Vec<VoterStatus>,
-    /// One of several sites has a majority of them.
+    /// There are several sites, and one has a majority of the voters.
     pub site_has_voter_majority: bool,
     /// This node reaches a majority of the voters.
     pub has_quorum: bool,
@@ -30,46 +30,46 @@ pub struct StrictStatus {
     pub under_replicated: usize,
     /// Reachable members that belong to another layout register.
     pub foreign_members: usize,
-    /// Set with `backups`.
+    /// The state of RAMCloud mode; `None` without `backups`.
     pub backups: Option<BackupStatus>,
 }
 
-/// One node as a master, as a backup, and in recoveries.
+/// One node's status in RAMCloud mode: as a master, as a backup, and in recoveries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupStatus {
-    /// The setting.
+    /// The `backups` setting: how many copies each segment should have.
     pub backups: usize,
-    /// The active members.
+    /// The number of active members.
     pub members: usize,
-    /// Its log has a head on all its backup nodes. Otherwise it serves nothing.
+    /// Whether this node's log has a head segment on all its backup nodes. Otherwise the node serves nothing.
     pub is_writable: bool,
-    /// The length of its log, counting each segment once.
+    /// The length of this node's log, counting each segment once.
     pub log_bytes: u64,
-    /// The segments of its log.
+    /// The number of segments in this node's log.
     pub segments: usize,
-    /// Those with too few copies.
+    /// The number of this node's segments that have too few copies.
     pub under_replicated_segments: usize,
-    /// The segments of other members on its disk.
+    /// The number of other members' segment copies on this node's disk.
     pub copies: usize,
-    /// Their bytes.
+    /// The total size of the segment copies on this node's disk.
     pub copy_bytes: u64,
-    /// Those that are quarantined.
+    /// The number of segment copies on this node that are quarantined.
     pub damaged_copies: usize,
-    /// Masters avoid that disk, because it is nearly full.
+    /// Whether this node's disk is nearly full, so that masters avoid it.
     pub is_disk_full: bool,
-    /// By how much its live data may grow on the backups' disks.
+    /// By how much this node's live data may grow on its backups' disks.
     pub log_free_bytes: u64,
-    /// It refuses new keys for lack of that.
+    /// Whether this node refuses new keys because its backups' disks have no space for them.
     pub is_log_full: bool,
-    /// The segments that it has read for recoveries.
+    /// The number of segments that this node has read for recoveries.
     pub segments_read: u64,
     /// In the cluster: partitions that are being recovered.
     pub recovering: usize,
     /// In the cluster: partitions whose log is incomplete.
     pub blocked: usize,
-    /// What the first such log lacks.
+    /// Describes the missing segment of the first incomplete log.
     pub missing: Option<String>,
-    /// The segments that its running replay has finished, and all of them.
+    /// The progress of this node's running replay: finished segments and total segments.
     pub replayed_segments: (usize, usize),
 }
 
@@ -80,7 +80,7 @@ pub struct VoterStatus {
     pub id: MemberId,
     /// Its address, if gossip knows it.
     pub address: Option<SocketAddr>,
-    /// It and this node hear each other, and it still has its votes.
+    /// Whether the voter and this node hear each other, and the voter still has its stored votes.
     pub is_reachable: bool,
 }
 

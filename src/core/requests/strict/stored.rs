@@ -22,10 +22,10 @@ use std::sync::atomic::Ordering;
 use violet_client::{Format, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// As the hash of a request: the partition's earlier completion records are void.
+/// A reserved request hash. In the log it voids the partition's earlier completion records.
 pub(super) const RESET: u64 = 0;
 
-/// Follows [`Stored`] with `backups`.
+/// The byte that follows [`Stored`] in the log entry of a node with `backups`.
 const HAS_BACKUPS: &[u8] = &[1];
 
 /// The content of the log entry. It is encoded with `postcard`: fields can only be appended.
@@ -39,11 +39,12 @@ struct Stored {
     chains: Option<Vec<u8>>,
 }
 
-/// Follows [`Stored`]. Older releases read only its first byte, and write at most that.
+/// The fields that follow [`Stored`] in the log entry. Older releases read only the first byte, and write at most that
+/// byte.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Extension {
     has_backups: bool,
-    /// `violet log --accept-loss` copies the entry into a log with another ID.
+    /// The ID of the log in which the entry was written. `violet log --accept-loss` copies it into a log with another ID.
     log_id: u64,
     history: LogHistory,
 }

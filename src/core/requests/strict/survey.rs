@@ -14,7 +14,7 @@ use crate::ids::MemberId;
 use crate::sorted::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
 
-/// A page takes at most two or three datagrams.
+/// The partitions per page of reports, so that a page takes at most two or three datagrams.
 pub(super) const PAGE_PARTITIONS: u16 = 64;
 /// The pages that are requested at a time, from all members together.
 const PAGES_IN_FLIGHT_MAX: usize = 64;
@@ -27,12 +27,12 @@ pub struct Page {
     number: u16,
     process: Process,
     history: LogHistory,
-    /// The sender is at that epoch, and none of these partitions waits for an fsync.
+    /// Whether the sender is at `epoch`, and none of the page's partitions waits for an fsync.
     is_current: bool,
     reports: Vec<Report>,
 }
 
-/// The pages so far, by member and number.
+/// The pages of reports received so far, by member and page number.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pages: VecMap<(Id, u16), Page>,
@@ -41,7 +41,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Has those pages requested again whose sender was behind.
+    /// Drops the pages whose sender was behind, so that they are requested again.
     pub(super) fn retry_outdated(&mut self) {
         self.pages.retain(|_, page| page.is_current);
     }

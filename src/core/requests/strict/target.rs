@@ -11,7 +11,7 @@ use crate::ids::MemberId;
 pub struct Targets<'a> {
     view: &'a ClusterView,
     chains: &'a Chains,
-    /// By index in the view.
+    /// Whether the register lists each member as active, by the member's index in the view.
     is_active: Vec<bool>,
 }
 

@@ -18,7 +18,8 @@ impl Strict {
         self.chains.load_full().is_none_or(|chains| !chains.is_active(self.me))
     }
 
-    /// Whether these members can decide without this node, and are in all its chains.
+    /// Whether the healthy members include a majority of the voters and, without `backups`, a member of each of this
+    /// node's chains.
     pub fn is_covered_by(&self, is_healthy: impl Fn(MemberId) -> bool) -> bool {
         let Some(chains) = self.chains.load_full() else { return false };
         let is_healthy = |id: &Id| is_healthy(MemberId(*id));

@@ -281,8 +281,8 @@ impl Strict {
         }
     }
 
-    /// Records a write that was applied here, and forwards or acknowledges it. The head says when a client's write
-    /// was received, which has it timed.
+    /// Records a write that was applied here, and forwards or acknowledges it. The head passes `received_at` for a
+    /// client's write, to measure its commit latency.
     pub(super) fn pass_on(
         &self,
         turn: &mut Turn<'_>,
@@ -332,7 +332,8 @@ impl Strict {
         })
     }
 
-    /// A read-only member logs no refusal, and would wait forever for an fsync.
+    /// Whether this is an "out of space" result on a read-only member. It is not logged, so waiting for its fsync would
+    /// never end.
     #[inline]
     fn is_unlogged_refusal(&self, write: &Write<'_>) -> bool {
         matches!(write.status, Status::OutOfSpace) && self.shared.replica.is_read_only()

@@ -22,13 +22,13 @@ use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// A backup reports this often, and when its space has changed by this fraction (1/n).
+/// A backup reports its disk space this often, and also when that has changed by the fraction 1/`CHANGE_SHARE`.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 const CHANGE_SHARE: u64 = 16;
 /// A report is dropped after this long: its sender may have been rolled back to a release that sends none.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
-/// The reports, and what follows from them.
+/// The backups' reports of their disk space, and the write limits derived from them.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     rooms: Mutex<VecMap<Id, (Room, Instant)>>,
@@ -55,7 +55,7 @@ impl RamCloud {
         (1..=self.log.end()).contains(&self.admission.credit_end.load(Relaxed)) && !self.log.is_read_only()
     }
 
-    /// Makes writes wait if they have used up their credit, and returns whether they have.
+    /// Throttles writes if the log has reached `credit_end`, and returns whether it has.
     #[inline]
     pub(in super::super) fn check_credit(&self) -> bool {
         let is_throttled = self.is_throttled();
@@ -70,7 +70,7 @@ impl RamCloud {
         self.admission.refuses_growth.load(Relaxed)
     }
 
-    /// Whether their remaining space is kept for deletes.
+    /// Whether the backups' remaining space is reserved for deletes.
     pub(in super::super) fn refuses_overwrites(&self) -> bool {
         self.admission.refuses_overwrites.load(Relaxed)
     }
@@ -83,7 +83,7 @@ impl Strict {
         }
     }
 
-    /// A member's latest report.
+    /// The disk space that a member has last reported; unlimited if there is no report.
     pub(super) fn room_of(&self, id: Id) -> Room {
         let report = self.ramcloud.as_ref().and_then(|cloud| cloud.admission.rooms.lock().get(&id).copied());
         report.map_or(Room::UNLIMITED, |(room, _)| room)
@@ -126,7 +126,7 @@ impl Strict {
         (cloud.backups <= rooms.len()).then(|| Quota::of(&rooms, cloud.backups))
     }
 
-    /// Sets which writes are admitted, and returns for how many bytes.
+    /// Sets which writes are admitted. Returns their credit: the bytes that may be appended before the next review.
     pub(super) fn admit_writes(
         &self,
         now: Instant,

@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const ROUND_TARGET: Duration = Duration::from_millis(250);
 /// A write that has waited this long for room is dropped.
 const WAITED_MAX: Duration = Duration::from_millis(750);
-/// While rounds are shorter, there is no limit.
+/// A round counts as slow from this duration on. While rounds are faster, writes are not limited.
 const SLOW_FROM: Duration = Duration::from_millis(50);
-/// The range of the limit. A log begins with the maximum.
+/// The lowest limit on the bytes of a round. A log begins with the highest, `BYTES_MAX`.
 const BYTES_MIN: u64 = 32 << 10;
 const BYTES_MAX: u64 = 1 << 30;
 /// What a round may carry after a slow one that had few writes.
@@ -38,12 +38,12 @@ impl Default for RoundMeter {
     }
 }
 
-/// The limit, for the request path.
+/// The limit on the writes for the next round, in atomics that the request path reads.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// Writes wait at this log offset; 0 between rounds.
     end: AtomicU64,
-    /// They do so from this time on, in nanoseconds.
+    /// The time from which `end` applies, in nanoseconds.
     applies_from: AtomicU64,
 }
 
@@ -97,14 +97,15 @@ impl Backlog {
 }
 
 impl RoundMeter {
-    /// A round begins, with the log between these offsets.
+    /// Records the start of a round that replicates the log between these offsets, and sets the limit for the next one.
     pub(super) fn begin(&mut self, now: Instant, (from, to): (u64, u64), backlog: &Backlog) {
         (self.began_at, self.bytes) = (now, to - from);
         backlog.applies_from.store(if self.was_slow { now } else { now + SLOW_FROM }.as_nanos(), Relaxed);
         backlog.end.store(to + self.bytes_max, Relaxed);
     }
 
-    /// The round has ended. A short one shows only a lower bound of the links' rate.
+    /// Adapts the limit to the duration of the round that has ended. A short round gives only a lower bound on the
+    /// links' rate.
     pub(super) fn end(&mut self, now: Instant, round_trip: impl FnOnce() -> Duration, backlog: &Backlog) {
         backlog.lift();
         let took = now.since(self.began_at);

@@ -25,7 +25,7 @@ use std::ops::Range;
 const PAGE_BYTES: usize = FRAME_BYTES_MAX - 1_024;
 const _: () = assert!(4 * CHUNK_BYTES_MAX < PAGE_BYTES);
 
-/// The most segments that a backup keeps split beyond its reserved memory.
+/// The most segments, split by partition, that a backup caches beyond its reserved memory.
 const CACHED_SEGMENTS_MAX: usize = 8;
 /// Masters are reminded of quarantined copies this often.
 const TELL_DAMAGE_EVERY: Duration = Duration::from_millis(500);
@@ -166,7 +166,7 @@ impl Strict {
                         .inspect_err(|valid| cloud.store.lock().quarantine(name, *valid, Cause::Checksum))
                         .ok()
                 };
-                // Nodes that drift apart need more, which memory that nothing uses can give.
+                // Readers that drift apart in the log need a larger cache, which may take unused memory.
                 let (segment_bytes, mut cache) = (self.segment_bytes(cloud), cloud.cache.lock());
                 let bytes_max = segment_bytes * 5 / 2
                     + (self.space.unused_bytes() / 4).min(CACHED_SEGMENTS_MAX * segment_bytes);

@@ -14,22 +14,22 @@ use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::time::{Duration, Instant};
 
-/// All members are audited this often, and work is looked for this often.
+/// How often all members are audited. `PLAN_EVERY` is how often an idle master looks for work.
 const AUDIT_EVERY: Duration = Duration::from_secs(30);
 const PLAN_EVERY: Duration = Duration::from_millis(50);
-/// The pauses after a full buffer and after a failure.
+/// The delay after a backup reports a full buffer. `FAILURE_PAUSE` is the delay after a failed request.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 enum Work {
-    /// The request is for this range, and `next` begins the following page.
+    /// Audits one page of a member's copies. `next` is the first segment of the following page.
     Audit { member: Id, request: Request, next: Option<SegmentNumber> },
-    /// `page` has the bytes from `at` on that were read and not yet written.
+    /// Re-replicates a segment. `page` has the bytes from `at` on that were read and not yet written.
     Copy { name: Name, length: u32, source: Id, target: Backup, at: u32, page: Vec<u8> },
 }
 
-/// The state for one log.
+/// The state of audits and re-replication for this node's log.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     work: Option<Work>,
@@ -38,7 +38,7 @@ pub(super) struct Copies {
     audited_at: Instant,
     /// A member whose audit continues at this segment.
     next_page: Option<(Id, SegmentNumber)>,
-    /// Varies the choice, so that one failing member blocks nothing else.
+    /// A counter that rotates the choice of work and member, so that one failing member blocks nothing else.
     attempts: usize,
 }
 
@@ -98,7 +98,7 @@ impl Copies {
         })
     }
 
-    /// The newest segment comes first: it is the least likely to be cleaned soon.
+    /// Chooses a segment to re-replicate. The newest comes first: it is the least likely to be cleaned soon.
     fn plan_copy(&self, now: Instant, replicator: &mut Replicator, members: &[Candidate]) -> Option<Work> {
         let Replicator { closed, scatter, .. } = replicator;
         closed.shortages().rev().find_map(|it| {

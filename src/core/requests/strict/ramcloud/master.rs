@@ -26,7 +26,7 @@ const REVIEW_EVERY: Duration = Duration::from_millis(100);
 /// This node as a master.
 #[derive(Debug, Default)]
 pub(super) struct Master {
-    /// Its log according to the register.
+    /// This node's live log according to the register.
     log: Option<LogId>,
     /// A log has ended, and its data is still in memory.
     needs_reset: bool,
@@ -76,7 +76,7 @@ impl Transport for Frames<'_, '_> {
 }
 
 impl Strict {
-    /// Follows a new value of the register, after the slots.
+    /// Applies a new value of the register to this node's log. Call it after the slots are updated.
     pub(in super::super) fn install_logs(&self, cloud: &RamCloud, chains: &Chains) {
         let log = chains
             .logs

@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 /// The tickets of this module's bulk requests have this bit.
 const TICKET_BIT: u64 = 1 << 63;
-/// Bulk requests at once: as many as the transport has connections.
+/// The most bulk requests in flight: as many as the transport has connections.
 const ASKS_MAX: usize = 16;
 
 /// The state that `backups` adds to strict mode.
@@ -72,7 +72,7 @@ pub struct RamCloud {
 /// The controller's state.
 #[derive(Debug, Default)]
 struct Control {
-    /// See [`Strict::is_resetting`].
+    /// Whether the data of an ended log is still being freed.
     is_resetting: bool,
     asks: Asks,
     /// Set while this node has a log.
@@ -104,7 +104,7 @@ struct Asks {
 struct Ask {
     ticket: u64,
     purpose: Purpose,
-    /// It went to an active member, so it fails when that member is deactivated.
+    /// Whether the request went to an active member. If so, it fails when that member is deactivated.
     was_active: bool,
 }
 
@@ -116,7 +116,7 @@ impl Asks {
         self.open.len() < ASKS_MAX && !self.open.contains_key(&member)
     }
 
-    /// Records that the request just sent to this node does not depend on its being active.
+    /// Records that the request just sent to `member` does not require that member to be active.
     fn note_inactive(&mut self, member: Id) {
         self.open.entry(member).and_modify(|ask| ask.was_active = false);
     }
@@ -165,13 +165,13 @@ impl RamCloud {
         }
     }
 
-    /// The copies of each segment.
+    /// The configured number of copies of each segment.
     #[must_use]
     pub fn backups(&self) -> usize {
         self.backups
     }
 
-    /// Whether backups acknowledge with their fsync.
+    /// Whether backups acknowledge only after their fsync.
     pub(super) fn is_sync(&self) -> bool {
         self.is_sync
     }

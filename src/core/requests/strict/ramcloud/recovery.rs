@@ -25,7 +25,7 @@ use crate::time::{Duration, Instant};
 
 /// The leader waits this long for the surveys of further dead logs.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
-/// See [`Recovery::is_urgent`].
+/// How long another member's replay of a dead log takes priority over this node's re-replication.
 const URGENT_FOR: Duration = Duration::from_secs(10);
 /// A node that had no memory for a partition takes none for this long.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
@@ -41,17 +41,17 @@ pub(super) struct Dead {
 #[derive(Debug)]
 struct Claim {
     partitions: VecMap<u16, Epoch>,
-    /// The log must be fsynced up to here first; 0 once they are proposed.
+    /// The log offset that must be fsynced before the partitions are claimed; 0 once the claim is proposed.
     offset: u64,
 }
 
-/// The controller's state.
+/// The controller's state for the recovery of dead logs.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     pub(super) dead: VecMap<LogId, Dead>,
     pub(super) replay: Option<Replay>,
     claims: Vec<Claim>,
-    /// See [`NO_SPACE_PAUSE`].
+    /// Until when this node takes no partitions, after it ran out of memory for one.
     pub(super) is_full_until: Instant,
 }
 
@@ -152,7 +152,7 @@ impl Strict {
         recovery.replay.take_if(|replay| replay.partitions.is_empty());
     }
 
-    /// Returns whether more is due within milliseconds.
+    /// Advances the surveys, the replay and the claims. Returns whether more work is due within milliseconds.
     pub(super) fn continue_recovery(
         &self,
         turn: &mut Turn<'_>,

@@ -29,10 +29,11 @@ use violet_client::{Format, Status};
 /// The bounds of how many segments are fetched ahead.
 const AHEAD_MIN: usize = 2;
 const AHEAD_MAX: usize = 64;
-/// A failed request is repeated after this long, at the next holder. After so many failures the log is surveyed again.
+/// A failed request is retried after this long, at the next holder. After `FAILURES_MAX` failures the log is surveyed
+/// again.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const FAILURES_MAX: usize = 8;
-/// Pages of this fraction (1/n) of a segment are applied together, and a tick takes at most so many such rounds.
+/// Pages totalling this fraction (1/n) of a segment are applied together, at most `ROUNDS_PER_TICK` times per tick.
 const ROUND_SHARE: usize = 8;
 const ROUNDS_PER_TICK: usize = 4;
 
@@ -41,7 +42,7 @@ struct Run<'a> {
     partition: u16,
     epoch: Epoch,
     entries: &'a [u8],
-    /// Clients may still retry their requests.
+    /// Whether clients may still retry the entries' requests, so that their completion records must be restored.
     is_recent: bool,
 }
 
@@ -65,21 +66,21 @@ struct Fetch {
     pages: VecDeque<Vec<u8>>,
 }
 
-/// One replay.
+/// This node's replay of its share of one dead log.
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) log: LogId,
     pub(super) partitions: VecMap<u16, Epoch>,
-    /// Those that did not fit, since the caller last took them.
+    /// The partitions that did not fit in memory, since the caller last took them.
     pub(super) abandoned: VecMap<u16, Epoch>,
-    /// The entries so far, and the segments that are done out of all.
+    /// The bytes replayed so far. `segments` counts the finished segments and all segments.
     pub(super) replayed_bytes: u64,
     pub(super) segments: (usize, usize),
     fetches: VecDeque<Fetch>,
     recent: SegmentNumber,
-    /// So many segments have about one segment's worth of these partitions.
+    /// How many segments are fetched ahead. Together they hold about one segment's worth of data for `partitions`.
     ahead: usize,
-    /// The nodes that replay the log.
+    /// The number of nodes that replay the log.
     readers: u16,
 }
 
@@ -140,7 +141,7 @@ impl Replay {
         pages
     }
 
-    /// Returns whether every segment in reach can still be had.
+    /// Requests pages of the next segments. Returns `false` if one has no holder left or has failed too often.
     fn fetch(
         &mut self,
         turn: &mut Turn<'_>,
@@ -229,7 +230,7 @@ impl Strict {
         }
     }
 
-    /// Returns the partitions that did not fit.
+    /// Applies pages, with the engine's shards in parallel. Returns the partitions that did not fit.
     fn apply_by_shard(
         &self,
         now: Instant,
@@ -285,7 +286,7 @@ impl Strict {
         }
     }
 
-    /// Returns whether the run fits. If not, the partition is emptied.
+    /// Applies a run of entries. If one is invalid or does not fit, empties the partition and returns `false`.
     fn apply_run(&self, now: Instant, run: &Run<'_>, may_use_reserve: bool) -> bool {
         let Run { partition, epoch, mut entries, is_recent } = *run;
         let slot = &mut *self.slots.lock(partition);
@@ -308,7 +309,7 @@ impl Strict {
         true
     }
 
-    /// Returns whether the entry fits.
+    /// Applies one log entry. Returns `false` if it does not fit.
     fn apply_entry(
         &self,
         now: Instant,

@@ -17,7 +17,7 @@ use violet_client::{Response, Status, Value};
 struct Reply {
     client: Client,
     status: Status,
-    /// The value's place in the batch, and its version.
+    /// The value's range in the batch's `values`, and its version.
     value: Option<(Range<usize>, i32)>,
     /// When the request was received, or zero if it is not timed.
     received_at: Instant,
@@ -30,15 +30,15 @@ pub(super) struct Batch {
     values: Vec<u8>,
 }
 
-/// The next round.
+/// The replies that wait for the next replication round, and the round counters.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
     batch: Batch,
-    /// The rounds that have begun, the last that has ended, and the last of an earlier log.
+    /// The number of the last round begun. `ended` is the last that has ended, and `voided` the last of an earlier log.
     begun: u64,
     ended: u64,
     voided: u64,
-    /// A bulk response waits for it.
+    /// Whether [`Strict::request_round`] has asked for the next round.
     is_wanted: bool,
 }
 
@@ -67,7 +67,7 @@ impl Replies {
         *self = Self { begun: next, ended: next, voided: next, ..Self::default() };
     }
 
-    /// Whether a round should begin: otherwise the end of the running one sees to that.
+    /// Whether replies wait and no round is running. The end of a running round starts the next one itself.
     pub(super) fn is_due(&self) -> bool {
         self.begun == self.ended && !self.batch.replies.is_empty()
     }
@@ -110,8 +110,8 @@ impl RamCloud {
 }
 
 impl Strict {
-    /// Has a round begun for a result that was computed after this [`RamCloud::log_mark`], and returns its number. If that
-    /// log has ended, the round never does.
+    /// Requests a round for a result that was computed after this [`RamCloud::log_mark`], and returns the round's
+    /// number. If that log has ended, the round never ends.
     #[must_use]
     pub fn request_round(&self, cloud: &RamCloud, mark: u64) -> u64 {
         self.due.wake_at(Instant::ZERO);

@@ -91,7 +91,7 @@ impl Strict {
 }
 
 impl RamCloud {
-    /// Adds to the status what chains of one member do not tell.
+    /// Adds the state of logs and recoveries to the status, since single-member chains do not show it.
     pub(in super::super) fn complete_status(&self, me: u64, chains: &Chains, status: &mut StrictStatus) {
         let (Some(logs), report) = (&chains.logs, self.report.lock()) else { return };
         let mut own =
@@ -114,7 +114,8 @@ impl RamCloud {
     /// Adds to a plan the partitions of the dead logs that may lose writes, and returns those logs. If the voters are
     /// replaced, no log can be surveyed first.
     ///
-    /// An empty plan says that all is served, so it is an error while that is not so.
+    /// An empty plan tells the operator that all partitions are served, so this returns an error instead while they are
+    /// not.
     pub(in super::super) fn plan_recovery(
         &self,
         chains: &Chains,

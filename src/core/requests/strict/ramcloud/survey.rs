@@ -14,7 +14,7 @@ use crate::time::{Duration, Instant};
 
 /// A round goes on without the members that have not answered after this long, beyond some RTTs.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The pauses before a failed request and before the next round.
+/// The delay before a failed request is retried. `REPEAT_AFTER` is the delay before the next round.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
@@ -23,7 +23,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Findings {
     pub(super) plan: Plan,
     pub(super) sizes: VecMap<u16, Size>,
-    /// Of the members that have answered.
+    /// The memory that each active member that answered offers for the log's partitions.
     pub(super) free_bytes: VecMap<Id, u64>,
     at: Instant,
     /// The processes that were active.
@@ -37,13 +37,13 @@ struct Answers {
     not_before: Instant,
 }
 
-/// The state for one dead log.
+/// The survey of one dead log's segment copies.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) findings: Option<Findings>,
     /// The running round: when it began, and what each member has answered.
     round: Option<(Instant, VecMap<Id, Answers>)>,
-    /// The active members alone have left a gap.
+    /// Whether inactive members are asked too, because the active ones lack a segment.
     asks_inactive: bool,
 }
 

@@ -21,7 +21,7 @@ use crate::time::{Duration, Instant};
 
 /// How often the cleaner is asked for work.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
-/// With less credit than this the log is reviewed at every tick, unless it has not grown for so long.
+/// With less write credit than this, the log is reviewed at every tick, unless it has not grown for `IDLE_AFTER`.
 const AMPLE_CREDIT_BYTES: u64 = 32 << 20;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A completion record takes up to this many times its memory in the log.
@@ -35,10 +35,10 @@ pub(super) struct Upkeep {
     pub(super) log: LogId,
     pub(super) copies: Copies,
     cleaner: Cleaner,
-    /// The running pass, and where it continues.
+    /// The running cleaner pass, with the partition and cursor at which it continues.
     pass: Option<(Pass, u16, Cursor)>,
     reviewed_at: Instant,
-    /// The end of the log at that review, and when it had last grown.
+    /// The log's end offset at the last review, and when a review last saw it grow.
     grown: (u64, Instant),
     /// Writes may use up their credit before the next regular review.
     is_tight: bool,
@@ -80,7 +80,7 @@ impl Strict {
         control.is_resetting = true;
     }
 
-    /// Frees as much of that data as one tick may. Returns whether some is left.
+    /// Frees as much of an ended log's data as one tick may. Returns whether some is left.
     pub(super) fn continue_reset(&self, cloud: &RamCloud) -> bool {
         let replica = &self.shared.replica;
         let is_empty =
@@ -124,7 +124,7 @@ impl Strict {
         })
     }
 
-    /// Returns whether more is due within milliseconds.
+    /// Advances cleaning, audits and re-replication. Returns whether more work is due within milliseconds.
     pub(super) fn continue_upkeep(
         &self,
         turn: &mut Turn<'_>,
