@@ -8,7 +8,7 @@ use crate::time::Duration;
 
 /// A replica that had no memory is not offered new keys for this long.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);
-/// A member that had ample space this long ago cannot have used it up.
+/// How long a member's report of ample space is trusted. It cannot use up that space sooner.
 const STATUS_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// What must happen to a write before it is stored, from the best case to the worst.
@@ -17,7 +17,7 @@ pub(super) enum Verdict {
     Store,
     /// A holder may be nearly full, so a write that needs space must [reserve](super::coordinator::room) it.
     Reserve,
-    /// The same, but a new key is refused without asking.
+    /// A holder has recently run out of space. A new key is refused at once, and a larger value must reserve its space.
     RefuseNewKeys,
     /// This node's disk is behind.
     Shed,

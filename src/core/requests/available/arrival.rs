@@ -24,7 +24,7 @@ pub(crate) struct Arrival<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct WaitingOp {
     pub(super) op: Box<OwnedOp>,
-    /// Its age when it began to wait.
+    /// The request's age when it began to wait.
     pub(super) waited: Duration,
     pub(super) hops: u8,
 }
@@ -34,14 +34,14 @@ pub(crate) struct WaitingOp {
 pub(super) struct Deferred {
     pub(super) request: WaitingOp,
     pub(super) since: Instant,
-    /// Unreachable members were probed after it arrived.
+    /// Whether unreachable members were probed after the request arrived.
     pub(super) has_asked: bool,
-    /// It is the copy of a retry that went to this coordinator, and runs only if that stays silent.
+    /// Set if this is the copy of a retry that was forwarded to this coordinator. It runs only if that member stays silent.
     pub(super) forwarded_to: Option<MemberId>,
 }
 
 impl Arrival<'_> {
-    /// What it asks of a link.
+    /// Describes the mutation for a link's admission control.
     pub(super) fn demand(&self) -> Demand {
         Demand { is_large: self.op.action.may_write_much(), is_forwarded: 0 < self.hops, waited: self.waited }
     }

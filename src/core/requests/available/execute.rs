@@ -36,7 +36,7 @@ pub(super) enum Executed {
     NoSpace,
     /// The causal context became invalid after admission, which happens only if the clock stepped back.
     InvalidContext,
-    /// It needs a value that is only on disk.
+    /// The change needs a value that is only on disk.
     Cold(ColdValue),
     /// The turn [has expired](Shared::has_expired), and nothing was stored.
     Expired,
@@ -145,7 +145,8 @@ impl Shared {
         Executed::Stored
     }
 
-    /// A set contains its own version, so the engine builds it under the key's lock. A plain PUT replaces all known siblings.
+    /// Adds a value to a sibling set. A set contains its own version, so the engine builds it under the key's lock. A
+    /// plain PUT replaces all known siblings.
     #[inline(never)]
     fn update_siblings<'a>(
         &self,

@@ -1,4 +1,4 @@
-//! When the miss of one replica answers a read, as its hit does.
+//! Decides when a single replica's miss is enough to answer a read with "no such key".
 //!
 //! Under `all-live` a [complete](crate::replica::proofs) copy has every acknowledged write. Any other miss needs all holders.
 
@@ -25,7 +25,8 @@ impl Shared {
             && !self.has_expired(turn)
     }
 
-    /// The same for the read of another member, which must have the same replicas in its view.
+    /// Whether a local miss proves to the member `reader` that the key does not exist. That member must use the same
+    /// layout.
     pub(super) fn proves_miss_to(&self, turn: &Turn<'_>, reader: u16, partition: u16) -> bool {
         let peer = &turn.view.member(reader).peer;
         self.link.speaks(peer, BUNDLES_SINCE)

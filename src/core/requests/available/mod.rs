@@ -45,7 +45,7 @@ use waiter::Waiter;
 /// The default protocol on one node; all threads share it.
 #[derive(Debug)]
 pub struct Available {
-    /// Each role owns the next.
+    /// The front end owns the coordinator, which owns the holder.
     pub(super) front_end: FrontEnd,
 }
 
@@ -136,7 +136,7 @@ impl Available {
                 self.front_end.release(turn, &op);
                 turn.outbox.count(reason);
             }
-            // The sender or the timer repeats them.
+            // The frame's sender or the write's timer retries.
             Waiter::Frame(_) | Waiter::Write(_) => {}
         }
     }
@@ -153,7 +153,7 @@ impl Available {
         self.coordinator().in_progress() + self.front_end.shared.replica.witnesses.len()
     }
 
-    /// The other requests in progress.
+    /// The front end's requests in progress: reads, flushes, and requests that are deferred or wait for the disk.
     pub(super) fn reads(&self) -> usize {
         self.front_end.in_progress()
     }

@@ -21,8 +21,8 @@ pub struct ReadOp {
     pub(super) started: Instant,
     /// How many replicas of the current layout must miss to prove a key absent.
     pub(super) majority: usize,
-    /// The same for the oldest layout being replaced. It may be smaller, as when a cluster grows from one member to
-    /// two.
+    /// How many replicas of the oldest layout being replaced must miss to prove a key absent. It may be less than
+    /// `majority`, as when a cluster grows from one member to two.
     pub(super) majority_of_oldest: usize,
     /// The newest tombstone reported, even with an "unknown" response. Older values are ignored.
     pub(super) removed: Version,
@@ -37,7 +37,7 @@ pub struct ReadOp {
 pub(super) struct Asked {
     pub(super) member: MemberId,
     pub(super) current_replica: bool,
-    /// It is a replica in the oldest layout being replaced.
+    /// Whether the member is a replica in the oldest layout being replaced.
     pub(super) oldest: bool,
     pub(super) state: AskedState,
     /// When the outstanding request was sent.
@@ -64,7 +64,7 @@ pub(super) enum AskedState {
     Hit(Version),
     /// No value. Carries the tombstone's version, or zero.
     Missed(Version),
-    /// It may not serve the key.
+    /// The member has answered that it may not serve the key.
     Unknown,
 }
 

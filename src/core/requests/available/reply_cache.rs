@@ -48,7 +48,7 @@ use violet_client::wire::session::SessionId;
 /// Purging or resizing a shard of this size takes about 2 ms. More shards would cost cache misses while they are small.
 const SHARD_BYTES: usize = 2 * 1024 * 1024;
 const SHARDS_MIN: usize = 16;
-/// Keeps the few records of sessions sparse.
+/// The smallest table in use. It keeps the load factor low when sessions leave only a few records.
 const SLOTS_MIN: usize = 64;
 /// How far records may exceed the node's budget: a full node still needs them for removes and overwrites. The process
 /// limit leaves this much headroom.
@@ -71,11 +71,11 @@ pub struct RequestId {
 /// Whether a mutation may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is new, and now recorded.
+    /// The mutation is new, and now recorded.
     New,
-    /// It is a duplicate.
+    /// The mutation is a duplicate of one that has made this progress.
     Known(Progress),
-    /// It exceeds the paced rate, or there is no memory for its record.
+    /// The mutation exceeds the paced rate, or there is no memory for its record.
     Full,
 }
 
@@ -84,13 +84,13 @@ pub enum Admission {
 pub struct Cost {
     /// The records that it creates in the cluster. The coordinator pays for all, because replicas cannot refuse theirs.
     pub records: usize,
-    /// It is a counter command, so each record comes with a result.
+    /// Whether the mutation is an increment or decrement, so that each record comes with a result.
     pub has_result: bool,
     /// Flooding clients get a smaller burst, which gives the others priority.
     pub is_flooder: bool,
 }
 
-/// All records of a node.
+/// All completion records of a node.
 #[derive(Debug)]
 pub struct ReplyCache {
     window: Duration,
@@ -176,7 +176,7 @@ impl ReplyCache {
         fits
     }
 
-    /// With a `cost`, an existing record stays as it is and a new one is paced.
+    /// Inserts or updates a record. With a `cost`, an existing record stays as it is and a new one is paced.
     #[inline(always)]
     fn upsert(&self, now: Instant, request: RequestId, progress: Progress, cost: Option<Cost>) -> Admission {
         let mut session = request.session.and_then(|id| Some((id, self.sessions.open(now, id)?)));
@@ -352,7 +352,7 @@ impl ReplyCache {
         self.is_nearly_full.load(Relaxed)
     }
 
-    /// Whether it holds memory that values are entitled to. That is returned as the records expire.
+    /// Whether the cache holds memory that values are entitled to. It returns that memory as the records expire.
     #[must_use]
     pub fn is_borrowing(&self) -> bool {
         self.share_bytes + self.share_bytes / 8 < self.table_bytes.load(Relaxed)

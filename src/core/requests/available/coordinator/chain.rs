@@ -25,7 +25,7 @@ use crate::time::Duration;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::Status;
 
-/// Links after the coordinator. A longer chain has higher latency than fan-out.
+/// The most replicas in a chain after the coordinator. A longer chain has higher latency than fan-out.
 const LENGTH_MAX: usize = 2;
 
 /// The tokens of recent chained writes, by request. A collision only makes a retry wait for the chain's timeout.
@@ -154,7 +154,8 @@ impl Coordinator {
         self.reply_cache.record_or_count(turn, op.request, Progress::Done(Status::Success));
     }
 
-    /// A retry may mean that the client cannot receive the tail's reply.
+    /// Switches a chained write to fan-out when its client retries, because the client may be unable to receive the
+    /// tail's reply.
     pub(super) fn on_retry_of_running(&self, turn: &mut Turn<'_>, retry: Retry<'_>) {
         self.leave_chain(turn, self.chains.slot(retry.request).load(Ordering::Relaxed), Some(retry));
     }

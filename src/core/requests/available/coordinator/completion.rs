@@ -41,7 +41,7 @@ pub struct CompletionCheck {
     asked_at: Instant,
     asked: Vec<MemberId>,
     waiting: Vec<MemberId>,
-    /// The members that may still witness it.
+    /// The members that may still hold a witnessed copy of the write.
     witnesses: Vec<MemberId>,
     reservation: Reservation,
     /// `None` until this node leads the partition.
@@ -256,7 +256,7 @@ impl Coordinator {
         match changed {
             Some((Some((late, request, client, room)), None)) => {
                 for to in late {
-                    // It goes whatever the budget says: a member that is not asked counts as having no record.
+                    // The query ignores the resend budget, because a member that is not asked counts as having no record.
                     turn.outbox.count(Metric::Retransmissions);
                     view.member(to).peer.flow.note_timeout();
                     let session = self.shared.session_for(turn, to, &client);

@@ -1,6 +1,6 @@
 //! The holders of a grouped write whose partition has an unavailable replica.
 //!
-//! Invariant: such a write leaves the hints and log marks that it would leave alone, before any client learns of it.
+//! Invariant: such a write stores the same hints and log marks as an ungrouped write, before any client learns of it.
 
 use super::Coordinator;
 use super::write_op::Kind;
@@ -9,7 +9,7 @@ use crate::metrics::Metric;
 use crate::peer::{Fallback, GROUPED_HINTS_SINCE, Write};
 use crate::requests::shared::InlineVec;
 
-/// Where such a write goes.
+/// The holders of a grouped write while one of its replicas is unavailable.
 pub(super) struct Degraded {
     holders: Holders,
     /// The holders except this node.

@@ -56,7 +56,7 @@ struct NewerRecord {
 pub(super) enum Finding {
     /// The mutation may be evaluated against this copy.
     Current,
-    /// The same, but the record has changed since memory was reserved.
+    /// The mutation may be evaluated here, but a newer record was fetched, so its memory must be reserved again.
     Fetched,
     /// This member has a newer record, which could not be stored here.
     Elsewhere(u16),
@@ -133,14 +133,15 @@ impl Coordinator {
             && self.has_gap(turn, partition)
     }
 
-    /// The same before the key is looked up.
+    /// Looks the key up, and returns whether the mutation depends on a value that may be in a gap of this copy.
     pub(super) fn may_lack_value(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
         let Mutation { partition, ref key, ref change, .. } = *mutation;
         change.depends_on_record()
             && self.may_hit_gap(turn, partition, change, self.shared.replica.meta(partition, key).as_ref())
     }
 
-    /// Whether this copy has current records, but perhaps not all. Ask it after the lookup, since a gap is recorded before it shows.
+    /// Whether this copy has current records, but perhaps not all. Call it after the lookup, since a gap is recorded
+    /// before a key goes missing.
     #[inline(never)]
     pub(super) fn has_gap(&self, turn: &Turn<'_>, partition: u16) -> bool {
         self.shared.rules.coverage(turn.view, partition) != Coverage::Complete
@@ -218,7 +219,7 @@ impl Coordinator {
         }
     }
 
-    /// Handles the answer of an earlier release.
+    /// Handles the answer to the ordinary read that replaces a record query for a member of an earlier release.
     #[cold]
     pub(crate) fn on_legacy_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
         let Message::ReadRecord { token, unknown, version, value, form } = *message else { return };
@@ -243,7 +244,7 @@ impl Coordinator {
         if self.key_in_doubt(token) != Some(record.key) {
             return self.holder.on_record_for_witness(turn, sender.member, token, record);
         }
-        // Such a REMOVE has no tombstone here yet, so the value would come back. The query is repeated.
+        // A conditional REMOVE in flight has no tombstone here yet, so the value would come back. The query is retried.
         if record.value.is_some()
             && 0 < self.writes.count(|op| op.kind == Kind::RemoveIfPresent && op.key == record.key)
         {

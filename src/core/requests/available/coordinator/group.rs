@@ -33,7 +33,7 @@ pub(crate) struct WriteGroup {
     writes: Arc<GroupedWrites>,
     sent_at: Instant,
     targets: Vec<GroupTarget>,
-    /// The keys that had a value at another replica.
+    /// A bit for each write whose key had a value at another replica.
     existed: u64,
     /// In sync mode, the log offset after its writes.
     logged_until: u64,
@@ -45,7 +45,7 @@ pub(crate) struct WriteGroup {
 pub(super) struct GroupedWrites {
     pub(super) received_at: Instant,
     pub(super) all: Vec<GroupedWrite>,
-    /// What their ranges refer to.
+    /// The bytes that the writes' `payload` and `counted_item` ranges index.
     pub(super) buffer: Vec<u8>,
 }
 
@@ -61,9 +61,9 @@ pub(super) struct GroupedWrite {
     pub(super) had_tombstone: bool,
     pub(super) permit: Permit,
     pub(super) fallback: Option<Fallback>,
-    /// The value of its reply.
+    /// The range of the reply's value in the group's buffer.
     pub(super) payload: Range<u32>,
-    /// The two fields of [`Counted`].
+    /// The range of a counter command's item in the group's buffer. With `client_version` it forms a [`Counted`].
     pub(super) counted_item: Range<u32>,
     pub(super) client_version: i32,
 }
@@ -254,7 +254,7 @@ impl WriteGroup {
 }
 
 impl GroupedWrites {
-    /// Keeps the bytes that `write` appends.
+    /// Lets `write` append to the buffer, and returns the range of the new bytes.
     #[inline]
     pub(super) fn keep(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Range<u32> {
         let start = self.buffer.len() as u32;
@@ -262,7 +262,7 @@ impl GroupedWrites {
         start..self.buffer.len() as u32
     }
 
-    /// Those bytes, if there were any.
+    /// The bytes in a range from [`Self::keep`]; `None` if the range is empty.
     #[inline]
     pub(super) fn bytes(&self, range: &Range<u32>) -> Option<&[u8]> {
         (!range.is_empty()).then(|| &self.buffer[range.start as usize..range.end as usize])

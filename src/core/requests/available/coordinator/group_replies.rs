@@ -21,7 +21,7 @@ use crate::time::Instant;
 use violet_client::Format;
 use violet_client::wire::session::SessionId;
 
-/// What one handler sends for the mutations that it has ended.
+/// Collects the replies and outcomes of the mutations that one handler finishes.
 pub(super) struct GroupReplies {
     pub(super) replies: Replies,
     outcomes: Option<Box<Scatter>>,
@@ -30,7 +30,7 @@ pub(super) struct GroupReplies {
     count: u32,
 }
 
-/// One of them.
+/// A committed mutation to reply to.
 pub(super) struct Finished<'a> {
     pub(super) client: &'a Client,
     pub(super) request: RequestKey,

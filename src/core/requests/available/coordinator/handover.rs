@@ -25,7 +25,8 @@ use std::collections::BTreeMap;
 
 /// How often a handover checks whether writes have drained or a member has failed. A node that lags adds its delay.
 const POLL_EVERY: Duration = Duration::from_millis(3);
-/// The shortest interval for each member, because all nodes of a machine poll after the same failure.
+/// The poll interval is at least this long times the member count, because all nodes of a machine poll after the same
+/// failure.
 const POLL_PER_MEMBER: Duration = Duration::from_micros(300);
 
 /// The handovers in progress.
@@ -43,7 +44,7 @@ struct State {
     claims: BTreeMap<u16, Claim>,
     /// The unanswered claims of other members: the serial number for each partition and member.
     requests: BTreeMap<(u16, MemberId), u64>,
-    /// The leads that were taken without each member.
+    /// For each member, the partitions whose lead this node took without that member's answer.
     skipped: VecMap<MemberId, PartitionSet>,
     /// The layout, and whether it was settled, under which this node has claimed all partitions of which it is the first replica.
     reviewed: Option<(u64, bool)>,
@@ -220,7 +221,8 @@ impl Coordinator {
         let (mut asks, mut answers, mut permits) = (Notices::new(), Notices::new(), Vec::new());
         let mut state = self.handovers.state.lock();
         if self.shared.has_expired(turn) {
-            // Its claim would miss new holders, or time out before any has answered. Members repeat their notices.
+            // A claim from an expired turn would miss new holders, or time out before any has answered. Members resend
+            // their notices.
             return self.handovers.due.wake_at(turn.now);
         }
         for partition in change(turn, &mut state) {
@@ -247,7 +249,8 @@ impl Coordinator {
         }
     }
 
-    /// The writes that have waited get their permits before the next member can take over, so every handover makes progress.
+    /// Resends a claim, or takes the lead once no answer is awaited. The waiting writes get their permits before the
+    /// next member can take over, so every handover makes progress.
     fn advance_claim(
         &self,
         turn: &Turn<'_>,
@@ -260,7 +263,7 @@ impl Coordinator {
         let awaited = claim.waiting.iter().copied().filter(|member| self.can_answer(turn, *member));
         let timeout = self.shared.settings.patience.max(2 * turn.suspect_after);
         if awaited.clone().next().is_some() && turn.now.since(claim.began) < timeout {
-            // It goes whatever the resend budget says: a member that is not asked in time is skipped.
+            // The claim ignores the resend budget, because a member that is not asked in time is skipped.
             if claim.retry.due() + self.shared.local_delay(turn) <= turn.now
                 && claim.retry.take(turn, awaited.clone())
             {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 #[derive(Debug)]
 pub(super) struct Leads(Box<[Permit]>);
 
-/// The right to order a write, which keeps it until all its holders have answered.
+/// The right to order one write. The write keeps its permit until all its holders have answered.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Permit(Arc<Lead>);
 
@@ -20,7 +20,7 @@ struct Lead {
     is_held: AtomicBool,
     /// Until when clients may retry what a member executed after this node had handed over to it.
     retries_until: AtomicCell<Instant>,
-    /// Until when they may retry a write that a failed leader has left unfinished.
+    /// Until when clients may retry a write that a failed leader has left unfinished.
     in_doubt_until: AtomicCell<Instant>,
 }
 
@@ -75,7 +75,7 @@ impl Leads {
         Arc::strong_count(lead) == 1
     }
 
-    /// The same for the sake of another member.
+    /// Stops leading a partition so that another member can take over. Returns whether its writes have drained.
     pub(super) fn hand_over(&self, partition: u16) -> bool {
         if self.has(partition) {
             self.0[usize::from(partition)].0.retries_until.store(Instant::FAR);

@@ -60,7 +60,7 @@ pub struct Coordinator {
     pub(super) holder: Arc<Holder>,
     pub(super) writes: Pending<WriteOp>,
     pub(super) completion_checks: Pending<CompletionCheck>,
-    /// Both this role and the front end add to it, and the front end runs them.
+    /// The requests to route in a later turn. Both the coordinator and the front end add them, and the front end runs them.
     pub(super) deferred: Pending<Deferred>,
     groups: Pending<group::WriteGroup>,
     /// The writes in `groups`. They count toward `pending_max`.
@@ -72,16 +72,16 @@ pub struct Coordinator {
     pub(super) usual_ack: CachePadded<UsualDuration>,
 }
 
-/// What deduplication has made of a mutation.
+/// The result of deduplicating a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Admitted {
-    /// It is now recorded as running.
+    /// The mutation is new, and now recorded as running.
     New,
-    /// The same, but another coordinator's write has already reached this node.
+    /// Another coordinator's write for this request has already reached this node. It is now recorded as running here.
     Resumed,
-    /// It is a retry, and must be answered with this status.
+    /// The mutation is a retry, and must be answered with this status.
     Finished(Status),
-    /// It was dropped or shed.
+    /// The mutation was dropped or shed.
     No,
 }
 

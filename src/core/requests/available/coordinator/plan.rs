@@ -41,7 +41,8 @@ pub(super) enum Plan {
 }
 
 impl Coordinator {
-    /// Runs under the engine's lock of the key. Only the REMOVE of an absent key arrives as `Unchanged`.
+    /// Chooses the plan for a decision, under the engine's lock of the key. Only the REMOVE of an absent key arrives as
+    /// `Unchanged`.
     #[inline]
     pub(super) fn plan(
         &self,

@@ -38,11 +38,11 @@ use violet_client::{Format, Response, Status};
 /// What the coordinator knows about earlier executions of a mutation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Start {
-    /// It has no record of one.
+    /// The coordinator has no completion record, and has not asked the other holders.
     Unchecked,
-    /// Nor do the other holders.
+    /// A completion check has found no record at the holders that answered, and no possible witness was silent.
     Checked,
-    /// Nor do those that have answered, but a silent one may be a witness.
+    /// A completion check has found no record, but a member that did not answer may be a witness.
     PartlyChecked,
 }
 
@@ -310,7 +310,7 @@ impl Coordinator {
         }
     }
 
-    /// Runs a mutation that has changed nothing again when the key's value is in memory.
+    /// Parks a mutation that has had no effect, to run it again once the key's value is in memory.
     #[cold]
     fn restart_later(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, cold: ColdValue) {
         self.reply_cache.forget(arrival.request);
@@ -457,7 +457,7 @@ impl Coordinator {
         }
     }
 
-    /// Marks a write that has skipped a replica. It `is_sole` if no other member gets it.
+    /// Logs the mark for a write that has skipped a replica. `is_sole` means that no other member gets the write.
     pub(super) fn mark_skip(&self, turn: &Turn<'_>, version: Version, is_sole: bool) {
         if !inject!(self.shared.replica, skipped_writes_are_not_marked) {
             let time = self.shared.clock.latest(turn.now);

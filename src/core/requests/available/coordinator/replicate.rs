@@ -32,7 +32,7 @@ const RESTARTS_MAX: u8 = 4;
 /// The action to take once the table is unlocked.
 pub(super) enum After {
     Nothing,
-    /// With a copy of the operation if that stays in the table, where another worker may end it.
+    /// Reply to the client. It carries a copy of the operation if that stays in the table, where another worker may end it.
     Answer(Committed, Option<Box<WriteOp>>),
     Undo,
     StartOver(u64),

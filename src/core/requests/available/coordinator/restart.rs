@@ -10,7 +10,7 @@ use crate::requests::op::Op;
 use crate::time::{Duration, Instant};
 
 impl Coordinator {
-    /// Restarts an operation that had `waited` so long when the turn began.
+    /// Restarts an operation at the next tick. `waited` is its age when the turn began.
     #[cold]
     pub(crate) fn restart(&self, turn: &Turn<'_>, op: &Op<'_>, waited: Duration, hops: u8) {
         if self.deferred.is_full() {
@@ -24,7 +24,8 @@ impl Coordinator {
         self.deferred.insert(self.deferred.token(), turn.now + Duration::from_nanos(1), deferred);
     }
 
-    /// The same for a mutation that was admitted to the reply cache, in this turn or an earlier one.
+    /// Restarts a mutation that was admitted to the reply cache, in this turn or an earlier one, and withdraws that
+    /// admission.
     #[cold]
     pub(super) fn restart_admitted(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, admitted_at: Instant) {
         self.reply_cache.forget_unexecuted(arrival.request);

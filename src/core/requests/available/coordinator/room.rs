@@ -22,7 +22,7 @@ const SIBLING_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reservation {
     NotNeeded,
-    /// This node has made it, and no other replica has refused it so far.
+    /// This node has reserved the space, and no other replica has refused so far.
     Made {
         room: Room,
         is_new_key: bool,

@@ -25,7 +25,7 @@ pub(super) fn payload(change: &Change<'_>, dot: Dot) -> Option<Box<[u8]>> {
     Some(reply_of(&CausalContext::decode(context)?.after(dot)))
 }
 
-/// The same for a retry.
+/// The value of the reply to a retry: an empty causal context, because the reply cache stores none.
 pub(super) fn retry_payload() -> Box<[u8]> {
     reply_of(&CausalContext::default())
 }

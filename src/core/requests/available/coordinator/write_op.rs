@@ -14,7 +14,7 @@ use crate::requests::shared::targets::Target;
 use crate::time::Instant;
 use violet_client::{Key, Status};
 
-/// Members that one write may be sent to: the holders, and fallbacks for late ones.
+/// The most members that one write may be sent to: the holders, and fallbacks for late ones.
 pub(super) const TARGETS_MAX: usize = HOLDERS_MAX + 4;
 
 /// A mutation that waits for replicas.
@@ -32,7 +32,7 @@ pub(crate) struct WriteOp {
     pub(super) found: Found,
     pub(super) ack: Ack,
     pub(super) route: Route,
-    /// A timeout before this only [resends](super::early_resend) it.
+    /// When the open targets count as late. An earlier timeout only [resends](super::early_resend) the write.
     pub(super) late_at: Instant,
     /// How often it got a new version because a replica was wiped.
     pub(super) restarts: u8,
@@ -61,13 +61,14 @@ pub(crate) enum Kind {
     Put,
     /// Store a tombstone.
     Remove,
-    /// The same for a key that has no value at the coordinator.
+    /// Store a tombstone for a key that has no value at the coordinator.
     RemoveAbsent,
     /// The coordinator has no record. Only holders that have a value store a tombstone.
     RemoveIfPresent,
     /// The coordinator has a tombstone that may still be in flight, so a value at another holder was already removed.
     RemoveAgain,
-    /// Store the coordinator's record, because of which an item command has failed with "no such key" or "conflict".
+    /// Store the coordinator's record, against which an item command has failed with "no such key" (`Conflict`: with
+    /// "conflict").
     Absent,
     Conflict,
 }
@@ -83,7 +84,7 @@ pub(super) enum Found {
     Everywhere,
 }
 
-/// What the client may know.
+/// Whether the write has been acknowledged to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ack {
     Pending,

@@ -120,7 +120,8 @@ impl Coordinator {
         late
     }
 
-    /// Whether this node's own traffic has probably cost the write or its answer. A hint or a fence would add to that traffic.
+    /// Whether the write or its answer was probably lost because this node saturates the link. A hint or a fence would
+    /// add more traffic.
     fn is_lost_to_saturation(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> bool {
         let to = turn
             .view

@@ -14,7 +14,8 @@ use crate::requests::shared::pending::Next;
 use crate::time::Duration;
 
 impl FrontEnd {
-    /// The retry of a logged write is dropped rather than refused, so that its client keeps the ID.
+    /// Refuses a request because the node has not joined. The retry of a logged write is dropped instead, so that its
+    /// client keeps the ID.
     #[cold]
     pub(super) fn refuse_before_join(&self, turn: &mut Turn<'_>, op: &Op<'_>) {
         let is_retry = self.reply_cache.look_up(turn.now, self.arrival(op, Duration::ZERO, 0).id()).is_some();
@@ -43,8 +44,8 @@ impl FrontEnd {
         self.coordinator.deferred.insert(self.coordinator.deferred.token(), turn.now + time, deferred);
     }
 
-    /// Pings a coordinator that the first attempt has [not watched](super::sampling), and keeps a copy of the retry, so that
-    /// the failover needs no further one.
+    /// On a client's retry, pings a coordinator that was [not pinged](super::sampling) after the first attempt. Keeps a
+    /// copy of the request, so that a failover needs no further retry.
     #[cold]
     pub(super) fn check_coordinator(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, to: u16) {
         let (member, time) = (turn.view.member(to), turn.suspect_after / RETRY_BYPASS_DIVISOR);
@@ -59,7 +60,8 @@ impl FrontEnd {
         {
             return;
         }
-        // The first attempt was at least that long ago. A copy that waited for all of `time` would be too old to take over.
+        // The silence counts from `asked_at`, since the first attempt was no later. A copy that waited for all of
+        // `time` would be too old to take over.
         member.peer.note_asked(asked_at);
         if member.peer.take_ping(turn.now, time) {
             self.shared.send(turn, to, &Message::Ping);

@@ -68,7 +68,7 @@ impl Shared {
 }
 
 impl FrontEnd {
-    /// Whether a write with a distant coordinator can take this path now.
+    /// Whether a write with a distant coordinator can use witnesses now.
     pub(super) fn has_fast_path(&self, turn: &Turn<'_>, op: &Op<'_>, holders: &[HolderInfo]) -> bool {
         let shared = &*self.shared;
         let Some(bytes) = shared.witnessable_bytes(&op.action) else { return false };
@@ -87,7 +87,7 @@ impl FrontEnd {
             && !self.fast_path.is_full()
     }
 
-    /// Sends a write to the witnesses if it can take this path. The result is forwarded to `leader` with the request.
+    /// Sends an eligible write to the witnesses. The result is forwarded to `leader` with the request.
     #[inline(never)]
     pub(super) fn begin_fast_path(
         &self,

@@ -30,10 +30,10 @@ pub(super) const FLUSHES_MAX: usize = 64;
 pub(in super::super) struct Flush {
     client: Client,
     started: Instant,
-    /// The floor of this round, and in the first round the newest version reported so far.
+    /// The eviction floor of this round. In the first round, `newest` is the newest version time reported so far.
     floor: u64,
     newest: Option<u64>,
-    /// Set if it has a delay.
+    /// The schedule of a delayed flush; `None` for an immediate one.
     schedule: Option<FlushSchedule>,
     waiting: Vec<MemberId>,
 }

@@ -20,7 +20,7 @@ pub(super) struct GroupedRead {
     pub(super) partition: u16,
 }
 
-/// A read group in the making.
+/// Collects the reads of one read group.
 pub(super) struct ReadGrouping<'a> {
     front_end: &'a FrontEnd,
     /// The most reads that may join.
@@ -30,9 +30,10 @@ pub(super) struct ReadGrouping<'a> {
     /// A bit for each read that asks one replica for the value. The others confirm a miss.
     pub(super) fetching: u64,
     pub(super) scatter: Scatter,
-    /// By member; 0 until it is needed. All reads use one order, so that they share few frames.
+    /// Each member's cached rank, or 0 until it is needed. All reads use one order, so that they share few frames.
     ranks: Vec<u64>,
-    /// Varies from group to group.
+    /// A number that differs for each group. It breaks ties between replicas, and selects the groups that ignore
+    /// latency history.
     rotation: u64,
 }
 

@@ -1,6 +1,7 @@
-//! Requests over rarely used links, where an acknowledgement or a ping would cost a datagram and a wakeup of its own.
+//! Omits read acknowledgements and pings on rarely used links, where each would cost a datagram and a wakeup of its own.
 //!
-//! Any recent frame of the member takes their place. If it has failed since, the client's retry is watched as usual.
+//! Any recent frame from the member shows instead that it is alive. If it has failed since, the client's retry triggers
+//! the usual failure detection.
 //!
 //! Invariant: a read goes unacknowledged only within `suspect-after-ms` of its replica's last frame. Misses and writes are
 //! always reported.
@@ -78,7 +79,7 @@ impl FrontEnd {
             && turn.view.index_of(replica).is_some_and(|index| is_eligible(&turn.view.member(index).peer))
     }
 
-    /// Sends such a read. It stays in the table in case the replica misses.
+    /// Sends a read whose hit the replica does not acknowledge. The read stays in the table in case the replica misses.
     pub(super) fn ask_without_ack(
         &self,
         turn: &mut Turn<'_>,
@@ -92,7 +93,8 @@ impl FrontEnd {
         self.reads.insert(token, Instant::from_nanos(expires_at), op);
     }
 
-    /// Ends a read that has had no result. That is a loss for this reason, unless only a miss was to be reported.
+    /// Ends a read that got no response, and counts it as dropped for `reason`. If only a miss was to be reported, it
+    /// counts as a hit.
     pub(super) fn give_up_read(&self, turn: &Turn<'_>, op: &ReadOp, reason: Metric) {
         self.release(turn, op);
         if op.asked.iter().any(|asked| asked.state == AskedState::Waiting(ReadRole::AnswerOnly)) {

@@ -58,7 +58,7 @@ impl SiblingsRead {
         }
         let state = match record.value {
             _ if unknown => AskedState::Unknown,
-            // `load` of release 5895255 could leave an empty set.
+            // The `load` command of early 0.1.0 could leave an empty set.
             Some(_) if !siblings.is_some_and(|siblings| siblings.is_empty()) => {
                 AskedState::Hit(record.version)
             }

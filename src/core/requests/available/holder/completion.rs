@@ -72,7 +72,7 @@ impl Holder {
             || self.was_partitioned_from(turn, holders)
     }
 
-    /// The same for all partitions.
+    /// Whether this node may lack recent completion records, whatever the partition.
     pub(crate) fn may_lack_completions(&self, now: Instant) -> bool {
         self.shared.states.may_lack_completions(now, self.shared.settings.reply_window)
             || self.reply_cache.is_incomplete(now)

@@ -168,7 +168,7 @@ impl Holder {
         let hold = self.shared.settings.answer_hold;
         let peer = &turn.view.member(front_end).peer;
         let is_full = peer.note_answered(turn.now, token, version);
-        // Waiting in vain would add a timer and a wakeup to the datagram.
+        // A rarely used link is unlikely to have a frame to piggyback on, so waiting would only add a timer and a wakeup.
         if is_full || hold.is_zero() || peer.flow.is_rarely_used() {
             return self.shared.send(turn, front_end, &Message::Pong);
         }

@@ -22,11 +22,11 @@ use violet_client::{Format, Key, Status};
 /// Whether the witnessed writes of a key let this node coordinate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Takeover {
-    /// None is left.
+    /// No witnessed write of the key is left.
     Done,
-    /// One has this live coordinator, which keeps ordering the key.
+    /// A witnessed write has this live coordinator, which keeps ordering the key.
     LeftTo(u16),
-    /// One waits for the answers of the other replicas.
+    /// A witnessed write of a failed coordinator cannot be resolved yet, usually because other replicas have not answered.
     Postponed,
 }
 
@@ -123,7 +123,8 @@ impl Holder {
         is_kept
     }
 
-    /// By the triangle inequality, the coordinator's copy arrives at most one RTT to it after the front end's.
+    /// How long a witness waits for the coordinator's copy. By the triangle inequality, that copy arrives at most one
+    /// RTT to the coordinator after the front end's.
     fn coordinator_timeout(&self, turn: &Turn<'_>, coordinator: MemberId) -> Duration {
         self.shared.settings.hint_after + turn.timeout([coordinator])
     }
@@ -194,14 +195,15 @@ impl Holder {
             .collect()
     }
 
-    /// Whether all of them have answered. The write may be acknowledged and blocks reads, so it does not wait for ever.
+    /// Whether all replicas asked for a later write have answered, or the wait has timed out. The witnessed write may
+    /// be acknowledged and blocks reads, so it must not wait forever.
     fn may_replay(&self, turn: &Turn<'_>, witnessed: &Witnessed) -> bool {
         let has_answered = |index| witnessed.answered_by.contains(&turn.view.member(index).id);
         witnessed.arrives_by + self.shared.settings.patience <= turn.now
             || self.replicas_to_ask(turn, witnessed).into_iter().all(has_answered)
     }
 
-    /// Handles the answer of one.
+    /// Handles a replica's answer to [`Self::ask_for_later_write`].
     pub(crate) fn on_record_for_witness(
         &self,
         turn: &mut Turn<'_>,

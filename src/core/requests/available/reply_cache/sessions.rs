@@ -18,7 +18,7 @@ use std::sync::Arc;
 use violet_client::wire::session::SessionId;
 
 const SHARDS: usize = 16;
-/// A map entry at the lowest load factor.
+/// The memory charged for a session: one map entry at the lowest load factor.
 pub(super) const SESSION_BYTES: usize = 128;
 const TRACKED_MIN: usize = 2;
 
@@ -33,7 +33,7 @@ pub(super) struct Sessions {
 pub(super) struct Session {
     first_incomplete: u32,
     used_at: Instant,
-    /// In order of arrival.
+    /// The completion records that this session will free, in order of arrival.
     tracked: VecDeque<Tracked>,
 }
 

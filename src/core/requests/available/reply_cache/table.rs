@@ -33,7 +33,7 @@ impl Table {
         self.slots.len()
     }
 
-    /// Above a load of 7/8, probe sequences grow beyond a few cache lines.
+    /// Whether another record would raise the load factor above 7/8, where probe sequences grow beyond a few cache lines.
     pub(super) fn is_full(&self) -> bool {
         self.slots.len() * 7 < (self.len + 1) * 8
     }
@@ -136,7 +136,8 @@ impl Table {
         index
     }
 
-    /// Multiplication allows any table size and preserves order, so a resize writes sequentially.
+    /// The first slot to probe for a hash. Multiplication allows any table size and preserves order, so a resize writes
+    /// sequentially.
     fn home(&self, hash: u64) -> usize {
         (((hash >> 32) * self.slots.len() as u64) >> 32) as usize
     }
