@@ -26,9 +26,10 @@ const REQUESTS: usize = 8_192;
 const COUNTS: usize = 2_048;
 /// The interval at which counts are reset.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
-/// An earlier duplicate is not a retry: the shortest timeout of a course client is 100 ms.
+/// A duplicate that arrives sooner than this is not a retry: the shortest timeout of a course client is 100 ms.
 pub(crate) const RETRY_AFTER_MIN: Duration = Duration::from_millis(80);
-/// The same for Violet's libraries, whose timeouts follow the RTT and the deadline. Their request IDs start with these bytes.
+/// The shortest delay of a retry by Violet's client libraries, whose timeouts follow the RTT and the deadline. Their
+/// request IDs start with `LIBRARY_ID_PREFIX`.
 const LIBRARY_RETRY_AFTER_MIN: Duration = Duration::from_millis(2);
 const LIBRARY_ID_PREFIX: [u8; 2] = [0xf5, 0x56];
 /// Retries needed before proxying, so that one lost datagram or at-most-once test does not trigger it.
@@ -69,7 +70,8 @@ impl Default for Recent {
     }
 }
 
-/// Includes the port, because clients retry from the same socket. Its slot in [`Recent`] depends only on the request.
+/// A request's digest in [`Recent`]. It includes the port, because clients retry from the same socket. Its slot depends
+/// only on the request.
 fn digest_of(request: RequestKey, from: &ReplyTo) -> u64 {
     request.short().wrapping_add(u64::from(from.to_wire().port()) << PORT_SHIFT)
 }
@@ -103,9 +105,9 @@ impl Counts {
 #[derive(Debug)]
 pub struct Clients {
     known: AtomicUsize,
-    /// Until then, retries are due to load.
+    /// Until this time, in nanoseconds, retries are attributed to this node's load and not counted.
     excused_until: AtomicU64,
-    /// A leaf lock.
+    /// The proxied clients, each with the time at which its entry expires. A leaf lock.
     needing_proxy: Mutex<BTreeMap<SocketAddr, Instant>>,
     hasher: ahash::RandomState,
     counts: Vec<Counts>,
@@ -170,7 +172,7 @@ impl Clients {
         self.known.store(clients.len(), Ordering::Relaxed);
     }
 
-    /// This node lags, so the retries of the next second are no evidence.
+    /// Stops counting retries for one second, because this node's lag explains them.
     pub fn excuse_retries(&self, now: Instant) {
         self.excused_until.store((now + Duration::from_secs(1)).as_nanos(), Ordering::Relaxed);
     }

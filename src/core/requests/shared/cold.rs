@@ -26,7 +26,7 @@ pub const LONG_WAITERS_MAX: usize = 16;
 /// The timeout after which a waiter is dropped. Its sender retries.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What one protocol runs again after reads from the disk.
+/// The operations of one protocol that wait for a disk read, and then run again.
 #[derive(Debug)]
 pub(crate) struct Waiters<W> {
     replica: Arc<Replica>,

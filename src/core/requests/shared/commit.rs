@@ -42,7 +42,7 @@ impl Committed {
 pub(crate) struct GroupCommitted(());
 
 impl GroupCommitted {
-    /// The permission for one of them.
+    /// The permission to acknowledge one mutation of the group with this status.
     pub(crate) fn one(&self, status: Status) -> Committed {
         Committed(status)
     }
@@ -75,7 +75,7 @@ pub(crate) struct Copies<'a> {
     pub(crate) rule: WriteRule,
     /// The reply if it commits now.
     pub(crate) status: Status,
-    /// That status depends on what the other holders find.
+    /// Whether `status` depends on what the other holders find.
     pub(crate) polls_holders: bool,
 }
 
@@ -118,7 +118,7 @@ impl Shared {
         is_committed.then_some(Committed(status))
     }
 
-    /// The same for [`Evidence::Grouped`].
+    /// Issues the token for a write group if all its writes satisfy the write rule; see [`Self::commit`].
     #[inline]
     pub(crate) fn commit_group(
         &self,
@@ -177,7 +177,7 @@ impl Shared {
         self.route_reply(turn, client, &committed.into_response(client, payload));
     }
 
-    /// The same for one of several replies.
+    /// Adds the reply to a committed mutation to the handler's `replies`. A success carries `payload` as its value.
     #[inline(always)]
     pub(crate) fn acknowledge_into(
         &self,
@@ -190,14 +190,14 @@ impl Shared {
         self.add_reply(turn, replies, client, &committed.into_response(client, payload));
     }
 
-    /// Sends any other reply.
+    /// Sends a reply that does not acknowledge a mutation.
     #[inline]
     pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
         assert_no_acknowledgement(client, response);
         self.route_reply(turn, client, response);
     }
 
-    /// The same for one of several replies.
+    /// Adds a reply that does not acknowledge a mutation to the handler's `replies`.
     #[inline(always)]
     pub(crate) fn reply_into(
         &self,

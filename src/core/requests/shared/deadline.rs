@@ -13,7 +13,8 @@ impl Deadline {
         Instant::from_nanos(self.0.load(Ordering::SeqCst))
     }
 
-    /// Brings it forward to `time`. Most calls change nothing, and a load does not take the cache line from other workers.
+    /// Moves the deadline to `time` if that is earlier. It reads first: most calls change nothing, and a read does not
+    /// take the cache line from other workers.
     #[inline]
     pub(crate) fn wake_at(&self, time: Instant) {
         if time < self.get() {
@@ -21,7 +22,7 @@ impl Deadline {
         }
     }
 
-    /// Call it before the work that was due, so that a time that is requested meanwhile is not lost.
+    /// Cancels the deadline. Call it before the work that was due, so that a deadline requested meanwhile is not lost.
     pub(crate) fn clear(&self) {
         self.0.store(Instant::FAR.as_nanos(), Ordering::SeqCst);
     }

@@ -46,7 +46,8 @@ impl Shared {
         self.replica.commit_queue().map_or(0, |queue| queue.end())
     }
 
-    /// What the handler depends on so far, for a batch that is answered by a later one.
+    /// The log offset that must be fsynced for the handler's results so far. A batch keeps it if a later handler sends
+    /// the reply.
     #[inline]
     pub(crate) fn required(&self, turn: &Turn<'_>) -> u64 {
         self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
@@ -74,7 +75,7 @@ impl Shared {
         }
     }
 
-    /// Sends a frame, and marks it if it reports or reveals a change.
+    /// Sends a message. If it reports or reveals a change, its frames wait for the fsync.
     #[cold]
     pub(crate) fn send_in_sync_mode(&self, turn: &mut Turn<'_>, to: u16, message: &Message<'_>) {
         let first = turn.outbox.sends().len();
@@ -82,7 +83,8 @@ impl Shared {
         self.mark_if_dependent(turn, first, message);
     }
 
-    /// The same for a message whose frames are in the outbox from index `first` on.
+    /// Makes a message's frames, which are in the outbox from index `first` on, wait for the fsync if it reports or
+    /// reveals a change.
     pub(super) fn mark_if_dependent(&self, turn: &mut Turn<'_>, first: usize, message: &Message<'_>) {
         match message {
             Message::Stored { .. } | Message::WritesStored { .. }

@@ -118,7 +118,7 @@ fn evaluate_item(
     apply_verb(command, held, new, bytes_max, out)
 }
 
-/// `new` has the name, token and expiry of a new item.
+/// Evaluates an ordinary item command against the `held` item. `new` has the name, token and expiry of a new item.
 #[inline(always)]
 fn apply_verb(
     command: &Command<'_>,

@@ -3,7 +3,7 @@
 use super::Shared;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// The consequences of the founding for this process.
+/// Whether the cluster was founded with items (record format 2), and what follows for this process.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
     /// See [`Shared::is_founded_with_items`].
@@ -22,12 +22,13 @@ impl Shared {
         self.founding.is_with_items.load(SeqCst)
     }
 
-    /// Whether a merge would activate an older cluster although no setting asks for that.
+    /// Whether to refuse a merge with an older cluster, because it would activate record format 2 there although no
+    /// setting asks for that.
     pub(crate) fn refuses_older_clusters(&self) -> bool {
         (self.is_activated() || self.founding.presumes_items.load(SeqCst)) && self.protects_older_clusters()
     }
 
-    /// Whether that holds from the activation on.
+    /// Whether this node refuses merges with older clusters once record format 2 is activated.
     pub(crate) fn protects_older_clusters(&self) -> bool {
         self.is_founded_with_items()
             && !self.settings.starts_with_items

@@ -155,7 +155,7 @@ impl Shared {
     }
 }
 
-/// The value of a reply.
+/// Encodes an item reply as the value of a response.
 pub(crate) fn encoded(reply: &Reply<'_>) -> Box<[u8]> {
     let mut bytes = Vec::with_capacity(20 + reply.value.bytes.len());
     reply.encode(&mut bytes);

@@ -79,9 +79,9 @@ pub struct Shared {
     pub(super) states: Arc<ReplicaStates>,
     pub(crate) rules: Rules,
     pub(super) clients: Clients,
-    /// The datagrams of ordinary clients and of flooding ones, which have separate buffers.
+    /// The queueing delay of ordinary clients' datagrams and of flooding clients', which have separate buffers.
     pub(super) client_queues: [QueueDelay; 2],
-    /// The frames of members, which belong to admitted work and are never shed.
+    /// The queueing delay of members' frames, which belong to admitted work and are never shed.
     pub(crate) peer_queue: QueueDelay,
     pub(crate) access: Access,
     pub(super) batches: Pending<Batch>,
@@ -95,7 +95,7 @@ pub struct Shared {
 /// The dependencies of the request path.
 #[derive(Debug)]
 pub struct Parts {
-    /// Settings.
+    /// The settings of the request path.
     pub settings: Settings,
     /// Sends frames.
     pub link: Link,
@@ -103,9 +103,9 @@ pub struct Parts {
     pub clock: Arc<HybridClock>,
     /// This node's data.
     pub replica: Arc<Replica>,
-    /// The state of that data.
+    /// The sync and fence state of this node's partitions.
     pub states: Arc<ReplicaStates>,
-    /// Decides when that data may be served.
+    /// Decides when this node's data may be served.
     pub rules: Rules,
     /// Checks client datagrams.
     pub access: Access,
@@ -148,7 +148,7 @@ impl Shared {
         LAGS_FROM <= self.local_delay(turn) && !inject!(self.replica, own_lateness_is_blamed)
     }
 
-    /// Call it every tick.
+    /// While this node lags, keeps client retries from counting as lost bursts or as signs of NAT. Call it every tick.
     pub(crate) fn review_lag(&self, turn: &Turn<'_>) {
         if self.lags(turn) {
             self.link.excuse_bursts(turn.now);
@@ -172,7 +172,7 @@ impl Shared {
         turn.view.changed_replicas().unwrap_or(self.settings.replicas).min(replicas) / 2 + 1
     }
 
-    /// What an operation has in common with its retries. A local read does not need it.
+    /// The digest that identifies an operation and its retries. A local read does not need it.
     #[inline(always)]
     pub(super) fn request_key(&self, op: &Op<'_>) -> RequestKey {
         match op.client.reply_to {

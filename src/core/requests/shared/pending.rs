@@ -31,7 +31,7 @@ pub struct Pending<Op> {
     shards: Vec<CachePadded<Mutex<Shard<Op>>>>,
 }
 
-/// What every new operation writes.
+/// The counters that every new operation updates.
 #[derive(Debug)]
 struct Counts {
     next_token: AtomicU64,
@@ -81,7 +81,8 @@ impl<Op> Pending<Op> {
         self.counts.next_token.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The same on the request path. Each worker uses one shard, so that a job moves its cache lines once and not per operation.
+    /// A token for a new operation, in the calling worker's own shard. A job then moves that shard's cache lines
+    /// between CPUs once, and not per operation.
     #[inline]
     pub fn token_for(&self, outbox: &Outbox) -> Token {
         self.token() | outbox.worker().map_or(0, |worker| (1 + worker % SHARDS) as Token) << SHARD_SHIFT

@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
 pub(crate) const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// The versions below a floor that one key can take. A key with more writes between two rounds keeps its value.
 const RESERVED_NANOS: u64 = 1 << 16;
-/// Further flushes add nothing, because the earlier ones erase the same values.
+/// The most flushes that are tracked. Further ones add nothing, because the earlier ones erase the same values.
 const ROUNDS_MAX: usize = 64;
 
 /// The least floors of the flushes whose first round this node has seen.
 #[derive(Debug, Default)]
 pub(crate) struct PendingFloors {
-    /// Lets writes skip the lock.
+    /// The highest floor in `rounds`, which lets most writes skip the lock.
     highest: AtomicU64,
-    /// In rising order. A leaf lock.
+    /// Each flush's token and lowest possible floor, in ascending order of floors. A leaf lock.
     rounds: Mutex<Vec<(Token, u64)>>,
 }
 

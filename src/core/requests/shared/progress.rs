@@ -21,7 +21,7 @@ pub enum Progress {
     Retired,
 }
 
-/// The lowest [`STATE_BITS`] of a record.
+/// Encodes a state for the lowest [`STATE_BITS`] of a completion record.
 pub(crate) fn encode(progress: Progress) -> u64 {
     match progress {
         Progress::Running => 1,

@@ -6,27 +6,30 @@
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A third of the first timeout of the 2016 graders. The rest is for the other members.
+/// The queueing delay above which a standing queue sheds requests: a third of the first timeout of the 2016 course's
+/// grading clients. The rest is for the other members.
 pub const TARGET: Duration = Duration::from_millis(200);
 /// Requests that arrive within this time are a burst, however long they take to serve.
 const INTERVAL: Duration = Duration::from_millis(300);
-/// While over a third of the requests are shed anyway, only the freshest are served. An older write costs twice as much,
-/// because its coordinator must ask whether a retry has overtaken it.
+/// The lower target that applies while over a third of the requests are shed anyway. An older write costs twice as
+/// much, because its coordinator must ask whether a retry has overtaken it.
 const HEAVY_TARGET: Duration = Duration::from_millis(70);
 const HEAVY_FROM: u64 = 512;
-/// A reply costs a good part of a request, so one shed request in so many gets one.
+/// Only one in this many shed requests gets a reply, because a reply costs a good part of serving a request.
 const REPLY_ONE_IN: u64 = 16;
 
 /// The state of one queue. Racing threads may misjudge a request at the edge.
 #[derive(Debug, Default)]
 pub struct QueueDelay {
-    /// When the first and the latest request above the target arrived; 0 since one has found the queue short.
+    /// When the current run of requests above the target began to arrive, in nanoseconds; 0 once the queue is short
+    /// again. `last_late` is the arrival of the latest.
     first_late: AtomicU64,
     last_late: AtomicU64,
-    /// When a request was last found overdue, and how many were.
+    /// When a request was last found overdue, in nanoseconds.
     overdue_at: AtomicU64,
     overdue: AtomicU64,
-    /// It rises by two for each overdue request, and falls by one for each other.
+    /// Rises by two for each overdue request, and falls by one for each other. From `HEAVY_FROM` on, `HEAVY_TARGET`
+    /// applies.
     pressure: AtomicU64,
 }
 
@@ -65,7 +68,8 @@ impl QueueDelay {
         INTERVAL <= received_at.since(Instant::from_nanos(self.first_late.load(Relaxed)))
     }
 
-    /// Whether a request has just been overdue.
+    /// Whether there is a standing queue: a request was overdue within the last [`TARGET`], and the queue has not
+    /// drained since.
     #[inline]
     pub fn is_standing(&self, now: Instant) -> bool {
         self.first_late.load(Relaxed) != 0

@@ -43,7 +43,7 @@ pub(crate) struct Hit<'a> {
     pub(crate) value: Value<'a>,
     pub(crate) version: Version,
     pub(crate) form: Form,
-    /// These two are valid for an item.
+    /// The item's compare-and-set token. It and `expires_at` are valid only for an item.
     pub(crate) token: u64,
     pub(crate) expires_at: u64,
 }

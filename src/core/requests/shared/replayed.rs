@@ -25,10 +25,10 @@ pub struct ReplayedRequests {
     len_max: usize,
     /// The newest time so far. No queued request is more than two windows older.
     latest_ms: u64,
-    /// A longer gap between two requests counts as this long, and the sum of what was cut off.
+    /// A longer gap between two requests counts as this long. `skipped_ms` is the total time removed that way.
     gap_ms_max: u64,
     skipped_ms: u64,
-    /// None of them is empty.
+    /// The queued requests, in blocks of at most `BLOCK_REQUESTS`. No block is empty.
     blocks: VecDeque<VecDeque<Request>>,
 }
 
@@ -65,8 +65,8 @@ impl ReplayedRequests {
         }
     }
 
-    /// The same for strict mode, which has its own size limit. A jump of cluster time must not expire its requests, so idle
-    /// time counts only in part.
+    /// An empty queue for strict mode, with at most `len_max` requests. A jump of cluster time must not expire its
+    /// requests, so idle time counts only in part.
     #[must_use]
     pub fn for_strict(window: Duration, len_max: usize) -> Self {
         let window_ms = window.as_millis() as u64;

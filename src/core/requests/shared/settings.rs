@@ -28,7 +28,7 @@ pub struct Settings {
     /// How long a holder may delay a read acknowledgement.
     pub(crate) answer_hold: Duration,
     pub(crate) suspect_after: Duration,
-    /// Older frames are refused everywhere.
+    /// The age beyond which all members refuse a frame.
     pub(crate) stale_after: Duration,
     pub(crate) patience: Duration,
     pub(crate) reply_window: Duration,
@@ -36,7 +36,8 @@ pub struct Settings {
     pub(crate) pending_max: usize,
     /// Limit on operations that wait for one member.
     pub(crate) peer_pending_max: i64,
-    /// Strict mode needs no activation, because no older release can open its data.
+    /// Whether record format 2 is active from the start. That holds in strict mode, because no older release can open
+    /// its data.
     pub(crate) starts_with_items: bool,
     /// The node activates record format 2 as soon as all members support it.
     pub(crate) activates: bool,

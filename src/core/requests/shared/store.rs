@@ -38,11 +38,11 @@ pub(crate) struct Decided {
 /// Which version a write gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Versioning {
-    /// One that is later than the record's and than any that this node has seen.
+    /// A new version, later than the record's and than any that this node has seen.
     Next,
-    /// See [`backdated`].
+    /// A version slightly in the past, for a cache refresh; see [`backdated`].
     Backdated,
-    /// One that a front end has proposed.
+    /// A version that the caller supplies, such as a front end's proposal.
     Given(Version),
 }
 
@@ -178,7 +178,8 @@ impl Shared {
 /// The version for a refresh, which changes nothing. It lies in the past, so that a concurrent write wins even if a failover or
 /// layout change has given that another coordinator.
 fn backdated(next: Version, held: Version) -> Version {
-    /// Covers a failover. An eighth of the record's age costs it little of its place in the eviction order.
+    /// The limit on backdating, which covers a failover. An eighth of the record's age costs it little of its place in
+    /// the eviction order.
     const NANOS_MAX: u64 = 2_000_000_000;
     Version { time: next.time - (next.time.saturating_sub(held.time) / 8).min(NANOS_MAX), ..next }
 }

@@ -8,7 +8,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     pub(crate) member: MemberId,
-    /// The replica that it keeps a hint for.
+    /// If the holder is a fallback replica, the replica for which it stores a hint.
     pub(crate) hint_for: Option<MemberId>,
     pub(crate) state: TargetState,
     pub(crate) sent_at: Instant,
@@ -17,9 +17,9 @@ pub(crate) struct Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TargetState {
     Waiting,
-    /// It is late and has a hint, but may still serve reads, so the write is retransmitted.
+    /// The holder is late and a hint replaces it, but it may still serve reads, so the write is retransmitted.
     Overdue,
-    /// It has no memory for a new key. It gets the write again as an overwrite, once the others have answered.
+    /// The holder has no memory for a new key. It gets the write again as an overwrite, once the others have answered.
     Refused,
     Acknowledged,
     Skipped(Skip),

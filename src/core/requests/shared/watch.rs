@@ -263,7 +263,7 @@ fn make_room(watchers: &mut VecMap<Subscription, Watcher>, now: Instant) -> bool
 }
 
 impl Watcher {
-    /// `is_new` tells a client that has polled before that its lease was lost.
+    /// The answer to a poll. `is_new` tells a client that has polled before that its lease was lost.
     fn to_json(&self, is_new: bool) -> Json {
         let hot = |(key, [reads, writes]): &(Key, [u64; 2])| {
             let (reads, writes) = (reads * SAMPLED, writes * SAMPLED);

@@ -61,7 +61,8 @@ pub(super) fn apply(
     decision
 }
 
-/// Only chosen tokens are ordered. A client can have any other only from an earlier value.
+/// Whether the `given` token belongs to an earlier value than `held`. Only client-chosen tokens are ordered; a client
+/// can have any other mismatching token only from an earlier value.
 fn is_older(given: u64, held: ItemToken) -> bool {
     given != 0 && !held.matches(given) && (!held.is_chosen || given < held.id)
 }
