@@ -63,7 +63,7 @@ impl Protocol {
         }
     }
 
-    /// For the control plane, which also drives strict mode's layout and copies.
+    /// The strict protocol, if it is selected. The control plane drives its layout and copies.
     #[must_use]
     pub fn strict(&self) -> Option<&Strict> {
         match self {
@@ -96,7 +96,7 @@ impl Protocol {
         }
     }
 
-    /// Executes a command at once if that needs no other node. In strict mode it always does.
+    /// Executes a command at once if that needs no other node. In strict mode it always returns `None`.
     #[inline]
     pub(super) fn execute_alone<'a>(
         &self,
@@ -186,7 +186,8 @@ impl Protocol {
         }
     }
 
-    /// Strict mode drops its held requests when it retries them.
+    /// Drops the requests that must not continue after a fence. Strict mode drops its held requests later, when it
+    /// retries them.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
         if let Some(available) = self.available() {
             available.abandon(turn);

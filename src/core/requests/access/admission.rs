@@ -11,15 +11,15 @@ use violet_client::Refusal;
 /// What a client has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
-    /// Nothing, on the service port.
+    /// No key, on the service port.
     NoKey,
-    /// That of `read-only-key-file`. Each key has the role of its `accepted-` twin too.
+    /// The key in `read-only-key-file`. For each role, the key in the corresponding `accepted-` setting counts too.
     ReadOnlyKey,
-    /// That of `backup-key-file`.
+    /// The key in `backup-key-file`.
     BackupKey,
-    /// That of `client-key-file`.
+    /// The key in `client-key-file`.
     ClientKey,
-    /// That of `cluster-key-file`.
+    /// The key in `cluster-key-file`.
     ClusterKey,
     /// On the memcached port, nothing but the certificate that its TLS handshake may require.
     NoLogin,
@@ -41,7 +41,7 @@ const OPERATE: u8 = 8;
 /// Operations that their client may run.
 pub(crate) struct Permitted<'a, 'b>(&'a [Op<'b>]);
 
-/// The settings that decide.
+/// The settings that decide what a client may do: the address allow-list, and whether a key or a login is required.
 #[derive(Debug)]
 pub struct Admission {
     allowed: Networks,
@@ -100,25 +100,25 @@ impl Permission {
         self.0 & WRITE != 0
     }
 
-    /// Whether it may read whole partitions, for a dump or a snapshot.
+    /// Whether the client may read whole partitions, for a dump or a snapshot.
     #[must_use]
     pub fn may_copy(self) -> bool {
         self.0 & COPY != 0
     }
 
-    /// Whether it may do all that a member may.
+    /// Whether the client may do all that a member may.
     #[must_use]
     pub fn may_operate(self) -> bool {
         self.0 & OPERATE != 0
     }
 
-    /// Whether it may run an operation on a key.
+    /// Whether the client may run a read or, if `mutates`, a write.
     #[inline]
     pub(crate) fn allows(self, mutates: bool) -> bool {
         self.may_write() || (self.may_read() && !mutates)
     }
 
-    /// These operations, if it may run them all.
+    /// Wraps the operations as [`Permitted`] if the client may run them all.
     #[inline(always)]
     pub(crate) fn permit<'a, 'b>(self, ops: &'a [Op<'b>]) -> Option<Permitted<'a, 'b>> {
         (self.may_write() || ops.iter().all(|op| self.allows(op.client.mutates))).then_some(Permitted(ops))

@@ -28,7 +28,7 @@ pub(super) enum Incident {
 
 #[derive(Debug, Default)]
 struct Bucket {
-    /// When all tokens are back.
+    /// When the token bucket is full again.
     full_at: Instant,
     suppressed: u64,
 }

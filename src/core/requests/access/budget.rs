@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use violet_client::wire::protobuf::Envelope;
 use violet_client::{Format, MessageId};
 
-/// Longer than a request can be in progress.
+/// The lifetime of a table entry, which is longer than a request can be in progress.
 const VALID_FOR: Duration = Duration::from_secs(10);
 const SETS: usize = 2_048;
 const WAYS: usize = 8;
@@ -101,7 +101,8 @@ impl ReplyBudget {
         }
     }
 
-    /// The IPv6 flow label and scope are left out, because peer frames do not carry them.
+    /// The table key for a client socket or one of its requests. The IPv6 flow label and scope are left out, because
+    /// peer frames do not carry them.
     fn hash(&self, client: SocketAddr, id: Option<MessageId>) -> u64 {
         self.hasher.hash_one((client.ip().to_canonical(), client.port(), id))
     }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::wire::access::Cookie;
 
-/// Twice the time for which clients use a cookie.
+/// How long a cookie is accepted: twice the time for which clients use one.
 const COOKIE_VALID_FOR: Duration = Duration::from_secs(120);
 
 pub(super) struct Cookies {

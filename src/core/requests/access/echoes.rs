@@ -9,18 +9,19 @@ use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Far above any RTT. Some clients reuse IDs, so a later request with the same bytes is executed.
+/// How long a sent reply is recognised, which is far above any RTT. Some clients reuse IDs, so a later request with the
+/// same bytes is executed.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 const REPLIES_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 struct Replies {
     sent_at: BTreeMap<u64, Instant>,
-    /// Oldest first.
+    /// The digests in `sent_at`, oldest first.
     order: VecDeque<u64>,
 }
 
-/// A leaf lock.
+/// The digests of recent error replies that are also valid commands. A leaf lock.
 #[derive(Debug, Default)]
 pub(super) struct Echoes(Mutex<Replies>);
 

@@ -19,13 +19,14 @@ use violet_client::wire::access::RefusalReply;
 use violet_client::wire::cipher::Cipher;
 use violet_client::wire::encryption::{EncryptedRequest, Prefix, encrypt_reply};
 
-/// One client's keys under one cookie. They are expanded for each datagram, which takes a sixth of the memory.
+/// One client's keys under one cookie. The ciphers are rebuilt for each datagram, so a session takes only a sixth of
+/// the memory.
 #[derive(Clone, Copy)]
 pub(super) struct Session {
     prefix: Prefix,
-    /// The index of its key.
+    /// The index of the client's access key among the accepted keys.
     key: u8,
-    /// Its port is that of the first request. The client may use several sockets.
+    /// The source of the session's first request. The client may use other ports too.
     client: SocketAddr,
     request_key: [u8; 32],
     reply_key: [u8; 32],

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::AccessKey;
 use violet_client::wire::encryption::KeyKind;
 
-/// Of each role the current key, and a second during a rotation.
+/// The accepted access keys: the current key of each role, and a second during a rotation.
 #[derive(Debug)]
 pub struct AccessKeys(Vec<Arc<AcceptedKey>>);
 
@@ -19,7 +19,7 @@ pub(crate) struct AcceptedKey {
 }
 
 impl AccessKeys {
-    /// Without a client key, clients need none.
+    /// Collects the keys of each role. If `client` is empty, clients need no key.
     #[must_use]
     pub fn new(
         client: &[AccessKey],
@@ -51,7 +51,7 @@ impl AccessKeys {
         keys.filter(move |(_, key)| (key.credential == Credential::ClusterKey) == (kind == KeyKind::Cluster))
     }
 
-    /// For the statistics.
+    /// Each key's role, ID and request count, for the statistics.
     pub(super) fn to_json(&self) -> serde_json::Value {
         let report = |key: &Arc<AcceptedKey>| {
             let id = format!("{:08x}", u64::from_be_bytes(key.key.id()) >> u32::BITS);

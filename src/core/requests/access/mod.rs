@@ -130,7 +130,7 @@ impl Access {
         &self.admission
     }
 
-    /// Replaces the object to which the statistics add the keys.
+    /// Sets the report on access settings and files. The statistics show it together with the usage of each key.
     pub fn set_report(&self, report: serde_json::Map<String, serde_json::Value>) {
         *self.report.lock() = report.into();
     }
@@ -216,7 +216,7 @@ impl Access {
         Some((request, Trust { permission, is_unverified }))
     }
 
-    /// Which key a node that requires one asks for.
+    /// The refusal for a request without a key, which says whether it needs the cluster key or a client key.
     fn key_for(&self, request: &[u8]) -> Refusal {
         let command = self.identify(request).and_then(|(_, _, operation)| admin_command_name(&operation?));
         match command {
@@ -297,7 +297,7 @@ impl Access {
         let Some((_, id, operation)) = self.identify(request.bytes) else {
             return Some(());
         };
-        // These have large or split replies, and only clients that support cookies send them.
+        // Extension commands have large or split replies, and only clients that support cookies send them.
         let is_extension = matches!(
             operation,
             Some(
@@ -358,7 +358,8 @@ impl Access {
         self.echoes.insert(now, reply);
     }
 
-    /// Withdraws the last reply in the outbox unless its request has paid for it, and sends a cookie instead if that fits.
+    /// Withdraws the last reply in the outbox if it exceeds the anti-amplification limit, and sends a cookie instead if
+    /// that fits.
     #[inline]
     pub(crate) fn limit_last_reply(&self, now: Instant, outbox: &mut Outbox) {
         if let Some(budget) = self.budget.as_ref().filter(|_| !inject!(self, replies_are_not_limited)) {

@@ -86,7 +86,7 @@ impl Access {
         });
         let operation = identity.and_then(|(_, _, operation)| operation);
         let command = operation.as_ref().and_then(admin_command_name);
-        // These two are the first step of every well-behaved client.
+        // Every well-behaved client gets one of these two refusals first, so they are logged only for admin commands.
         if command.is_some() || !matches!(refusal, Refusal::SourceUnverified | Refusal::ClientKeyRequired) {
             self.audit.log(now, Incident::Refused(command, refusal), request.from, outbox);
         }

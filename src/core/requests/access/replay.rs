@@ -11,7 +11,7 @@ use crate::time::Instant;
 const SETS: usize = 256;
 /// Windows per set. A client whose window is evicted needs one RTT for a new cookie.
 const WAYS: usize = 16;
-/// Workers and the network may reorder datagrams by up to 64 × (this − 1).
+/// The 64-bit words of a window's bitmap. Workers and the network may reorder datagrams by up to 64 × (this − 1).
 const WORDS: usize = 16;
 /// The low bits of its cookie's time identify a window. They repeat after 78 hours, long after the cookie has expired.
 const ID_BITS: u32 = 48;
@@ -21,7 +21,7 @@ const ID_BITS: u32 = 48;
 pub(super) enum Freshness {
     New,
     Seen,
-    /// It is behind the window, or the window was evicted.
+    /// The counter is behind the window, or the window was evicted.
     Unknown,
 }
 
@@ -41,7 +41,7 @@ struct Set {
     evicted_until: Instant,
 }
 
-/// The sets are leaf locks.
+/// The anti-replay windows of the cookies in use. The sets are leaf locks.
 #[derive(Debug)]
 pub(super) struct ReplayWindows(Vec<Mutex<Set>>);
 

@@ -77,7 +77,7 @@ impl Requests {
                 }
                 None => shared.answer_status(turn, client, Status::Malformed),
             },
-            // Those with a key are operations, so only `Unknown` is left.
+            // Requests with a key are decoded as `Op`s, so only `Unknown` is left.
             _ => shared.answer_status(turn, client, Status::UnknownCommand),
         }
         None

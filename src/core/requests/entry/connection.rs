@@ -48,8 +48,8 @@ impl Requests {
         2 * (timeouts.max().unwrap_or_default() + self.shared.local_delay(turn).min(TARGET))
     }
 
-    /// How long to hold back an operation that has been waiting since then, if at all. A connection can wait where the
-    /// protocol would have to shed: a write for room on its first links, and the retry of a read for a reply that is arriving.
+    /// How long to delay an operation that has waited from `since`, if at all. A connection can wait where the protocol
+    /// would have to shed: a write for room on its first links, and the retry of a read for a reply that is arriving.
     pub(crate) fn delay_of(&self, turn: &Turn<'_>, op: &Op<'_>, since: Instant) -> Option<Duration> {
         let (view, flow) = (turn.view, |to: u16| &turn.view.member(to).peer.flow);
         // TCP has no timestamps, but the commands in progress queue among the members' frames.

@@ -56,7 +56,7 @@ impl Requests {
         self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from))
     }
 
-    /// The refusal only echoes the header, so it needs no access check.
+    /// Refuses a request with another cluster's tag. The refusal only echoes the header, so it needs no access check.
     #[cold]
     fn refuse_tag(turn: &mut Turn<'_>, datagram: &Datagram<'_>, tag: ClusterTag) {
         turn.outbox.count(Metric::RefusedWrongCluster);

@@ -1,6 +1,7 @@
 //! Joins the [pieces](violet_client::wire::batch::request_pieces) of clients' batches, after access control has admitted each.
 //!
-//! Invariant: incomplete batches are bounded per host and in total, and count toward `memory-mib`. The oldest makes room.
+//! Invariant: incomplete batches are bounded per host and in total, and count toward `memory-mib`. The oldest is
+//! dropped to make room.
 
 use crate::storage::Budget;
 use crate::time::{Duration, Instant};
@@ -9,13 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use violet_client::wire::batch::request_pieces::{Piece, Whole};
 
-/// The limit on all incomplete batches.
+/// The memory limit for all incomplete batches.
 pub const PIECES_BYTES_MAX: usize = 1 << 20;
-/// The same for those of one host.
+/// The memory limit for the incomplete batches of one host.
 const HOST_BYTES_MAX: usize = PIECES_BYTES_MAX / 4;
-/// A shorter batch counts as this long, which bounds their number.
+/// The least memory charged for an incomplete batch, which bounds their number.
 const CHARGE_MIN: usize = 2 << 10;
-/// This covers the first retries.
+/// How long an incomplete batch waits for its pieces. This covers the client's first retries.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
 /// The incomplete batches of a node. Only pieces with equal senders are joined.
@@ -26,7 +27,7 @@ pub struct Pieces<Sender> {
     bytes: usize,
     abandoned: u64,
     budget: Arc<Budget>,
-    /// An injected bug.
+    /// An injected bug: a batch counts as complete when its final piece arrives, even if earlier ones are missing.
     pub(crate) may_be_missing: bool,
 }
 
@@ -36,7 +37,7 @@ struct Partial<Sender> {
     host: IpAddr,
     sender: Sender,
     since: Instant,
-    /// A bit for each piece.
+    /// A bit for each piece that has not arrived.
     missing: u64,
     value: Vec<u8>,
 }

@@ -18,11 +18,11 @@ const ENCRYPTED_PORT: u16 = CONNECTION_PORT + 1;
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
     pub(crate) reply_to: ReplyTo,
-    /// The address of the front end that it sent to.
+    /// The front end's address to which the client sent the request.
     pub(crate) asked: OwnAddress,
     /// The front end that forwarded the request; `None` for this node.
     pub(crate) front_end: Option<MemberId>,
-    /// It receives replies only from its front end.
+    /// Whether the client must get its replies from its front end.
     pub(crate) needs_proxy: bool,
     /// The front end's token for a witnessed write, or 0.
     pub(crate) fast_path: Token,
@@ -52,9 +52,9 @@ pub enum ReplyTo {
     Encrypted(u64),
     /// One entry of the reply to a batch.
     BatchSlot {
-        /// The batch.
+        /// The batch's token.
         batch: Token,
-        /// The request's index in it.
+        /// The request's index in the batch.
         place: u8,
     },
     /// The memcached connection with this ID.
@@ -120,7 +120,7 @@ impl ReplyRoute {
 }
 
 impl ReplyTo {
-    /// Whether it lies inside the front end's process.
+    /// Whether the destination is inside the front end's process, unlike a client's UDP socket.
     #[inline]
     pub(crate) fn is_internal(self) -> bool {
         !matches!(self, Self::Datagram(_) | Self::Encrypted(_))
@@ -138,7 +138,7 @@ impl ReplyTo {
         if let Self::BatchSlot { batch, .. } = self { Self::BatchSlot { batch, place } } else { self }
     }
 
-    /// Its encoding in a frame.
+    /// Encodes the destination as a socket address, for a frame.
     #[inline]
     pub(crate) fn to_wire(self) -> SocketAddr {
         let (id, port) = match self {

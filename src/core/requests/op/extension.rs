@@ -27,7 +27,8 @@ const VERBS: [Verb; 9] = [
     Verb::Decrement,
 ];
 
-/// Every extended command that may create its item does so even if it has a token.
+/// The meta-protocol options of an item command. Every extended command that may create its item does so even if it has
+/// a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extension {
     /// The token of the new item, up to [`ID_MAX`].
@@ -40,7 +41,7 @@ pub(crate) struct Extension {
     pub(crate) clears: bool,
     /// The command takes the item's lease, and fails if that is taken.
     pub(crate) leases: bool,
-    /// The reply has the new value. That to a retry may lack it.
+    /// The reply includes the new value. The reply to a retry may lack it.
     pub(crate) returns_value: bool,
 }
 
@@ -51,7 +52,7 @@ pub(crate) fn is_extended(verb: Verb) -> bool {
 }
 
 impl Extension {
-    /// Combines it with a write.
+    /// Encodes these options and a write as one extended command.
     pub(crate) fn wrap<'a>(&self, command: &Command<'a>, buffer: &'a mut Vec<u8>) -> Command<'a> {
         let flags =
             [self.new_token.is_some(), self.invalidates, self.clears, self.leases, self.returns_value];

@@ -129,7 +129,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The value that it stores as it is.
+    /// The value of a PUT; `None` for a removal or an item command.
     pub(crate) fn value(&self) -> Option<Value<'a>> {
         match *self {
             Self::Put(value) | Self::PutWithContext { value, .. } => Some(value),
@@ -151,7 +151,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Whether its reply is a number, which a retry must get too.
+    /// Whether this is an increment or decrement. Its reply is a number, which a retry must get too.
     pub(crate) fn counts(&self) -> bool {
         matches!(self, Self::Item(command) if command.verb.counts())
     }

@@ -12,10 +12,10 @@ const ITEM_HEAD_BYTES_MAX: usize = 128;
 /// An [`Op`] that owns its datagram.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnedOp {
-    /// All its byte strings are empty.
+    /// The operation, with all its byte strings empty.
     fields: Op<'static>,
     datagram: Vec<u8>,
-    /// Where the item's name or the causal context is.
+    /// The range of the item's name or the causal context in `datagram`.
     qualifier: Range<usize>,
     value: Range<usize>,
 }
@@ -70,13 +70,13 @@ impl OwnedOp {
         self.datagram.len()
     }
 
-    /// Its memory.
+    /// The memory that the operation takes, including its datagram buffer.
     pub(crate) fn held_bytes(&self) -> usize {
         size_of::<Self>() + self.datagram.capacity()
     }
 }
 
-/// The same operation with other byte strings.
+/// Copies an operation, replacing its datagram, its name or context (`qualifier`), and its value (`bytes`).
 #[inline]
 fn with_bytes<'a>(op: &Op<'_>, datagram: &'a [u8], qualifier: &'a [u8], bytes: &'a [u8]) -> Op<'a> {
     let moved = |value: Value<'_>| Value { bytes, version: value.version };
@@ -104,7 +104,8 @@ fn with_bytes<'a>(op: &Op<'_>, datagram: &'a [u8], qualifier: &'a [u8], bytes: &
     Op { client: op.client, key: op.key, partition: op.partition, action, datagram }
 }
 
-/// An empty field may be absent from the datagram.
+/// The range of `field` in the datagram that it borrows from. An empty field may be absent from the datagram, and gets
+/// `0..0`.
 fn range_in(datagram: &[u8], field: &[u8]) -> Range<usize> {
     let Some(first) = field.first() else { return 0..0 };
     let start = datagram.element_offset(first).expect("an action borrows from its datagram");
