@@ -34,7 +34,7 @@ pub const PAGES_MAX: usize = 64;
 /// An obstacle is reported only after this long, which outlasts a failover or a false suspicion.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// A page that still waits for a member after this long is given up.
-const PAGE_MAX: Duration = Duration::from_secs(3);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a prefetch round may take beyond the RTT, for disk reads and the transfer.
 const ROUND_TIME: Duration = Duration::from_millis(200);
 
@@ -167,7 +167,7 @@ impl Scanner<'_> {
 
     pub(super) fn on_page_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let Some(((), Some(mut op))) = self.scans.pages.update(token, |_| (Next::Remove, ())) else { return };
-        if PAGE_MAX <= turn.now.since(op.started) {
+        if PAGE_TIMEOUT <= turn.now.since(op.started) {
             // A master that is isolated from its backups passes the survey, but finishes no listing.
             let is_isolated =
                 self.strict.is_some_and(|strict| !strict.known_chain(op.cursor.partition).can_recover);

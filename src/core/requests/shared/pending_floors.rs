@@ -10,7 +10,7 @@ use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
 
 /// A flush is dropped after this long.
-pub(crate) const FLUSH_MAX: Duration = Duration::from_secs(2);
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The versions below a floor that one key can take. A key with more writes between two rounds keeps its value.
 const RESERVED_NANOS: u64 = 1 << 16;
 /// The most flushes that are tracked. Further ones add nothing, because the earlier ones erase the same values.
@@ -26,7 +26,7 @@ pub(crate) struct PendingFloors {
 }
 
 fn is_recent(floor: u64, time: u64) -> bool {
-    time.saturating_sub(floor) < FLUSH_MAX.as_nanos() as u64
+    time.saturating_sub(floor) < FLUSH_TIMEOUT.as_nanos() as u64
 }
 
 impl PendingFloors {

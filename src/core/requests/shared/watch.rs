@@ -18,13 +18,13 @@ use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The duration of the lease.
-const KEEP: Duration = Duration::from_secs(20);
+const LEASE_DURATION: Duration = Duration::from_secs(20);
 /// Limit on concurrent watchers.
 const WATCHERS_MAX: usize = 16;
 /// At the limit, a new watcher replaces one that has not polled for this long, and was probably killed.
 const IDLE: Duration = Duration::from_secs(5);
 /// One in this many requests is sampled for hot keys.
-const SAMPLED: u64 = 8;
+const SAMPLE_ONE_IN: u64 = 8;
 /// Keys counted at a time. Any key with more than `1 / KEYS_MAX` of the samples is among them.
 const KEYS_MAX: usize = 256;
 /// Limits on each watcher's buffered slow requests and trace steps. The oldest are dropped.
@@ -113,7 +113,7 @@ impl Watch {
     #[cold]
     #[inline(never)]
     pub(crate) fn sample(&self, key: &Key, kind: Metric) {
-        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLED) {
+        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLE_ONE_IN) {
             let mut watchers = self.watchers.lock();
             for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
                 watcher.hot.sample(*key, usize::from(kind != Metric::RequestsGet));
@@ -135,7 +135,7 @@ impl Watch {
             over: question["over_ms"].as_u64().map(Duration::from_millis),
         };
         let mut watchers = self.watchers.lock();
-        watchers.retain(|_, watcher| now < watcher.polled_at + KEEP);
+        watchers.retain(|_, watcher| now < watcher.polled_at + LEASE_DURATION);
         let is_new = !watchers.contains_key(&subscription);
         if is_new && !make_room(&mut watchers, now) {
             let error = format!("too many watchers (limit {WATCHERS_MAX}); end another hot, slow or follow");
@@ -155,7 +155,7 @@ impl Watch {
         let slow_from = watchers.keys().filter_map(|to| to.over).min();
         self.traced.store(traced, Ordering::Relaxed);
         self.slow_from_ms.store(slow_from.map_or(u64::MAX, |it| it.as_millis() as u64), Ordering::Relaxed);
-        let until = watchers.values().map(|watcher| (watcher.polled_at + KEEP).as_nanos()).max();
+        let until = watchers.values().map(|watcher| (watcher.polled_at + LEASE_DURATION).as_nanos()).max();
         self.until.store(until.unwrap_or(0), Ordering::Relaxed);
         drop(watchers);
         Some(collected.to_json(is_new))
@@ -266,14 +266,14 @@ impl Watcher {
     /// The answer to a poll. `is_new` tells a client that has polled before that its lease was lost.
     fn to_json(&self, is_new: bool) -> Json {
         let hot = |(key, [reads, writes]): &(Key, [u64; 2])| {
-            let (reads, writes) = (reads * SAMPLED, writes * SAMPLED);
+            let (reads, writes) = (reads * SAMPLE_ONE_IN, writes * SAMPLE_ONE_IN);
             json!({ "key": to_hex(key.as_bytes()), "reads": reads, "writes": writes })
         };
         let step = |(at, what): &(Instant, String)| json!({ "at_us": at.as_nanos() / 1_000, "what": what });
         json!({
             "new": is_new,
             "dropped": self.dropped,
-            "requests": self.hot.sampled * SAMPLED,
+            "requests": self.hot.sampled * SAMPLE_ONE_IN,
             "hot": self.hot.keys.iter().map(hot).collect::<Vec<_>>(),
             "slow": self.slow.iter().map(Slow::to_json).collect::<Vec<_>>(),
             "steps": self.steps.iter().map(step).collect::<Vec<_>>(),

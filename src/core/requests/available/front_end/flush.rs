@@ -15,7 +15,7 @@ use crate::peer::notice::{FlushSchedule, Notice};
 use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::pending_floors::FLUSH_MAX;
+use crate::requests::shared::pending_floors::FLUSH_TIMEOUT;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::item::NOT_ACTIVATED;
@@ -174,7 +174,7 @@ impl FrontEnd {
 
     pub(super) fn on_flush_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         match self.flushes.update(token, |_| (Next::Remove, ())).and_then(|((), flush)| flush) {
-            Some(flush) if turn.now.since(flush.started) < FLUSH_MAX => {
+            Some(flush) if turn.now.since(flush.started) < FLUSH_TIMEOUT => {
                 self.advance_flush(turn, token, flush)
             }
             Some(_) => turn.outbox.count(Metric::DroppedUnavailable),
