@@ -142,7 +142,7 @@ impl PartitionTable {
         Builder::new(members, sites, replicas, partitions_log2).finish()
     }
 
-    /// The same table with member `i` renumbered to `names[i]`, or removed if that is `None`.
+    /// A copy of the table with member `i` renumbered to `names[i]`, or removed if that is `None`.
     #[must_use]
     pub fn renamed(&self, names: &[Option<u16>]) -> Self {
         if (0..).zip(names).all(|(index, name)| *name == Some(index)) {

@@ -1,4 +1,4 @@
-//! Sends all that a pass has for one member as one [`bundle`], whose fragments leave in one GSO burst.
+//! Packs an outbox's staged messages for one member into a [`bundle`], whose fragments are sent in one GSO burst.
 //!
 //! Invariant: messages keep their order, and none looks newer to its receiver than it would alone.
 
@@ -14,11 +14,11 @@ use crate::peer::fragments::{self, GROUP_FRAGMENTS};
 use crate::peer::{BUNDLES_SINCE, JOINED_BYTES_MAX};
 use crate::time::{Duration, Instant};
 
-/// The data fragments of the longest bundle. A remote member gets one parity group, because a loss costs it more.
+/// The most data fragments in a bundle. A remote member is limited to one parity group, because a loss costs it more.
 const FRAGMENTS_MAX: usize = 3 * GROUP_FRAGMENTS;
-/// A bundle has the time of its first message, so one that is this much later begins the next.
+/// A bundle carries the send time of its first message, so a message sent this much later starts a new bundle.
 const SPAN_MAX: Duration = Duration::from_millis(2);
-/// The stamp and the kind before a staged body.
+/// The length of the header before a staged body: the [`Stamp`] and the frame kind.
 const HEADER_BYTES: usize = 8 + 8 + 1;
 
 /// A staged message.
@@ -97,7 +97,7 @@ impl Link {
         outbox.give_back(buffer);
     }
 
-    /// How many of these messages make the next frame body.
+    /// How many of the leading `messages` go into the next frame body; at least one.
     fn fitting(&self, member: &Member, outbox: &Outbox, messages: &[Staged]) -> usize {
         let (first, bytes_max) =
             (Entry::of(outbox, &messages[0]).stamp, self.bundle_bytes_max(member, outbox.bundling()));
@@ -145,7 +145,7 @@ impl Link {
     }
 }
 
-/// The body in what an outbox has for a bundle, for traffic inspection.
+/// Strips the header from a staged outbox record and returns the message body, for traffic inspection.
 #[must_use]
 pub fn staged_body(record: &[u8]) -> &[u8] {
     &record[HEADER_BYTES..]

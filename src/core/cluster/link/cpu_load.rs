@@ -1,4 +1,5 @@
-//! Decides whether this node should save packets or hops on links of a few milliseconds.
+//! Chooses between witnessed writes (fewer hops) and chained writes (fewer packets) on links with an RTT of a few
+//! milliseconds.
 //!
 //! Witnesses save a write one hop, and double its packets. That pays until datagrams queue for the CPU. Queueing delay also
 //! shows a machine that is saturated by other processes, which this node's own CPU time would not.
@@ -11,28 +12,29 @@ use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// From this RTT on, a hop is worth more than any packets.
+/// A link with at least this RTT saves hops rather than packets, however busy the CPU is.
 pub(super) const WIDE_AREA_FROM: Duration = Duration::from_millis(25);
-/// An idle CPU takes up a datagram in a tenth of this time.
+/// A datagram that waits this long for the CPU counts as queued. On an idle CPU it waits a tenth of this time.
 const QUEUED_FROM: Duration = Duration::from_millis(1);
 const PERIOD: Duration = Duration::from_millis(500);
-/// With fewer datagrams in a period, there is nothing to save.
+/// A period with fewer datagrams never counts as busy: so little traffic leaves no CPU time to save.
 const DATAGRAMS_MIN: u64 = 48;
-/// The CPU is busy if this fraction (1/n) of the datagrams has queued in two periods in a row, and calm below the second fraction.
+/// The CPU counts as busy once this fraction (1/n) of the datagrams has queued in two periods in a row.
 const BUSY_SHARE: u64 = 3;
+/// A period counts as calm if less than this fraction (1/n) of its datagrams has queued.
 const CALM_SHARE: u64 = 10;
-/// The bounds on the calm time before a return to witnesses.
+/// The bounds on the hold time: how long the CPU must stay calm before writes use witnesses again.
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_MAX: Duration = Duration::from_secs(600);
-/// The shortest hold applies once the traffic is down to this fraction (1/n).
+/// [`HOLD_MIN`] applies once traffic falls below this fraction (1/n) of the traffic that made the CPU busy.
 const QUIET_SHARE: u64 = 4;
 
-/// The queueing of this node's datagrams.
+/// Estimates CPU load from how long this node's incoming datagrams wait to be handled.
 #[derive(Debug, Default)]
 pub(super) struct CpuLoad {
-    /// Whether any link depends on it.
+    /// Whether any link has an RTT at which CPU load decides the write path. If not, datagrams are not counted.
     pub(super) is_needed: AtomicBool,
-    /// The datagrams of this period that have not queued, and those that have.
+    /// The datagram counts of the current period: `[not queued, queued]`.
     counts: CachePadded<[AtomicU64; 2]>,
     /// A leaf lock.
     choice: Mutex<Choice>,
@@ -46,7 +48,7 @@ struct Choice {
     changed_at: Instant,
     calm_since: Instant,
     hold: Duration,
-    /// The datagrams of the period that made it busy.
+    /// The number of datagrams in the period in which the CPU last became busy.
     busy_datagrams: u64,
 }
 

@@ -10,7 +10,7 @@ use crate::peer::message::answered::push_answered;
 use crate::peer::notice::Notice;
 use crate::time::Instant;
 
-/// What precedes the entries in the body of a frame: an empty acknowledgement list, the kind and the other fields.
+/// The most bytes before the list entries in a frame body: an empty acknowledgement list, the kind and the other fields.
 const LIST_HEADER_BYTES_MAX: usize = 32;
 
 impl Link {
@@ -27,7 +27,8 @@ impl Link {
         self.send_as(now, (view, to), message, None, outbox);
     }
 
-    /// The same for a message whose contents only the caller knows.
+    /// Like [`Self::send`], but `contents` may supply the frame kind and payload description, where only the caller
+    /// knows them.
     #[inline(always)]
     pub fn send_as(
         &self,
@@ -45,7 +46,7 @@ impl Link {
         self.send_unwatched(now, (view, to), message, contents, outbox);
     }
 
-    /// The same without starting the member's failure detector.
+    /// Like [`Self::send_as`], but does not start the member's failure detector.
     pub fn send_unwatched(
         &self,
         now: Instant,
@@ -139,7 +140,7 @@ impl Link {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         let (lane, stamp) = (lane_of(message), self.stamp(now));
-        // A probe counts the frames before it, and measures the time of one packet.
+        // Probes and echoes are never bundled: a probe counts the frames before it, and measures the RTT of one packet.
         if outbox.bundling() != Bundling::Off
             && !matches!(message, Message::Probe { .. } | Message::Echo { .. })
         {

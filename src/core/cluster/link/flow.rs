@@ -19,11 +19,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 pub(super) const FAR_FROM: Duration = Duration::from_millis(2);
 /// A constrained link may have this much in flight by UDP, where parity hides packet loss. Further values take the stream.
 const DATAGRAM_ALLOWANCE: u64 = 128 << 10;
-/// The queue, in transmission time, at which new writes and hints wait.
+/// The stream backlog, in transmission time, above which new writes and hints wait.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(250);
-/// The same for forwarded writes and for replies.
+/// The stream backlog, in transmission time, above which forwarded writes and replies are refused.
 const ADMITTED_QUEUE_TIME: Duration = Duration::from_secs(1);
-/// The bounds on that queue in bytes. A new write or a hint gets half of the upper one.
+/// The bounds on [`ADMITTED_QUEUE_TIME`] in bytes. New writes and hints may queue at most half of the upper bound.
 const ADMITTED_QUEUE_BYTES: std::ops::RangeInclusive<usize> = 256 << 10..=6 << 20;
 /// A write that has waited this long starts only on an empty queue. In overload, those with the most time left go first.
 const WAITED_MAX: Duration = Duration::from_secs(1);
@@ -33,9 +33,9 @@ const SATURATED_FOR: Duration = Duration::from_secs(2);
 /// A write that asks for room on a link.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
-    /// Its value may need more than one packet.
+    /// Whether the value may need more than one packet.
     pub is_large: bool,
-    /// It has crossed another link already.
+    /// Whether another member has forwarded the write, so that it has crossed a link already.
     pub is_forwarded: bool,
     /// How long its client has waited.
     pub waited: Duration,
@@ -50,23 +50,24 @@ pub struct LinkStatus {
     pub queued_bytes: usize,
     /// The bytes that were sent on the stream and are not acknowledged.
     pub in_flight_bytes: usize,
-    /// The bytes per second that it has carried while it was busy.
+    /// The measured throughput of the link while it was busy, in bytes per second.
     pub rate: Option<u64>,
-    /// For how long clients have offered more than that.
+    /// For how long clients have offered more than the link carries; `None` if it is not saturated.
     pub saturated_for: Option<Duration>,
 }
 
 /// The link to one member.
 #[derive(Debug, Default)]
 pub struct Flow {
-    /// Its RTT.
+    /// The link's RTT estimator.
     pub rtt: Rtt,
     pub(super) window: Window,
     /// Whether the stream's queue has messages, so that the request path rarely needs the lock.
     has_backlog: AtomicBool,
     /// See [`Flow::is_rarely_used`].
     pub(super) is_rarely_used: AtomicBool,
-    /// It is far, but this node's [CPU](super::cpu_load) is worth more than a hop.
+    /// Whether the member is remote, but writes should save packets rather than hops because the [CPU](super::cpu_load)
+    /// is busy.
     pub(super) saves_packets: AtomicBool,
     pub(super) loss: Loss,
     /// A reply was late since the last probe.
@@ -75,7 +76,7 @@ pub struct Flow {
     pub(super) resent: AtomicU64,
     /// When a piece of a large message last arrived from the member after waiting in the network.
     delayed_at: AtomicU64,
-    /// Only leaf locks of this link are taken while it is held.
+    /// While this lock is held, only leaf locks of this link may be taken.
     state: Mutex<State>,
 }
 
@@ -83,15 +84,15 @@ pub struct Flow {
 pub(super) struct State {
     pub(super) stream: Stream,
     pub(super) topics: Topics,
-    /// The start of the member that all this belongs to.
+    /// The member's generation that this state belongs to.
     generation: Generation,
     /// The member was unreachable at the last review.
     pub(super) was_silent: bool,
-    /// The frames sent by UDP until then.
+    /// The total of frames sent by UDP, as of the last review.
     pub(super) reviewed_frames: u64,
-    /// A moving average of their rate.
+    /// A moving average of the rate of frames sent by UDP.
     pub(super) frames_per_second: u64,
-    /// The beginning and the latest moment of the last saturation.
+    /// When the latest period of saturation began, and when the link was last found full.
     pub(super) saturation: (Instant, Instant),
     /// When the last part of a delayed message arrived from the member, and when that message was queued there.
     receiving: (Instant, Instant),
@@ -145,21 +146,21 @@ impl Flow {
         self.is_far() && !self.saves_packets.load(Relaxed)
     }
 
-    /// Whether it suits a chained write with a value of this length, which cannot take the stream.
+    /// Whether the link can carry a chained write with a value of this length. Chained writes cannot use the stream.
     #[must_use]
     #[inline]
     pub fn suits_chain(&self, bytes: usize) -> bool {
         !self.is_constrained() || (self.saves_packets.load(Relaxed) && self.has_spare_room(bytes))
     }
 
-    /// Whether it has recently lost packets without being congested.
+    /// Whether the link has recently lost packets without being congested.
     #[must_use]
     #[inline]
     pub fn is_lossy(&self) -> bool {
         self.loss.is_recent() && !self.is_loaded()
     }
 
-    /// Whether it loses so many packets that the member may have to be ejected.
+    /// Whether the link loses so many packets that the member may have to be ejected.
     #[must_use]
     pub fn has_frequent_loss(&self) -> bool {
         self.loss.is_frequent()
@@ -172,7 +173,8 @@ impl Flow {
         self.is_lossy() || (self.is_far() && !self.is_loaded() && !self.rtt.has_standing_queue())
     }
 
-    /// Whether it leads to a nearby member of a large cluster, and has too few frames for piggybacking.
+    /// Whether the link leads to a nearby member of a large cluster, and has too few frames to piggyback
+    /// acknowledgements on.
     #[must_use]
     #[inline]
     pub fn is_rarely_used(&self) -> bool {
@@ -186,21 +188,22 @@ impl Flow {
         self.is_far() || self.window.limit().is_some()
     }
 
-    /// Whether it could refuse a write. It never does on a healthy LAN with small values.
+    /// Whether the link has a stream backlog or a limited window, and so may refuse writes. A healthy LAN with small
+    /// values has neither.
     #[must_use]
     #[inline]
     pub fn is_loaded(&self) -> bool {
         self.has_backlog.load(Relaxed) || self.window.limit().is_some()
     }
 
-    /// What a constrained link may still send by UDP, apart from small frames.
+    /// How many more bytes a constrained link may send by UDP. Small frames are exempt.
     pub(super) fn datagram_room(&self) -> usize {
         let allowance =
             self.window.limit().map_or(DATAGRAM_ALLOWANCE, |limit| DATAGRAM_ALLOWANCE.min(limit / 2));
         allowance.saturating_sub(self.window.unacknowledged()) as usize
     }
 
-    /// Whether it can carry an optional copy of a value without delaying other work.
+    /// Whether the link can carry an optional copy of a value without delaying other work.
     #[must_use]
     pub fn has_spare_room(&self, bytes: usize) -> bool {
         !self.is_loaded() && (bytes <= SMALL_BYTES_MAX || !self.is_far() || bytes <= self.datagram_room())
@@ -223,7 +226,7 @@ impl Flow {
             .clamp(*ADMITTED_QUEUE_BYTES.start(), *ADMITTED_QUEUE_BYTES.end())
     }
 
-    /// The same for new work.
+    /// The stream backlog of one class, in bytes, above which new writes and hints wait.
     pub(super) fn new_bytes_max(&self, stream: &Stream) -> usize {
         stream.bytes_in(QUEUE_TIME, &self.rtt).min(ADMITTED_QUEUE_BYTES.end() / 2)
     }
@@ -263,7 +266,7 @@ impl Flow {
         }
     }
 
-    /// How long the stream needs for its queue and so many more bytes.
+    /// How long the stream needs to transmit its backlog and `bytes` more.
     #[must_use]
     pub fn transfer_time(&self, bytes: usize) -> Duration {
         let stream = &self.state.lock().stream;
@@ -275,12 +278,13 @@ impl Flow {
         self.had_timeout.store(true, Relaxed);
     }
 
-    /// Records a part of a message that the member queued at this local time, and that is incomplete or has waited.
+    /// Records the arrival of a part of an incomplete or delayed message. `queued_at` is when the member queued it, in
+    /// local time.
     pub fn note_receiving(&self, now: Instant, queued_at: Instant) {
         self.state.lock().receiving = (now, queued_at);
     }
 
-    /// Records a piece of a large message that has taken so much longer than the member's fastest frames.
+    /// Records that a piece of a large message took `late_by` longer to arrive than the member's fastest frames.
     #[inline]
     pub fn note_piece(&self, now: Instant, late_by: Duration) {
         if PROCESSING_TIME <= late_by {
@@ -294,7 +298,7 @@ impl Flow {
         Instant::from_nanos(self.delayed_at.load(Relaxed))
     }
 
-    /// Whether bandwidth is scarce and in use, so that it may be why clients wait for buffers. If so, it counts as saturated.
+    /// Whether the link is constrained and busy, which may be why clients wait for buffers. If so, it counts as saturated.
     pub fn explains_backlog(&self, now: Instant) -> bool {
         self.is_constrained() && {
             let state = &mut *self.state.lock();
@@ -306,7 +310,8 @@ impl Flow {
         }
     }
 
-    /// Whether the member is streaming replies that are not newer than the one to a request of this time.
+    /// Whether the reply to a request sent at `asked_at` may still be on the member's stream: parts are arriving that
+    /// were queued no later than that reply would be.
     #[must_use]
     pub fn may_be_replying(&self, now: Instant, asked_at: Instant) -> bool {
         let ((received_at, queued_at), slack) =
@@ -314,7 +319,7 @@ impl Flow {
         received_at != Instant::ZERO && now.since(received_at) < slack && queued_at <= asked_at + slack
     }
 
-    /// Whether its rate is limited because of a [policer](super::policer).
+    /// Whether the link's rate is limited because of a [policer](super::policer).
     #[must_use]
     pub fn is_policed(&self) -> bool {
         self.window.is_policed()
@@ -326,14 +331,14 @@ impl Flow {
         self.window.is_policed() || self.is_saturated(now)
     }
 
-    /// Whether clients offer more than it carries.
+    /// Whether clients offer more traffic than the link carries.
     #[must_use]
     pub fn is_saturated(&self, now: Instant) -> bool {
         self.state.lock().saturated_for(now).is_some()
     }
 
-    /// How many partition transfers keep it busy. Each has one request in flight. Beside clients that need the whole link, one
-    /// is their minimum share. A nearby member gets as many as the caller can apply in `parallel`.
+    /// How many concurrent partition transfers, each with one request in flight, keep the link busy. A link that
+    /// clients saturate still allows one. A nearby member gets as many as the caller can apply in `parallel`.
     #[must_use]
     pub fn transfers_max(&self, now: Instant, parallel: usize) -> usize {
         const RTT_PER_TRANSFER_MS: usize = 8;
@@ -341,7 +346,7 @@ impl Flow {
         if self.is_saturated(now) { 1 } else { wanted.min(super::TRANSFERS_MAX) }
     }
 
-    /// Its measurements.
+    /// The link's current measurements, for operators.
     #[must_use]
     pub fn status(&self, now: Instant) -> LinkStatus {
         let state = self.state.lock();

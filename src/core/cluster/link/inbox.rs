@@ -16,7 +16,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 struct Incomplete {
-    /// Its sender's generation, its number and its length.
+    /// The sender's generation, the message number and the total length.
     identity: (Generation, u32, u32),
     extended_at: Instant,
     bytes: Vec<u8>,

@@ -13,20 +13,20 @@ use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// A loss is forgotten after this time, or when so many further frames were sent.
+/// A packet loss stops counting as recent after this time, or after [`REMEMBERED_FRAMES`] more frames were sent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const REMEMBERED_FRAMES: u64 = 4_096;
-/// The shortest interval between reports of light loss. It also ends with a quarter of those frames.
+/// Light loss is reported again only after this time, or after a quarter of [`REMEMBERED_FRAMES`] was sent.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Loss is heavy above this fraction (1/n) of the frames, in two rounds in a row. An outage spoils only one.
 const HEAVY_SHARE: u32 = 4;
-/// A round has at least this many frames. If that takes too long, the link has too little traffic to congest anything.
+/// The fewest frames in a measurement round. A link that does not reach them within [`ROUND_TIME`] cannot congest anything.
 const ROUND_FRAMES_MIN: u32 = 48;
 const ROUND_TIME: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_millis(600);
-/// Above this fraction (1/n) of such a number of frames, a missing reply is probably lost and not merely slow.
+/// Loss is frequent above this fraction (1/n) of a sample's frames. A missing reply is then probably lost, not merely slow.
 const FREQUENT_SHARE: u32 = 8;
 
-/// The share of the member's frames that arrives.
+/// Detects heavy loss among the frames that the member sends to this node.
 #[derive(Debug, Default)]
 struct Meter {
     /// The start of the round, with the counts of sent and arrived frames.
@@ -55,10 +55,10 @@ impl Meter {
     }
 }
 
-/// An event in the traffic of a link.
+/// When an event last occurred on a link, as a time and as the number of frames sent until then.
 #[derive(Debug, Default)]
 struct Mark {
-    /// In nanoseconds; 0 if there was none.
+    /// The time in nanoseconds; 0 if unset.
     at: AtomicU64,
     frames: AtomicU64,
 }
@@ -82,10 +82,10 @@ pub(super) struct Loss {
     reported: Mark,
     /// A leaf lock.
     meter: Mutex<Meter>,
-    /// The counts at which `is_frequent` was last decided. A leaf lock.
+    /// The counts of sent and arrived frames when `is_frequent` was last computed. A leaf lock.
     sampled: Mutex<[u32; 2]>,
     is_frequent: AtomicBool,
-    /// The meter's last result.
+    /// A copy of the meter's `arrival_rate` that needs no lock.
     arrival_rate: AtomicU32,
 }
 

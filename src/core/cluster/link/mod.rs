@@ -64,11 +64,11 @@ pub const QUEUED_BYTES_MAX: usize = 16 << 20;
 pub const TRANSFERS_MAX: usize = 16;
 /// The processing time of a hint. Its acknowledgement waits for a tick of the receiver.
 pub const HINT_TIME: Duration = Duration::from_millis(250);
-/// The control requests and extra probes that a node may send per second, and at once.
+/// The token bucket for a node's control requests and extra probes: (rate per second, burst).
 const CONTROL_BUDGET: (u64, u64) = (100, 256);
-/// The same for extra probes of rarely used links.
+/// The token bucket for extra probes of rarely used links: (rate per second, burst).
 const PROBE_BUDGET: (u64, u64) = (4, 64);
-/// The same for the packets that it resends. Other traffic earns more.
+/// The token bucket for resent packets: (rate per second, burst). Other traffic earns additional tokens.
 const RESEND_BUDGET: (u64, u64) = (1_000, 1_024);
 
 /// This process as a sender of peer frames. The state of each member's link is its [`Flow`].
@@ -87,7 +87,7 @@ pub struct Link {
 #[derive(Debug)]
 struct Common {
     stale_after: Duration,
-    /// Without the local queueing delay.
+    /// The failure detector's base timeout, without the local queueing delay.
     suspect_after: Duration,
     /// How long a member takes to acknowledge a hint, which it fsyncs first.
     hint_stored_within: Duration,
@@ -141,7 +141,7 @@ impl Link {
         &self.key
     }
 
-    /// The start of this process.
+    /// The generation that identifies this start of the process.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.generation

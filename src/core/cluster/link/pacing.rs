@@ -1,4 +1,4 @@
-//! What mechanisms ask a link before they send, and its periodic review.
+//! Admission checks for writes, hints, resends and control requests, and the periodic review of all links.
 
 use super::cpu_load::WIDE_AREA_FROM;
 use super::flow::QUEUE_TIME;
@@ -14,44 +14,46 @@ use crate::peer::stream::Class;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The packets that a member may be resent per review when the budget is half spent, so that a lossy one leaves some to the others.
+/// Once the resend budget is half spent, a link may resend only this many packets per review, so that a lossy link does
+/// not starve the others.
 const RESERVED_RESENDS: u64 = 8;
-/// Every so many frames earn one resend.
+/// The resend budget earns one token for this many frames sent.
 const FRAMES_PER_RESEND: u64 = 3;
-/// In a larger cluster, streams are opened and remote members probed only on demand.
+/// With more members than this, streams are opened and remote members probed only on demand.
 const WARM_MEMBERS_MAX: usize = 32;
-/// A longer local delay was a pause, and says nothing about the time that the next answer needs.
+/// The most that local queueing delay adds to a control request's retry interval, per member of the cluster. A longer
+/// delay was a pause, and does not predict the time of the next answer.
 const BACKLOG_PER_MEMBER_MAX: Duration = Duration::from_millis(10);
-/// With this many frames per second, most acknowledgements find one to travel with.
+/// From this many frames per second on, most acknowledgements can be piggybacked.
 const BUSY_FRAMES: u64 = 200;
 /// A new link has a reliable RTT after this many samples.
 const SAMPLES_MIN: u32 = 3;
-/// The hints that may go by UDP per review, however full the window is.
+/// The bytes of hints that may be sent by UDP per review, however full the window is.
 const HINT_BYTES_MIN: usize = 2 << 10;
 
-/// The hints that a link can take now.
+/// How many bytes of hints a link can accept now, by UDP and on its stream.
 #[derive(Clone, Copy, Debug)]
 pub struct HintRoom {
     datagram_bytes: usize,
     stream_bytes: usize,
-    /// A longer value takes the stream.
+    /// The longest value that is sent by UDP rather than on the stream.
     datagram_value_max: usize,
 }
 
 impl HintRoom {
-    /// Adds what hints may take of a full link, once per review.
+    /// Raises the UDP allowance to the minimum that hints get even on a full link. Use it once per review.
     #[must_use]
     pub fn with_minimum_share(self) -> Self {
         Self { datagram_bytes: self.datagram_bytes.max(HINT_BYTES_MIN), ..self }
     }
 
-    /// Leaves out the stream, whose queue does not show yet what this pass has added.
+    /// Sets the stream allowance to zero, because the stream's queue does not yet include what is still in the outbox.
     #[must_use]
     pub fn without_stream(self) -> Self {
         Self { stream_bytes: 0, ..self }
     }
 
-    /// Takes the room for a value, if any is left on its route.
+    /// Charges a value to the allowance of its transport. Returns `false` if that allowance was already used up.
     pub fn take(&mut self, bytes: usize) -> bool {
         const OVERHEAD_BYTES: usize = 160;
         let room =
@@ -61,7 +63,7 @@ impl HintRoom {
 }
 
 impl Link {
-    /// Whether the link to a member has room for a write. That of a silent member blocks nothing.
+    /// Whether the link to a member has room for a write. Always true if the member is not usable.
     #[inline]
     pub fn admits(&self, turn: &Turn<'_>, to: u16, demand: impl FnOnce() -> Demand) -> bool {
         !turn.view.member(to).peer.flow.is_loaded() || self.admits_under_load(turn, to, demand())
@@ -76,7 +78,7 @@ impl Link {
             || turn.view.member(to).peer.flow.admits(turn.now, demand, has_memory)
     }
 
-    /// What the link to a member can take of hints.
+    /// How many bytes of hints the link to a member can accept now.
     #[must_use]
     pub fn hint_room(&self, peer: &Peer) -> HintRoom {
         let flow = &peer.flow;
@@ -108,12 +110,12 @@ impl Link {
         })
     }
 
-    /// Whether a request of this length may be resent now. If so, it is counted and paid for.
+    /// Whether a request of this length may be resent now. If so, it is counted and charged to the resend budget.
     pub fn may_resend(&self, turn: &Turn<'_>, to: u16, bytes: usize) -> bool {
         self.pay_for_retry(turn, to, bytes, Metric::Retransmissions)
     }
 
-    /// The same for a short question that may spare a resend.
+    /// Like [`Self::may_resend`], for a short poll that may make a resend unnecessary.
     pub fn may_poll(&self, turn: &Turn<'_>, to: u16) -> bool {
         self.pay_for_retry(turn, to, 0, Metric::ResendsAvoided)
     }
@@ -185,7 +187,7 @@ impl Link {
             let (peer, flow, is_usable) = (&*member.peer, &member.peer.flow, turn.is_usable(index));
             needs_cpu_load |= flow.is_far() && flow.rtt.least() < WIDE_AREA_FROM;
             flow.saves_packets.store(flow.is_far() && flow.rtt.least() < saves_packets_below, Relaxed);
-            // A fence drops the frames that have waited here.
+            // A fence drops the frames that were queued at this node, which must not count as packet loss.
             self.review_loss(turn, index, !is_usable || now.since(fenced_at) < self.common.stale_after);
             let (needs_driver, is_streaming) = peer.update_link(|state| {
                 if std::mem::replace(&mut state.was_silent, !is_usable) && is_usable {

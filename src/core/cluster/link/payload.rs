@@ -11,12 +11,13 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 /// A value of up to this length fits one packet with its message, and is always sent by UDP.
 pub const SMALL_BYTES_MAX: usize = 1_100;
-/// The start of a request that has its ID and key, and that of a reply with only its ID, in either format.
+/// The length of a request prefix that contains its ID and key, in either wire format.
 const REQUEST_PREFIX_BYTES: usize = 512;
+/// The length of a reply prefix that contains only its ID, in either wire format.
 pub(super) const REPLY_PREFIX_BYTES: usize = 18;
 const HEADER_BYTES: usize = 3 + 3 * 8;
 
-/// What all copies of a message have in common.
+/// Identifies a message across resends, so that a link does not queue it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PayloadId(u64);
 
@@ -29,25 +30,25 @@ impl PayloadId {
         Self(hasher.finish().max(1))
     }
 
-    /// That of a [`Message::Write`].
+    /// The ID of a [`Message::Write`].
     #[must_use]
     pub fn of_write(token: Token, version: Version) -> Self {
         Self::of(("write", token, version.time, version.writer))
     }
 
-    /// That of a [`Message::Hint`].
+    /// The ID of a [`Message::Hint`].
     #[must_use]
     pub fn of_hint(key: &Key, version: Version) -> Self {
         Self::of(("hint", key.as_bytes(), version.time, version.writer))
     }
 }
 
-/// How a link treats a message.
+/// How a link queues and deduplicates a large message.
 #[derive(Clone, Copy, Debug)]
 pub struct Payload {
-    /// Its queue.
+    /// The traffic class, which selects the queue.
     pub class: Class,
-    /// Set if its sender may repeat it.
+    /// The ID for deduplication, if the sender may resend the message.
     pub id: Option<PayloadId>,
     /// The further links that the value may cross before its sender gets an answer. It is in flight until then.
     pub onward_hops: u8,
@@ -60,7 +61,7 @@ impl Payload {
         Self { class, id, onward_hops: 0 }
     }
 
-    /// `None` for a message that must not wait behind others.
+    /// Classifies a message. Returns `None` if it must not wait behind others.
     pub(super) fn of(message: &Message<'_>) -> Option<Self> {
         Some(match *message {
             Message::Forward { client, hops, datagram, .. } => Self {
@@ -101,7 +102,7 @@ pub(super) struct Header {
     pub(super) payload: Payload,
     pub(super) kind: FrameKind,
     pub(super) sent_at: Instant,
-    /// How long after its delivery its answer may arrive, apart from onward transfers.
+    /// How long after the message's delivery its answer may arrive, excluding onward transfers.
     pub(super) answered_within: Duration,
 }
 
@@ -116,7 +117,7 @@ impl Header {
         }
     }
 
-    /// Also returns the encoded message.
+    /// Splits an outbox record into its header and the encoded message.
     pub(super) fn split(record: &[u8]) -> (Self, &[u8]) {
         let (head, message) = record.split_at(HEADER_BYTES);
         let [id, sent_at, within] =
@@ -132,7 +133,7 @@ impl Header {
     }
 }
 
-/// The message in what an outbox has for a stream, for traffic inspection.
+/// Decodes the message in an outbox record for a stream, for traffic inspection.
 #[must_use]
 pub fn streamed_message(record: &[u8]) -> Option<Message<'_>> {
     Message::decode(record.get(HEADER_BYTES..)?)

@@ -6,14 +6,14 @@
 
 use crate::time::{Duration, Instant};
 
-/// The estimate falls to this fraction (1/n) of the first one. Loss that lasts there is random.
+/// The rate estimate falls no lower than this fraction (1/n) of the first one. Loss that persists at that rate is random.
 const RANDOM_BELOW_SHARE: u64 = 3;
-/// That verdict waits up to this long for the traffic to follow the estimate, because admitted work drains first.
+/// How long traffic gets to slow down to the estimate before loss is judged random, because admitted work drains first.
 const DRAINED_WITHIN: Duration = Duration::from_secs(3);
-/// Such loss is then ignored for a time between these bounds, which doubles with each verdict.
+/// The bounds on how long loss is ignored once it is judged random. The time doubles with each such judgement.
 const IGNORED_MIN: Duration = Duration::from_secs(8);
 const IGNORED_MAX: Duration = Duration::from_secs(128);
-/// The nth round without loss raises the estimate by n times this fraction.
+/// The nth round in a row without loss raises the rate estimate by `n / GROWTH_SHARE` of itself.
 const GROWTH_SHARE: u64 = 128;
 
 /// The traffic between two probes.
@@ -26,22 +26,22 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Whether it has lost more than the background rate of a wide-area path.
+    /// Whether the round lost more frames than the background loss of a WAN path explains.
     pub(super) fn is_lossy(&self) -> bool {
         const LOSS_SHARE: u64 = 24;
         self.frames / LOSS_SHARE < self.frames - self.arrived
     }
 
-    /// In bytes per second.
+    /// The bytes per second that arrived during the round.
     pub(super) fn delivery_rate(&self) -> u64 {
         self.bytes / self.frames * self.arrived * 1_000 / self.millis
     }
 }
 
-/// What one link has shown of a policer.
+/// One link's estimate of a policer on its path.
 #[derive(Debug, Default)]
 pub(super) struct Policer {
-    /// In bytes per second, while there seems to be one.
+    /// The estimated rate in bytes per second; `None` while no policer is suspected.
     pub(super) rate: Option<u64>,
     first_rate: u64,
     /// The start of the estimate, or the last round without loss.
@@ -52,14 +52,15 @@ pub(super) struct Policer {
 }
 
 impl Policer {
-    /// The link has lost much, and delivered this many bytes per second.
+    /// Starts the estimate at the delivered `rate`, in bytes per second, unless there is one or loss is being ignored.
     pub(super) fn on_heavy_loss(&mut self, now: Instant, rate: u64) {
         if self.rate.is_none() && self.ignored_until <= now {
             (self.rate, self.first_rate, self.clean_rounds, self.clean_at) = (Some(rate), rate, 0, now);
         }
     }
 
-    /// Takes a round without a standing queue. It `is_limiting` if the link had more to send.
+    /// Updates the estimate after a round whose loss, if any, no standing queue explains. `is_limiting` means that the
+    /// link had more to send.
     pub(super) fn on_round(&mut self, now: Instant, round: Round, is_limiting: bool) {
         let (Some(rate), lowest) = (self.rate, self.first_rate / RANDOM_BELOW_SHARE) else { return };
         let has_slowed = round.bytes * 1_000 / round.millis <= self.first_rate / 2

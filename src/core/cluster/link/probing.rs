@@ -7,18 +7,19 @@ use crate::peer::Message;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The interval of probes while the RTT changes or a stream is busy, and of those to a remote member otherwise.
+/// The probe interval while the RTT is uncertain or a stream is busy.
 const PROBE_SOON: Duration = Duration::from_millis(100);
+/// The probe interval for a remote member of a small cluster at other times.
 const PROBE_FAR_EVERY: Duration = Duration::from_secs(2);
 /// A new link is probed in every round until it has this many samples.
 const MEASURED_MIN: u32 = 4;
-/// After that it is probed once in this many rounds: every ten seconds.
+/// A link with enough RTT samples is probed once in this many rounds: every ten seconds.
 const MEASURE_ONE_IN: u64 = 40;
-/// A large cluster takes this many rounds per nearby member instead.
+/// In a large cluster, the mean probe interval for a nearby member is this many rounds times the number of members.
 const ROUNDS_PER_MEMBER: u64 = 8;
 
 impl Link {
-    /// Measures the RTT to a member. `late` accuses it.
+    /// Sends a probe to measure the RTT to a member. `late` tells the member that this node accuses it of being slow.
     pub fn probe(&self, turn: &mut Turn<'_>, to: u16, late: bool) {
         let peer = &turn.view.member(to).peer;
         peer.flow.had_timeout.store(false, Relaxed);
@@ -26,7 +27,7 @@ impl Link {
         self.send(turn.now, turn.view, to, &Message::Probe { stamp: turn.now.as_nanos(), late }, turn.outbox);
     }
 
-    /// Takes the echo of a probe, after its RTT was noted.
+    /// Passes the echo of a probe to the send window. The caller has already recorded its RTT.
     pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
         peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
     }
@@ -65,7 +66,7 @@ impl Link {
                 && is_small
                 && !flow.is_rarely_used()
                 && FAR_FROM <= flow.rtt.path());
-        // On a busy machine, every link looks uncertain.
+        // On a busy machine every link's RTT looks uncertain, so rarely used links have a smaller budget of their own.
         let budget =
             if is_streaming || !flow.is_rarely_used() { &self.common.control } else { &self.common.probes };
         (!quiet_for.is_zero() && flow.window.needs_probe(now, flow.rtt.timeout() + PROBE_SOON))
@@ -73,13 +74,13 @@ impl Link {
     }
 }
 
-/// One short RTT proves that a member is near.
+/// Whether a link has enough RTT samples. In a large cluster, one short RTT suffices to show that a member is near.
 fn is_measured(peer: &Peer, is_large: bool) -> bool {
     (if is_large && !peer.is_far() { 1 } else { MEASURED_MIN }) <= peer.flow.rtt.samples()
 }
 
 impl ClusterView {
-    /// The live members of which it is not known yet whether they are near.
+    /// The number of live members with too few RTT samples to tell whether they are near.
     #[must_use]
     pub fn unmeasured_links(&self) -> usize {
         let others = (0..).zip(self.members()).filter(|(index, _)| *index != self.me() && self.is_up(*index));

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// beside both.
 const COSTS: [u64; Class::ALL.len()] = [1, 1, 3];
 
-/// A message's share in the total of all links.
+/// A message's bytes in the counter of all links' queued bytes. Dropping it subtracts them.
 #[derive(Debug)]
 struct Charge(Arc<AtomicUsize>, usize);
 

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The time that a member gets to handle a message, unless a setting or an fsync determines it.
 pub const PROCESSING_TIME: Duration = Duration::from_millis(50);
-/// The same on a link where packet loss is likelier than a slow member.
+/// Replaces [`PROCESSING_TIME`] on a link where packet loss is likelier than a slow member.
 pub const RESEND_MARGIN: Duration = Duration::from_millis(5);
 /// An interval is at least this fraction (1/n) of the time since the first attempt, so it doubles every three attempts.
 const BACKOFF_SHARE: u32 = 4;
@@ -30,7 +30,8 @@ pub fn backoff(now: Instant, since: Instant) -> Duration {
 }
 
 impl Turn<'_> {
-    /// When to repeat a request that these members need `processing` for, and that was first sent at `since`.
+    /// When to retry a request to `members` that was first sent at `since`. `processing` is the time that they need to
+    /// handle it.
     #[must_use]
     pub fn retry_at(
         &self,
@@ -42,7 +43,7 @@ impl Turn<'_> {
     }
 }
 
-/// The timer of a request that is repeated until it is answered. The default is due.
+/// The retry timer of a request that is resent until it is answered. A default timer is due at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retry {
     since: Option<Instant>,
@@ -82,23 +83,23 @@ impl Retry {
 /// A control request that a node may have for every member at once. Each link has a timer for each.
 #[derive(Clone, Copy, Debug)]
 pub enum Topic {
-    /// The hints that a member has left.
+    /// Asks a member how many hints it has left.
     CatchUp,
-    /// The tombstones that it has collected during an outage.
+    /// Asks which tombstones a member has collected during an outage.
     Return,
-    /// The same for a data directory.
+    /// Like [`Self::Return`], for the check of a data directory.
     Directory,
-    /// Its copies of what a damaged log has lost.
+    /// Asks for a member's copies of what a damaged log has lost.
     Copies,
-    /// The notice that it was removed.
+    /// Tells a member that it was removed.
     Removal,
-    /// Its progress in a layout transition.
+    /// Asks for a member's progress in a layout transition.
     Status,
-    /// Its digests, while it does not answer.
+    /// Asks for the digests of a member that has not been answering.
     Compare,
-    /// The writes that it has delivered.
+    /// Asks which writes a member has delivered.
     Delivery,
-    /// The tallies of its copies.
+    /// Asks for the tallies of a member's copies.
     Receipts,
     /// A partition transfer or listing, after one has failed.
     Transfer,
@@ -108,12 +109,13 @@ impl Topic {
     const COUNT: usize = Self::Transfer as usize + 1;
 }
 
-/// The timers of one link's topics, and whether each has been paid for.
+/// One link's retry timer for each topic, and whether its next attempt has already reserved a token of the budget.
 #[derive(Debug, Default)]
 pub(super) struct Topics([(Retry, bool); Topic::COUNT]);
 
 impl Topics {
-    /// If an attempt is due and the budget allows it, returns whether it repeats an earlier one.
+    /// Starts an attempt if one is due and the budget allows it. Returns whether it is a retry, or `None` if there is
+    /// no attempt.
     pub(super) fn take(
         &mut self,
         turn: &Turn<'_>,
@@ -123,7 +125,7 @@ impl Topics {
     ) -> Option<bool> {
         let (retry, is_paid) = &mut self.0[topic as usize];
         if !*is_paid {
-            // The estimate may have fallen since the last attempt.
+            // The RTT estimate may have fallen since the last attempt.
             retry.due = retry.due.min(turn.now + interval_min.max(2 * BACKOFF_MAX));
         }
         if retry.due <= turn.now && !std::mem::replace(is_paid, true) {

@@ -6,18 +6,18 @@ use crate::sync::Mutex;
 use crate::time::{Duration, Instant, LeastDuration};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The samples after which the estimate has followed a change.
+/// How many recent samples bound the estimate, which therefore follows a change within that many samples.
 const RECENT: usize = 3;
 /// Smaller differences between samples are noise.
 const NOISE: Duration = Duration::from_millis(5);
-/// A route that gets this much longer at once has changed.
+/// A sudden RTT increase of at least this much counts as a route change.
 const ROUTE_CHANGE_MIN: Duration = Duration::from_millis(20);
-/// Up to this multiple of the lowest RTT ever measured is distance. No other route is that much longer.
+/// An RTT of up to this multiple of the lowest ever measured is attributed to distance. No alternative route is longer.
 const DETOUR_FACTOR: u32 = 16;
 
 /// One outlier, such as a probe whose sender was paused, must not stop retries for longer than this beyond the RTT.
 const MARGIN_MAX: Duration = Duration::from_secs(2);
-/// The base RTT is the lowest sample of one to two such periods.
+/// The base RTT is the lowest sample in the current and the previous period of this length.
 const BASE_PERIOD: Duration = Duration::from_secs(5);
 
 /// A duration that the request path reads without a lock.

@@ -14,8 +14,8 @@ use crate::peer::{BATCHES_SINCE, Envelope, MemberStatus, Message};
 use crate::time::Instant;
 use std::sync::atomic::Ordering;
 
-/// When a handler has sent a message, and this node's packed status then. The receiver judges a late frame by both, so
-/// neither may be taken later.
+/// The time at which a handler sent a message, and this node's packed status at that time. The receiver judges a late
+/// frame by both, so neither may be read later, when the frame is sealed.
 #[derive(Clone, Copy)]
 pub(super) struct Stamp {
     pub(super) sent_at: Instant,
@@ -115,7 +115,7 @@ impl Link {
         }
     }
 
-    /// Sends a pong that is made for the sender of `theirs`, and so tells that process this node's generation.
+    /// Sends a pong sealed for the sender of the envelope `theirs`, which tells that process this node's generation.
     pub(crate) fn introduce(&self, now: Instant, member: &Member, theirs: &Envelope, outbox: &mut Outbox) {
         let envelope = Envelope {
             sender: self.me,
@@ -137,7 +137,7 @@ impl Link {
         outbox.count_frame(Message::Pong.kind_and_bytes().0, outbox.total_bytes() - start);
     }
 
-    /// Returns the length of the frame.
+    /// Adds one sealed frame to the outbox, and returns its length.
     #[inline]
     fn seal_frame(&self, route: &Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) -> usize {
         let (Route { member, lane, stamp, is_encrypted }, start) = (*route, outbox.total_bytes());

@@ -19,19 +19,22 @@ const RATE_TIME: Duration = Duration::from_millis(500);
 const RATE_BYTES: u64 = 4 << 20;
 /// The assumed rate weighs as much as this many measured bytes.
 const ASSUMED_BYTES: u64 = 64 << 10;
-/// A part takes about this long, so that other classes wait little. The smallest fits TCP's initial window.
+/// The target transmission time of one part, short so that other classes wait little.
 const PART_TIME: Duration = Duration::from_millis(10);
+/// The bounds on the length of a part. The smallest fits TCP's initial window.
 const PART_BYTES: std::ops::RangeInclusive<usize> = 10 << 10..=256 << 10;
 /// The window allows at least this much, so that it does not hinder slow start.
 const WINDOW_BYTES_MIN: usize = 256 << 10;
-/// What is in flight cannot be renewed, so it must arrive well within `stale-after-ms`.
+/// The largest window, in transmission time. Bytes in flight cannot be renewed, so they must arrive well within
+/// `stale-after-ms`.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
-/// A connection that makes no progress for this long, beyond some RTTs, has failed. A lost SYN takes a second.
+/// The connect timeout, to which a few RTTs are added. A lost SYN takes a second.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// How long an open connection may wait for an acknowledgement, plus a few RTTs, before it counts as failed.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
-/// The same for a member that is silent. After a network partition, a new connection is faster than TCP's backoff.
+/// The stall timeout while the member is not usable. After a network partition, reconnecting is faster than TCP's backoff.
 const SILENT_FOR_MAX: Duration = Duration::from_secs(1);
-/// An idle connection is closed after this long, before an older member would close it.
+/// An idle connection is closed after this long, before a member of an older release would close it.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,25 +50,25 @@ pub(super) enum Connection {
 struct Sent {
     at: Instant,
     bytes: usize,
-    /// Set if it ends a message.
+    /// The header of the message that this frame completes. Replies are not tracked here.
     completes: Option<Header>,
 }
 
-/// One stream.
+/// The sending side of the TCP stream to one member.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) queue: Queue,
     pub(super) connection: Connection,
-    /// The connection carries parts; otherwise whole messages.
+    /// Whether the connection carries messages in parts, rather than whole.
     pub(super) has_parts: bool,
-    /// It stays open while idle, because opening it takes two long RTTs.
+    /// Whether the connection stays open while idle, because reopening it would take two long RTTs.
     pub(super) stays_open: bool,
     in_flight: VecDeque<Sent>,
     pub(super) in_flight_bytes: usize,
     /// When the connection last advanced, or began to wait.
     progress_at: Instant,
     has_delivered: bool,
-    /// The first of the connections that have failed in a row.
+    /// When the current series of connection failures began.
     failing_since: Option<Instant>,
     /// Recently delivered bytes, and the time that their transmission took.
     measured: (u64, Duration),
@@ -81,7 +84,7 @@ impl Stream {
         0 < self.in_flight_bytes + self.queue.bytes()
     }
 
-    /// Whether it has waited in vain for so long, beyond the time that the network needs.
+    /// Whether a connect or a frame in flight has made no progress for `time`, plus an allowance for RTT and transmission.
     pub(super) fn has_stalled(&self, now: Instant, rtt: &Rtt, time: Duration) -> bool {
         let oldest = self.in_flight.front().map(|sent| self.time_for(sent.bytes, rtt));
         (oldest.is_some() || self.connection == Connection::Connecting)
@@ -101,12 +104,12 @@ impl Stream {
         ((self.measured.0 + weight) * 1_000_000 / micros.max(1)).max(1)
     }
 
-    /// What it transmits in this time.
+    /// How many bytes the stream transmits in `time` at its estimated rate.
     pub(super) fn bytes_in(&self, time: Duration, rtt: &Rtt) -> usize {
         (self.rate(rtt) * time.as_millis() as u64 / 1_000) as usize
     }
 
-    /// How long it takes to transmit this much.
+    /// How long the stream takes to transmit `bytes` at its estimated rate.
     pub(super) fn time_for(&self, bytes: usize, rtt: &Rtt) -> Duration {
         Duration::from_micros(bytes as u64 * 1_000_000 / self.rate(rtt))
     }
@@ -134,8 +137,8 @@ impl Stream {
         }
     }
 
-    /// Twice the bandwidth-delay product keeps TCP busy while it recovers a loss. Once the path has a queue, more than one such
-    /// product only lengthens it, and the datagrams wait there too.
+    /// The limit on bytes in flight. Twice the bandwidth-delay product keeps TCP busy while it recovers a loss. Once
+    /// the path has a queue, more than one such product only lengthens it, and the datagrams wait there too.
     fn window(&self, rtt: &Rtt) -> usize {
         let (time, bytes_min) = match rtt.base() + PROCESSING_TIME / 2 < rtt.path() {
             true => (rtt.base() + PROCESSING_TIME, WINDOW_BYTES_MIN / 4),
@@ -214,7 +217,7 @@ impl Stream {
         has_failed
     }
 
-    /// The member is back, so earlier failures say nothing about TCP.
+    /// Forgets connection failures when the member is back: its outage explains them, not a problem with TCP.
     pub(super) fn forgive(&mut self) {
         self.failing_since = None;
     }

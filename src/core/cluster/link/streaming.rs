@@ -26,17 +26,17 @@ use std::sync::atomic::Ordering::Relaxed;
 /// What the driver must do with the connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamStep {
-    /// Nothing, until something happens to it or the outbox names the member again.
+    /// Do nothing until the connection has an event or the outbox names the member again.
     Wait,
-    /// Close it, if there is one.
+    /// Close the connection, if there is one.
     Close,
-    /// Open a new one.
+    /// Open a new connection.
     Connect {
         /// The member's address.
         to: SocketAddr,
         /// The member knows [frame streams](crate::peer::stream). Otherwise it needs a bulk connection.
         has_parts: bool,
-        /// Such a bulk connection must use TLS.
+        /// Whether a bulk connection, if one is needed, must use TLS.
         is_encrypted: bool,
     },
     /// Write the frame that is now in the buffer, and ask again.
@@ -50,7 +50,7 @@ pub enum StreamEvent {
     Opened,
     /// The receiver has handled one more frame.
     Acknowledged,
-    /// It could not be opened, or has ended.
+    /// The connection could not be opened, or has ended.
     Closed,
 }
 
@@ -63,7 +63,8 @@ impl Link {
             && !inject!(self, links_resend_blindly)
     }
 
-    /// Takes a message with a value of several packets, unless the caller is to send it by UDP.
+    /// Routes a message with a value of several packets. Returns `true` if it was put on the stream or a copy is
+    /// already in flight, and `false` if the caller must send it by UDP.
     #[inline(never)]
     pub(super) fn take_large(
         &self,
@@ -109,13 +110,13 @@ impl Link {
         is_copy || is_streamed
     }
 
-    /// Queues what an outbox has for a member's stream, unless it was sent before `not_before`.
+    /// Moves an outbox record to the queue of a member's stream, unless it was sent before `not_before`.
     pub fn enqueue(&self, now: Instant, peer: &Peer, record: &[u8], not_before: Instant, outbox: &Outbox) {
         let (header, message) = Header::split(record);
         let (body, class) = (Bytes::copy_from_slice(message), header.payload.class);
         let outcome = peer.update_link(|state| {
             let stream = &mut state.stream;
-            // Nothing admits a read by the length of its reply, so that is shed here.
+            // Reads are admitted before the length of their reply is known, so excess replies are shed here.
             let is_shed =
                 class != Class::Write && peer.flow.admitted_bytes_max(stream) < stream.queue.bytes_of(class);
             let is_full = QUEUED_BYTES_MAX < self.common.queued_bytes.load(Relaxed) + body.len()
@@ -187,7 +188,7 @@ impl Link {
         StreamStep::Write
     }
 
-    /// Takes the driver's report.
+    /// Handles a connection event that the driver reports.
     pub fn on_stream_event(&self, now: Instant, peer: &Peer, event: StreamEvent, outbox: &Outbox) {
         peer.update_link(|state| match event {
             StreamEvent::Opened => state.stream.on_open(now),

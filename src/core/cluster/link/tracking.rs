@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The limit on the messages that all links keep for resending. Further ones are sent once.
 const KEPT_BYTES_MAX: usize = 1 << 20;
-/// What a message costs beside its body.
+/// The memory overhead that is charged for each kept message, besides its body.
 const ENTRY_BYTES: usize = 192;
-/// After that the link has failed, and the client's retry can take another.
+/// The most resends of one message. After them the link has probably failed, and the client's retry can use another.
 const RESENDS_MAX: u32 = 4;
 
 /// The unacknowledged messages of a node.
@@ -86,7 +86,8 @@ impl Tracker {
 }
 
 impl Link {
-    /// The resend of a reply that waits for an fsync could overtake it, so such replies are sent once.
+    /// Whether to keep a message for resending. Replies that wait for an fsync are sent once, since a resend could
+    /// overtake them.
     #[cold]
     pub(super) fn may_track(&self, member: &Member, message: &Message<'_>, kind: FrameKind) -> bool {
         let is_reply = matches!(message, Message::Reply { .. } | Message::Replies { .. });

@@ -18,27 +18,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The smallest window.
 pub(super) const WINDOW_BYTES_MIN: u64 = 64 << 10;
-/// A probe follows this many bytes, at the next review.
+/// Once this many bytes are unacknowledged, the next review sends a probe to acknowledge them.
 const PROBE_AFTER_BYTES: u64 = WINDOW_BYTES_MIN / 2;
-/// Probes that may be unanswered. Older ones are forgotten.
+/// How many unanswered probes are remembered. Older ones are forgotten.
 const MARKERS_MAX: usize = 64;
 /// Loss and delivery rate are measured over at least this time and this many frames.
 const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_FRAMES_MIN: u64 = 48;
 /// A link with a longer gap between two probes had little to send.
 const BUSY_GAP_MAX: Duration = Duration::from_millis(400);
-/// Behind a policer, the window holds this much transmission time, and at least so many bytes.
+/// Behind a policer, the window holds this much transmission time, and at least [`BUCKET_BYTES_MIN`].
 const BUCKET_MS: u64 = 100;
 const BUCKET_BYTES_MIN: u64 = 4 << 10;
 /// The window becomes unlimited when it has not been needed for this long.
 const LIMITED_FOR: Duration = Duration::from_secs(3);
 
-/// The datagrams of one link.
+/// The UDP send window of one link.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     sent: CachePadded<AtomicU64>,
     acknowledged: AtomicU64,
-    /// 0 is unlimited.
+    /// The limit on unacknowledged bytes; 0 is unlimited.
     limit: AtomicU64,
     is_policed: AtomicBool,
     /// A leaf lock.
@@ -60,7 +60,7 @@ struct Probes {
     drained_at: Instant,
 }
 
-/// A probe, and what was sent before it.
+/// The send time of a probe, and the totals of bytes and frames sent before it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Marker {
     at: Instant,
@@ -96,7 +96,8 @@ impl Window {
         self.probes.lock().last.at
     }
 
-    /// Whether many bytes have no probe behind them, or only one that seems lost.
+    /// Whether the window needs a probe: many bytes are unacknowledged, and the window is limited or the last probe is
+    /// far behind or seems lost. A policed link needs one per round.
     pub(super) fn needs_probe(&self, now: Instant, timeout: Duration) -> bool {
         if self.is_policed() {
             return self.probed_at() + ROUND_MIN <= now;
@@ -149,7 +150,7 @@ impl Window {
         if round.is_lossy() && rtt.has_standing_queue() {
             self.forget_policer(probes);
             (probes.congested_at, probes.rate) = (now, round.delivery_rate());
-            // This leaves half of the queue filled.
+            // A window of this duration leaves the path's queue half full.
             let cycle = (rtt.least() + rtt.path()) / 2 + super::REVIEW_EVERY;
             return self
                 .limit
@@ -166,7 +167,7 @@ impl Window {
         }
     }
 
-    /// The member reports heavy loss, and that so many frames arrive per second.
+    /// Handles the member's report of heavy loss, during which `arrival_rate` frames per second reach it.
     pub(super) fn on_heavy_loss(&self, now: Instant, arrival_rate: u64, frames_sent: u64) {
         let probes = &mut *self.probes.lock();
         if now.since(probes.congested_at) < LIMITED_FOR / 3 {
@@ -174,7 +175,7 @@ impl Window {
             return;
         }
         let mut markers = probes.unanswered.iter().copied().chain(probes.round.map(|(first, ..)| first));
-        // Without a recent average of the frames' length, the next report will do.
+        // Without enough recent frames to compute their mean length, wait for the next report.
         let Some(from) = markers.find(|it| it.frames + ROUND_FRAMES_MIN / 2 <= frames_sent) else { return };
         let frame_bytes = (self.sent.load(Relaxed) - from.bytes) / (frames_sent - from.frames);
         probes.policer.on_heavy_loss(now, arrival_rate * frame_bytes);

@@ -19,7 +19,7 @@ pub(super) struct Bid {
 pub(super) struct Bidding {
     members: Vec<u64>,
     partitions: usize,
-    /// By member and round: that half of the hash, the member and the partition.
+    /// Indexed by member, then round. Each entry packs the low half of the shuffle's hash, the member and the partition.
     shuffled: Vec<u64>,
     bids: Vec<Bid>,
 }
@@ -35,7 +35,7 @@ impl Bidding {
         }
     }
 
-    /// Handles about so many bids. Returns all of them once they are in order.
+    /// Processes about `count` bids. Returns all bids once they are in order.
     pub(super) fn advance(&mut self, count: usize) -> Option<Vec<Bid>> {
         let (members, partitions) = (self.members.len(), self.partitions);
         if self.shuffled.len() < members * partitions {

@@ -1,4 +1,4 @@
-//! Computes a partition table in slices. Invariant: the result does not depend on their size.
+//! Computes a partition table incrementally. Invariant: the result does not depend on the size of the steps.
 
 use super::bids::{Bid, Bidding};
 use super::leaders::choose_leaders;
@@ -38,7 +38,7 @@ impl Builder {
     /// See [`PartitionTable::on_sites`].
     ///
     /// # Panics
-    /// As that function.
+    /// On the same invalid arguments as [`PartitionTable::on_sites`].
     #[must_use]
     pub fn new(members: &[u64], sites: &[u64], replicas: usize, partitions_log2: u8) -> Self {
         assert!(members.len() == sites.len(), "one site for each member");
@@ -57,7 +57,7 @@ impl Builder {
         }
     }
 
-    /// Handles about so many bids, and returns the table if that completes it.
+    /// Processes about `count` bids, and returns the table if that completes it.
     pub fn advance(&mut self, count: usize) -> Option<PartitionTable> {
         match &mut self.stage {
             _ if self.sites.is_empty() => return Some(self.shape.clone()),

@@ -15,7 +15,7 @@ pub(super) struct Sites {
     members: Vec<usize>,
     /// Replicas of a partition that one site may hold: 1 if there are enough sites.
     pub(super) copies_max: usize,
-    /// Two members are on one site.
+    /// Whether any site has more than one member.
     pub(super) are_shared: bool,
 }
 

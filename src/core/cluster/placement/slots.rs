@@ -101,7 +101,8 @@ impl<'a> Slots<'a> {
         }
     }
 
-    /// Steps `(partition, giver, taker)`, the last one first.
+    /// The shortest series of moves that fills a free slot of `partition`, as `(partition, giver, taker)`, the last
+    /// move first.
     fn augmenting_path(&self, partition: usize) -> Option<Vec<(usize, u16, u16)>> {
         // Breadth-first queue of slots to fill: the partition, the member that released it, and the previous step.
         let mut places = vec![(partition, UNASSIGNED, usize::MAX)];

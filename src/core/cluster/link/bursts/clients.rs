@@ -1,4 +1,4 @@
-//! Infers lost bursts from the retries of clients, which cannot be probed.
+//! Detects lost GSO bursts from client retries, because clients cannot be probed.
 //!
 //! A reply that has left in a burst is sent singly when its request comes again. Each host also has one *trial* at a time: a burst
 //! that counts as lost if it is retried. After several losses in a row, the next trial is a *control*, which is sent singly at once.
@@ -16,18 +16,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A host has one slot for its short bursts and one for its long ones. Colliding hosts share them.
+/// The size of the host table. A host has one slot for short bursts and one for long ones; colliding hosts share slots.
 const SLOTS: usize = u32::BITS as usize;
-/// The bursts that a slot remembers besides its trial.
+/// How many recent bursts a slot remembers besides its trial.
 const RECENT_MAX: usize = 64;
-/// A trial has arrived if it is not retried within this time.
+/// A trial burst counts as delivered if the client does not retry within this time.
 const RETRIED_WITHIN: Duration = Duration::from_millis(1_500);
 /// The pause after a lost trial, so that one overflow of a buffer counts once.
 const TRIAL_GAP: Duration = Duration::from_millis(100);
-/// The losses in a row before a control, and the same for a host that loses single datagrams too.
+/// How many trials in a row must be lost before a control is sent without GSO.
 const LOSSES_MIN: u32 = 6;
+/// Replaces [`LOSSES_MIN`] for a host that loses single datagrams too.
 const LOSSY_LOSSES_MIN: u32 = 24;
-/// How long a retry makes a host a suspect, and that of single datagrams makes it lossy.
+/// How long a host counts as suspect after a retry, and as lossy after it retries a reply that was sent without GSO.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
 /// Identifies a request across its attempts. It is never 0.
@@ -42,13 +43,14 @@ pub(super) struct Retries {
     suspects: AtomicU32,
     /// The digest of a suspect's trial, or 0. It is looked for in all replies, since its retry need not end a burst.
     awaited: AtomicU32,
-    /// In nanoseconds; see [`Link::excuse_bursts`].
+    /// Until this time, in nanoseconds, retries do not count as lost bursts; see [`Link::excuse_bursts`].
     excused_until: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Host {
-    /// Direct-mapped, each with whether it was retried. Empty until the first burst.
+    /// A direct-mapped cache of recent bursts: the request's digest, and whether it was retried. Empty until the first
+    /// burst.
     recent: Vec<(Digest, bool)>,
     trial: Option<Trial>,
     next_trial_at: Instant,
@@ -66,7 +68,7 @@ struct Trial {
 }
 
 impl Host {
-    /// Returns whether to send the burst singly.
+    /// Records a burst to this host. Returns whether to send it as single datagrams, because of a retry or a control.
     fn on_burst(&mut self, now: Instant, to: SocketAddr, digest: Digest) -> bool {
         self.recent.resize(RECENT_MAX, (0, false));
         let is_trial = self.end_trial(now, digest);
@@ -88,7 +90,7 @@ impl Host {
         self.trial.is_some_and(|trial| trial.is_control)
     }
 
-    /// Counts the trial as lost if it has this digest, and returns whether it has.
+    /// If `digest` is that of the current trial, counts the trial as lost and returns `true`.
     fn end_trial(&mut self, now: Instant, digest: Digest) -> bool {
         let Some(trial) = self.trial.take_if(|trial| trial.digest == digest) else { return false };
         (self.losses, self.next_trial_at) = (self.losses + 1, now + TRIAL_GAP);
@@ -98,7 +100,7 @@ impl Host {
         true
     }
 
-    /// A control that has arrived stays for the review.
+    /// Ends a trial that was not retried in time, and resets the loss count. A control is left for [`Retries::review`].
     fn expire_trial(&mut self, now: Instant) {
         if self.trial.take_if(|trial| trial.ends_at <= now && !trial.is_control).is_some() {
             self.losses = 0;
@@ -116,7 +118,7 @@ impl Retries {
         self.awaited.load(Relaxed) != 0
     }
 
-    /// Returns whether to send the burst singly.
+    /// Records a burst in its host's slot. Returns whether to send it as single datagrams instead.
     fn on_burst(&self, now: Instant, burst: ReplyBurst, digest: Digest) -> bool {
         let slot = slot_of(burst);
         let mut host = self.slots[slot].lock();
@@ -133,7 +135,7 @@ impl Retries {
         is_single
     }
 
-    /// Takes a reply that ends no burst.
+    /// Checks whether a reply that does not end a burst answers a retry of the awaited trial.
     fn on_reply(&self, now: Instant, digest: Digest) {
         if self.awaited.load(Relaxed) == digest {
             self.awaited.store(0, Relaxed);
@@ -146,7 +148,8 @@ impl Retries {
         (0..SLOTS).filter(move |slot| suspects & 1 << slot != 0)
     }
 
-    /// Returns a client whose control has arrived.
+    /// Expires trials. Returns a client that has lost its bursts but received the control, which shows that GSO is at
+    /// fault.
     pub(super) fn review(&self, now: Instant) -> Option<SocketAddr> {
         let mut stale = self.awaited.load(Relaxed);
         for slot in self.suspect_slots() {
@@ -171,7 +174,8 @@ impl Retries {
 }
 
 impl Link {
-    /// Watches the reply that was just added. `id` returns bytes that begin with the ID of a request that a retry would repeat.
+    /// Feeds the outbox's latest reply to burst loss detection. `id` returns bytes that begin with the request ID,
+    /// which a retry would repeat.
     #[inline]
     pub(crate) fn watch_reply<'a>(
         &self,
@@ -194,7 +198,7 @@ impl Link {
         }
     }
 
-    /// The same for the replies to unbatched requests, of which it samples the last burst of a pass.
+    /// Feeds the replies to unbatched requests to burst loss detection. Only the outbox's last burst is sampled.
     #[inline(never)]
     pub(super) fn watch_plain_replies(&self, now: Instant, outbox: &mut Outbox) {
         let (clients, burst) = (&self.common.bursts.clients, outbox.take_reply_burst());
@@ -217,7 +221,7 @@ impl Link {
         }
     }
 
-    /// This node lags, so the next retries are no evidence.
+    /// Briefly stops counting client retries as lost bursts, because this node's own delay explains them.
     pub(crate) fn excuse_bursts(&self, now: Instant) {
         self.common.bursts.clients.excused_until.store((now + RETRIED_WITHIN).as_nanos(), Relaxed);
     }
@@ -227,7 +231,7 @@ fn digest_of(reply: &[u8]) -> Digest {
     (xxh3_64(reply.get(..REPLY_PREFIX_BYTES).unwrap_or(reply)) as Digest).max(1)
 }
 
-/// It ignores the port, because a client opens a new socket after timeouts.
+/// The index in the host table for a burst. The port is ignored, because a client opens a new socket after timeouts.
 fn slot_of(burst: ReplyBurst) -> usize {
     let hash = match burst.to.ip() {
         IpAddr::V4(ip) => xxh3_64(&ip.octets()),

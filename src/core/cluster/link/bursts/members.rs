@@ -1,4 +1,4 @@
-//! Probes whether bursts reach a member that has had timeouts or was sent fragments.
+//! Probes whether GSO bursts reach a member that has had timeouts or was sent fragments.
 //!
 //! A probe is a message of several equal fragments. After an unanswered one, each round sends it twice: as a burst, and then singly.
 //! So loss, a queue or a size limit hits the second copy at least as hard as the first.
@@ -22,17 +22,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The pause between two tests.
 const TEST_EVERY: Duration = Duration::from_secs(2);
-/// This makes two fragments and their parity.
+/// The padding of a probe, enough for two data fragments and their parity.
 const PADDING_BYTES: usize = 1_400;
-/// A round that loses only its burst scores 1, and this score is a verdict.
+/// The score at which GSO is turned off. Each round that loses only its burst adds 1.
 const SCORE_MAX: u32 = 8;
-/// What a round takes off the score if both copies arrive. One that loses the single datagrams ends the test.
+/// Subtracted from the score if both copies of a probe arrive. A round that loses the single datagrams ends the test.
 const ARRIVAL_CREDIT: u32 = 2;
 
-/// The probes of a node.
+/// The state of a node's burst probes.
 #[derive(Debug, Default)]
 pub(in crate::cluster::link) struct Probing {
-    /// The members that were sent fragments since their last test; see [`bit_of`].
+    /// A bitmap of the members that were sent fragments since their last test; see [`bit_of`].
     fragmented: AtomicU64,
     /// A leaf lock.
     state: Mutex<Schedule>,
@@ -40,19 +40,19 @@ pub(in crate::cluster::link) struct Probing {
 
 #[derive(Debug, Default)]
 struct Schedule {
-    /// The end of the round, or of the pause.
+    /// When the current round ends, or the pause between two tests.
     due: Instant,
     round: Option<Round>,
-    /// Members take turns, from this index on.
+    /// The member index at which the round-robin search for the next test starts.
     next_index: usize,
-    /// The last member was chosen for its timeouts.
+    /// Whether the last tested member was chosen out of turn because of its timeouts.
     took_late_member: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Round {
     member: MemberId,
-    /// The token of the burst. That of the single datagrams is the next.
+    /// The token of the probe sent as a burst. The copy sent as single datagrams has `token + 1`.
     token: u64,
     score: u32,
     has_burst_echo: bool,
@@ -60,7 +60,7 @@ struct Round {
 }
 
 impl Round {
-    /// The score after it; 0 ends the test.
+    /// The test's score after this round; 0 ends the test.
     fn result(&self) -> u32 {
         match (self.has_burst_echo, self.has_single_echo || self.score == 0) {
             (false, true) => self.score + 1,
@@ -122,7 +122,8 @@ impl Link {
         None
     }
 
-    /// Every other test prefers a member with timeouts. The sender of lost replies sees none.
+    /// Chooses the next member to probe. Only every other test prefers a member with timeouts, because a node whose
+    /// replies are lost sees no timeouts itself.
     fn member_to_test<'a>(&self, turn: &Turn<'a>, schedule: &mut Schedule) -> Option<&'a Member> {
         let (view, count) = (turn.view, turn.view.members().len());
         let is_late = |index: &u16| view.member(*index).peer.flow.had_timeout.load(Relaxed);
@@ -165,7 +166,7 @@ impl Link {
         turn.outbox.send_singly(first);
     }
 
-    /// Takes that answer.
+    /// Records a member's answer to a burst probe of the current round.
     pub(crate) fn on_burst_echo(&self, from: MemberId, token: u64) {
         let mut schedule = self.common.bursts.members.state.lock();
         if let Some(round) = schedule.round.as_mut().filter(|round| round.member == from) {
@@ -175,7 +176,7 @@ impl Link {
     }
 }
 
-/// Members that share a bit share their tests.
+/// A member's bit in the `fragmented` bitmap. Members may collide, and a test of one then clears the bit for all.
 fn bit_of(member: MemberId) -> u64 {
     1 << (member.0 % u64::from(u64::BITS))
 }

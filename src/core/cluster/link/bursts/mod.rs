@@ -15,16 +15,16 @@ use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// How long GSO stays off after the first verdict. Each further one doubles that, up to the limit.
+/// How long GSO stays off when bursts are first found to be lost. Each recurrence doubles the time, up to [`OFF_FOR_MAX`].
 const OFF_FOR_MIN: Duration = Duration::from_secs(10 * 60);
 const OFF_FOR_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What a node knows about its bursts.
+/// A node's state for detecting lost GSO bursts.
 #[derive(Debug, Default)]
 pub(super) struct Bursts {
-    /// The driver sends bursts, and may.
+    /// Whether the driver uses GSO and it has not been turned off.
     are_on: AtomicBool,
-    /// It would, but they get lost.
+    /// Whether GSO is turned off because bursts were lost.
     are_lost: AtomicBool,
     /// A leaf lock.
     verdict: Mutex<Verdict>,
@@ -50,7 +50,7 @@ impl Verdict {
 }
 
 impl Link {
-    /// A driver that uses GSO calls this once.
+    /// Enables the detection of lost bursts. A driver that uses GSO calls this once.
     pub fn watch_bursts(&self) {
         self.set_loses_bursts(false);
     }
@@ -79,7 +79,8 @@ impl Link {
         }
     }
 
-    /// Continues the tests, and acts on their results. Call it before [`Link::review`], which forgets the timeouts.
+    /// Advances the burst tests, and turns GSO off or on again. Call it before [`Link::review`], which clears the
+    /// timeout flags.
     pub fn review_bursts(&self, turn: &mut Turn<'_>) {
         let bursts = &self.common.bursts;
         if self.loses_bursts() && bursts.verdict.lock().has_expired(turn.now) {
