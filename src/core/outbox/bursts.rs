@@ -10,7 +10,7 @@ pub const SEGMENT_BYTES_MAX: usize = 1_472;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bursting {
     Allowed,
-    /// The same, and [`Outbox::take_reply_burst`] has returned its burst.
+    /// Allowed, and [`Outbox::take_reply_burst`] has already reported the burst that this datagram ends.
     Taken,
     Forbidden,
 }
@@ -19,7 +19,7 @@ pub(super) enum Bursting {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyBurst {
     pub(crate) to: SocketAddr,
-    /// Some faults spare a burst that would fit one packet.
+    /// Whether the whole burst is longer than one packet. Some GSO faults lose only such bursts.
     pub(crate) exceeds_packet: bool,
 }
 
@@ -38,18 +38,19 @@ impl Send {
 }
 
 impl Outbox {
-    /// Has the datagrams from index `first` on sent without GSO.
+    /// Disables GSO for the datagrams from index `first` on.
     pub fn send_singly(&mut self, first: usize) {
         self.sends[first..].iter_mut().for_each(|send| send.bursting = Bursting::Forbidden);
     }
 
-    /// The same for the last datagrams, as far as they go to this address.
+    /// Disables GSO for the trailing run of datagrams to this address.
     pub(crate) fn send_last_singly(&mut self, to: SocketAddr) {
         let other = self.sends.iter().rposition(|send| send.address() != Some(to) || send.is_single());
         self.send_singly(other.map_or(0, |index| index + 1));
     }
 
-    /// The burst of replies that the last datagram ends, once. It takes constant time, so the length is an estimate.
+    /// Returns the burst of replies that ends with the last datagram, at most once. To take constant time, it only
+    /// estimates the burst's length.
     #[inline]
     pub(crate) fn take_reply_burst(&mut self) -> Option<ReplyBurst> {
         let (last, earlier) = self.sends.split_last_mut().filter(|(last, _)| last.is_unseen_reply())?;

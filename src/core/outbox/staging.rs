@@ -10,7 +10,7 @@ use std::ops::Range;
 /// How the messages of the current pass share frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bundling {
-    /// Each is sealed at once, which is cheapest for a lone request. A batch or bundle changes this to `Bursts`.
+    /// Each message is sealed at once, which is cheapest for a lone request. A batch or bundle changes this to `Bursts`.
     #[default]
     Off,
     /// A bundle fills one packet. Timers use this, because resends and control messages must pass a lossy link.
@@ -34,7 +34,7 @@ pub(super) struct Staging {
     pub(super) is_pending: bool,
     /// See [`Outbox::note_resend`].
     has_resend: Cell<bool>,
-    /// Empty between passes.
+    /// Scratch space for sorting the staged messages by member. Empty between passes.
     sorted: Vec<Staged>,
 }
 
@@ -88,7 +88,7 @@ impl Outbox {
         (self.staging.sorted, self.staging.is_pending) = (sorted, false);
     }
 
-    /// What was staged.
+    /// The bytes of a staged message.
     #[inline]
     pub(crate) fn staged_bytes(&self, staged: &Staged) -> &[u8] {
         &self.buffer[staged.range.clone()]

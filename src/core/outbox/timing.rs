@@ -6,8 +6,8 @@ use crate::metrics::Metric;
 use crate::metrics::times::{Timer, command_of};
 use crate::time::{Duration, Instant};
 
-/// A client's request that was taken up since the outbox was last sent: when it was received, in nanoseconds, but for the
-/// last two bits, which are its command.
+/// A client request whose handling began since the outbox was last sent. It packs the receive time in nanoseconds, with
+/// the command in place of the lowest two bits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TakenUp(u64);
 
@@ -19,7 +19,7 @@ pub struct Taking<'a> {
 }
 
 impl Taking<'_> {
-    /// Counts it as what it asks for.
+    /// Counts the request under its command's metric, and starts timing it.
     #[inline]
     pub fn count(self, command: Metric) {
         self.outbox.count(command);
@@ -37,20 +37,21 @@ pub struct Timed {
 }
 
 impl Outbox {
-    /// Begins to count a client's request that reached this machine then. Its time ends with [`Outbox::end_requests`].
+    /// Starts accounting for a client request that arrived at `received_at`. [`Outbox::end_requests`] records its latency.
     #[inline]
     pub fn take_up(&mut self, received_at: Instant) -> Taking<'_> {
         Taking { outbox: self, received_at }
     }
 
-    /// Whether requests were taken up whose time has not ended.
+    /// Whether any request awaits [`Outbox::end_requests`].
     #[inline]
     #[must_use]
     pub fn has_requests(&self) -> bool {
         !self.taken_up.is_empty() || !self.timed.is_empty()
     }
 
-    /// Every driver says so when the kernel has what came of the requests: their answers, or questions to other members.
+    /// Records the latencies of the handled requests. Every driver calls it once the kernel has their replies, or the
+    /// resulting requests to other members.
     pub fn end_requests(&mut self, now: Instant) {
         for TakenUp(request) in &self.taken_up {
             self.sheet.add_time(*request as u8 & 3, now.as_nanos().saturating_sub(*request));
@@ -71,7 +72,7 @@ impl Outbox {
         }
     }
 
-    /// The same for several requests that began together.
+    /// Times several requests that began together, and whose replies this handler sends.
     #[inline]
     pub fn time_many(&mut self, timer: Timer, since: Instant, requests: u32) {
         if 0 < requests {
@@ -85,18 +86,18 @@ impl Outbox {
         self.sheet.add_samples(timer, duration, 1);
     }
 
-    /// The place of the next timed request, for [`Outbox::take_timed`].
+    /// The index of the next timed request, for [`Outbox::take_timed`].
     #[must_use]
     pub fn next_timed(&self) -> usize {
         self.timed.len()
     }
 
-    /// Takes out the timed requests from this place on, because their replies must wait.
+    /// Removes the timed requests from index `first` on, because their replies must wait.
     pub fn take_timed(&mut self, first: usize) -> impl Iterator<Item = Timed> {
         self.timed.drain(first..)
     }
 
-    /// Adds what was taken out, here or from another outbox.
+    /// Adds timed requests that [`Outbox::take_timed`] removed from this outbox or another.
     pub fn time_again(&mut self, timed: impl Iterator<Item = Timed>) {
         self.timed.extend(timed);
     }
