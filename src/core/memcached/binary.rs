@@ -15,7 +15,7 @@ use violet_client::{Status, Value};
 pub(super) const REQUEST: u8 = 0x80;
 const RESPONSE: u8 = 0x81;
 pub(super) const HEADER_BYTES: usize = 24;
-/// As the expiry of a counter: do not create it.
+/// The expiry with which an increment or decrement asks not to create a missing counter.
 const NO_CREATION: u32 = u32::MAX;
 
 /// What an opcode does.
@@ -31,7 +31,7 @@ enum Kind {
     Unknown,
 }
 
-/// The reply to a request.
+/// The fields of a binary request that are needed to format its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Style {
     opcode: u8,
@@ -139,7 +139,7 @@ pub(super) fn parse<'a>(state: State, input: &'a [u8], options: &Options) -> Par
 }
 
 impl Style {
-    /// That of the request with this header.
+    /// Reads the reply style from a request header.
     #[inline]
     pub(super) fn of(header: &[u8; HEADER_BYTES]) -> Self {
         let opaque = [header[12], header[13], header[14], header[15]];
@@ -170,7 +170,7 @@ impl Style {
     }
 }
 
-/// `key` is empty unless the reply repeats it.
+/// Appends the binary reply for an outcome. `key` is empty unless the reply repeats it.
 pub(super) fn format(
     style: Style,
     key: &[u8],

@@ -18,10 +18,11 @@ pub fn dry_run(input: &[u8], chunk_bytes: usize) -> (Vec<String>, Vec<u8>) {
     run_commands(input.first().copied().unwrap_or(0), input, chunk_bytes, Role::ReadWrite)
 }
 
-/// The same for a port with these users. Also returns the role with which the client has logged in.
+/// Like [`dry_run`], but the input must first log in as one of `users`. Returns the role that the login granted, if
+/// any, then the commands and the replies.
 ///
 /// # Panics
-/// Also if the login exceeds its buffer.
+/// As [`dry_run`] does, and if the login needs more input than its buffer holds.
 #[must_use]
 pub fn dry_run_with_login(
     input: &[u8],

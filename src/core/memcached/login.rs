@@ -35,11 +35,11 @@ const MALFORMED: &str = "a malformed login, or a command before the login";
 pub(super) struct Login {
     users: Arc<Users>,
     commands: u8,
-    /// The rest of a refused command.
+    /// The bytes of a refused command's value that have yet to be discarded.
     skipped_bytes: usize,
 }
 
-/// What one step has done.
+/// The result of one [`Login::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Attempt {
     pub(super) consumed: usize,
@@ -48,11 +48,11 @@ pub(super) struct Attempt {
     pub(super) is_last: bool,
 }
 
-/// How a step has ended.
+/// Whether a step has accepted or refused the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Undecided,
-    /// With the cause, for the log.
+    /// The login, or a command before it, was refused. The text is the cause to log.
     Refused(&'static str),
     Accepted(Role),
 }

@@ -15,9 +15,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A command whose reply comes from an earlier slot's request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Merged {
-    /// How many slots later it is.
+    /// The distance in slots from the request that this command was merged into.
     pub(super) offset: usize,
-    /// Its step, if it is an increment.
+    /// The amount to add, if the command is an increment.
     pub(super) delta: u64,
 }
 

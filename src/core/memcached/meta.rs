@@ -15,18 +15,18 @@ use violet_client::{Status, Value};
 /// The longest opaque token, with its flag.
 const OPAQUE_BYTES_MAX: usize = 32;
 
-/// The reply to a meta command.
+/// What is needed to format the reply to a meta command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Style {
     pub(super) verb: Verb,
     has_token: bool,
-    /// It is a read that wins the lease of a stale item.
+    /// Whether the command is a read that may win the lease of a stale item.
     pub(super) may_win: bool,
     /// The read has won the item's lease.
     pub(super) has_won: bool,
 }
 
-/// What the flags of a command say beside its [`Command`].
+/// The parsed flags of a meta command that its [`Command`] has no field for.
 #[derive(Default)]
 struct Flags {
     is_base64: bool,
@@ -101,8 +101,8 @@ pub(super) fn extension_of(command: &Command<'_>, arguments: &[u8]) -> Extension
     flags.extension(command)
 }
 
-/// Replaces the value in the reply to an extended write by its length, which is all that `ms` reports. That takes the place of the
-/// client's flags.
+/// Strips the value from the reply to an extended write, and stores its length in the field for the client's flags. The
+/// length is all that `ms` reports.
 pub(super) fn without_value(reply: &Reply<'_>) -> Reply<'static> {
     Reply {
         token: reply.token,
@@ -222,7 +222,7 @@ fn verb_of_mode(verb: Verb, mode: &[u8]) -> Option<Verb> {
     })
 }
 
-/// `arguments` are those of the request: the key, for `ms` a length, and the flags.
+/// Appends the reply to a meta command. `arguments` are those of the request: the key, for `ms` a length, and the flags.
 pub(super) fn format(
     Style { verb, has_token, has_won, .. }: Style,
     arguments: &[u8],

@@ -41,18 +41,19 @@ use std::net::SocketAddr;
 use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Verb};
 use violet_client::{MessageId, Refusal, Status};
 
-/// Clients enable features by this.
+/// The version reported to memcached clients, which enable features based on it.
 const VERSION: &str = "1.6.0-violet";
-/// A larger expiry is a Unix time.
+/// The largest expiry that memcached reads as seconds from now. A larger one is a Unix time.
 const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 3_600;
 /// A command's longest wait for the cluster, which covers a failover in every mode.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// Two statuses that never leave the port: a member lacks the command, and a transaction has given up.
+/// An internal status of the memcached port: a member runs an older release that lacks the command.
 const OLD_MEMBER: Status = Status::Other(0x7e);
+/// An internal status of the memcached port: a transaction gave up after too many conflicts.
 const CONTENDED: Status = Status::Other(0x7f);
-/// A third such status: the user may not write.
+/// An internal status of the memcached port: the user may not write.
 const READ_ONLY: Status = Status::Other(0x7d);
-/// And a fourth: the write was shed before any member saw it.
+/// An internal status of the memcached port: the write was shed before any member saw it.
 const BUSY: Status = Status::Other(0x7c);
 
 /// The settings of all connections.
@@ -76,7 +77,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Those of a node that has started at this time, as this process.
+    /// Derives the options from the node's settings. `started` and `pid` are reported by `stats`.
     #[must_use]
     pub fn new(config: &Config, started: Instant, pid: u32) -> Self {
         // A retry must arrive within the reply window.
@@ -105,12 +106,13 @@ enum State {
     /// A command.
     #[default]
     Command,
-    /// The same command again, whose first of two actions has started.
+    /// The second action of a two-action command, which is parsed again after its first action has started.
     Second,
     /// The next key of a `get` or `gat` line. Such a line is never buffered whole.
     Keys(text::Keys),
-    /// So many bytes, or the rest of a line, to be discarded.
+    /// This many bytes to discard.
     Skip(usize),
+    /// The rest of a line, to be discarded.
     SkipLine,
     /// Nothing: the connection closes after its last reply.
     Closed,
@@ -119,9 +121,9 @@ enum State {
 /// How a result is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Style {
-    /// Not at all.
+    /// No reply is sent.
     NoReply,
-    /// Only a failure, and by the reply that ends the command.
+    /// Only a failure is reported, in the reply that ends the command.
     Part,
     Text(text::Style),
     Meta(meta::Style),
@@ -137,7 +139,7 @@ enum Action<'a> {
     Extended(Command<'a>),
     /// A read of this name that may also write.
     Fetch(&'a [u8], transaction::Plan),
-    /// With the time at which it takes effect; `Never` stands for no delay.
+    /// A `flush_all`, with the time at which it takes effect; `Never` stands for no delay.
     Flush(Expiry),
     Statistics(statistics::Topic),
     /// A reply that needs no data.
@@ -153,7 +155,7 @@ struct Step<'a> {
     echo: &'a [u8],
     consumed: usize,
     next: State,
-    /// It belongs to a read that reports no miss. A run of those is the multi-get of the binary and meta protocols.
+    /// Whether the step is a read that reports no miss. A run of those is the multi-get of the binary and meta protocols.
     is_quiet_read: bool,
 }
 
@@ -176,7 +178,8 @@ impl<'a> Step<'a> {
         Self { next, ..Self::new(Action::Answer(Status::Success), Style::NoReply, consumed) }
     }
 
-    /// This step, or before it one that runs `first` on the same input.
+    /// Returns a step that runs `first` without consuming input, or this step if there is no `first` or it has already
+    /// started.
     fn after(self, first: Option<Command<'a>>, state: State) -> Self {
         match first.filter(|_| state == State::Command) {
             Some(command) => Self { next: State::Second, ..Self::new(Action::Item(command), Style::Part, 0) },
@@ -202,7 +205,7 @@ impl Style {
         });
     }
 
-    /// The same, but `push_value` appends the value of a hit.
+    /// Appends the reply, and lets `push_value` append the value of a hit.
     #[inline]
     fn format_with(
         self,

@@ -30,7 +30,7 @@ pub(super) struct Stream {
     pub(super) permission: Permission,
     /// The next request was verified or decrypted. That request is parsed again until it can start.
     is_verified: bool,
-    /// What is left to do when that request starts.
+    /// What [`Stream::on_started`] must do when the next request starts.
     pending: Option<Pending>,
 }
 
@@ -45,13 +45,13 @@ enum Authentication {
 
 #[derive(Debug)]
 enum Pending {
-    /// It is the proof of an unencrypted stream.
+    /// The request proves the client's key for an unencrypted stream.
     Signed,
-    /// It is an opening, so later replies are encrypted.
+    /// The request opens an encrypted stream, so later replies are encrypted.
     Encrypted(Box<Direction>),
-    /// It is a write with a read-only key.
+    /// The request is a write with a read-only key.
     ReadOnly,
-    /// It ends the stream.
+    /// The request is refused, which ends the stream.
     Refused(Refusal),
 }
 

@@ -50,7 +50,7 @@ impl Access {
         matches!(self.class, Class::Barrier { has_token: true, .. })
     }
 
-    /// Whether this may share the request of `earlier`. It then overlaps only what that one may overlap.
+    /// Whether this has the key and class of `earlier`, as merging requires. The merged request then obeys the same order.
     pub(super) fn repeats(&self, earlier: &Self) -> bool {
         self.class == earlier.class && self.key == earlier.key
     }

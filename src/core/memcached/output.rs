@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// No command starts while this much output is unsent. A longer reply is large.
 pub(super) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
-/// The same in a lent buffer, which the socket usually takes whole.
+/// Replaces [`OUTPUT_BYTES_MAX`] while the output is in a lent buffer, which the socket usually accepts whole.
 const BURST_BYTES_MAX: usize = 256 * 1024;
 /// A shorter value is copied, because that costs less than two more parts of a vectored write.
 const ATTACHED_BYTES_MIN: usize = 2 * 1024;
@@ -21,13 +21,13 @@ pub struct Buffers {
     pub value: Vec<u8>,
     /// For replies. It is empty between turns.
     output: Vec<u8>,
-    /// They replace `value` when that is attached.
+    /// Empty buffers that replace `value` when it is attached to the output.
     spares: Spares,
     pub(super) backlogs: Spares,
 }
 
 impl Buffers {
-    /// Their capacity.
+    /// The total capacity of the buffers.
     #[inline]
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
@@ -62,11 +62,11 @@ impl Spares {
 #[derive(Debug, Default)]
 pub(super) struct Output {
     buffer: Vec<u8>,
-    /// Only a lent buffer has these.
+    /// Values that are sent from their own buffers. Empty unless `buffer` is lent.
     attachments: Vec<Attachment>,
     spares: Spares,
     attached_bytes: usize,
-    /// Counts the attached values too.
+    /// How much of the output was sent, including attached values.
     sent_bytes: usize,
     is_lent: bool,
 }
@@ -163,7 +163,8 @@ impl Output {
         }
     }
 
-    /// Returns that buffer and the attached ones. It keeps a copy of what is unsent, with room for `more_bytes`.
+    /// Gives the lent and attached buffers back to the driver. Keeps a copy of the unsent output, with room for
+    /// `more_bytes`.
     pub(super) fn return_buffer(&mut self, buffers: &mut Buffers, more_bytes: usize) {
         if !self.is_lent {
             return;

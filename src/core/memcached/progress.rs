@@ -6,13 +6,13 @@ use crate::time::{Duration, Instant};
 
 /// The slowest transfer that counts as progress.
 const BYTES_PER_SECOND_MIN: u64 = 16 * 1024;
-/// A client that is this far behind that rate is stalled.
+/// A client that is this far behind the minimum rate is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// How far behind a client can fall. A trickle stays stalled, and one that resumes need not make up for its whole pause.
 const ARREARS_MAX: Duration = Duration::from_millis(1_250);
 /// How far ahead a download may get. TCP reopens a slow reader's window in steps of about 128 KiB, which take this long.
 const LEAD_MAX: Duration = Duration::from_secs(8);
-/// The same at its start. A client that never reads keeps its buffer for this much longer.
+/// How far ahead a download may get at its start. A client that never reads keeps its buffer for this much longer.
 const FIRST_LEAD_MAX: Duration = Duration::from_secs(2);
 
 /// The progress of one connection.

@@ -5,7 +5,7 @@
 use super::output::OUTPUT_BYTES_MAX;
 use crate::sorted::CompactSort;
 
-/// A longer buffer is large.
+/// A buffer above this size counts as large, and needs [`Room::Ample`].
 const MEDIUM_BYTES_MAX: usize = 128 * 1024;
 /// A large buffer is taken only while this much is free: a value of 1 MiB, and two medium buffers.
 const AMPLE_BYTES: usize = (1 << 20) + 2 * MEDIUM_BYTES_MAX;
@@ -13,16 +13,16 @@ const AMPLE_BYTES: usize = (1 << 20) + 2 * MEDIUM_BYTES_MAX;
 /// The buffers that a connection may take now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// Any.
+    /// Buffers of any size.
     Ample,
-    /// No large ones.
+    /// Buffers of up to 128 KiB.
     Medium,
     /// The buffers are over their limit, so a connection runs one small command at a time.
     Tight,
 }
 
 impl Room {
-    /// The room while connections hold these bytes.
+    /// The room that is left while connections hold `held_bytes` of the shared `bytes_max`.
     #[must_use]
     pub fn of(held_bytes: usize, bytes_max: usize) -> Self {
         match bytes_max.checked_sub(held_bytes) {
@@ -46,11 +46,11 @@ impl Room {
 /// A connection that holds shared buffer memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder {
-    /// How much.
+    /// The buffer memory that the connection holds.
     pub bytes: usize,
-    /// It has made no progress for a while.
+    /// Whether the connection has made no progress for a while.
     pub is_stalled: bool,
-    /// It cannot proceed without a larger buffer, so its client may be healthy.
+    /// Whether the connection cannot proceed without a larger buffer, in which case its client may be healthy.
     pub awaits_buffer: bool,
 }
 

@@ -12,7 +12,7 @@ use violet_client::{MessageId, Status};
 /// How much of its timeout a command has used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
-    /// Counts the connection's commands.
+    /// The command's sequence number within its connection.
     pub(super) command: u64,
     pub(super) delay: Duration,
 }
@@ -33,7 +33,7 @@ pub(super) struct Waiting {
     pub(super) transaction: Option<Box<Transaction>>,
     /// The later commands that the request includes.
     pub(super) merged: Vec<Merged>,
-    /// That of its command before `started`.
+    /// How much of its timeout the command had used before `started`.
     pub(super) budget: Budget,
     pub(super) tries: u32,
     /// No replica of its key is behind a WAN link.
@@ -41,7 +41,7 @@ pub(super) struct Waiting {
     /// What the network was expected to take for the last try.
     pub(super) network_time: Duration,
     pub(super) retry_at: Instant,
-    /// `None` while it waits for room.
+    /// When the request's timeout began to run; `None` while it waits for room.
     pub(super) started: Option<Instant>,
     /// The expected length of a large reply, or 0. It counts as held from `started` on.
     pub(super) large_bytes: usize,
@@ -52,11 +52,11 @@ pub(super) struct Waiting {
 #[derive(Debug)]
 pub(super) enum State {
     Waiting(Waiting),
-    /// An earlier slot's request includes it.
+    /// The command was merged into an earlier slot's request.
     Merged,
-    /// It stands for consecutive commands whose replies take so many bytes of the backlog.
+    /// One or more consecutive commands whose formatted replies take this many bytes of the backlog.
     Formatted(usize),
-    /// It has its status and encoded reply, and waits for earlier commands.
+    /// The command has its status and encoded reply, and waits for earlier commands.
     Done {
         status: Status,
         reply: Box<[u8]>,
@@ -70,12 +70,12 @@ pub(super) enum Request {
         access: Access,
         op: Box<OwnedOp>,
     },
-    /// Nothing at the moment: its transaction has not started, or has this answer to process.
+    /// No request is in flight: the transaction has not started, or has this answer to process.
     Paused {
         access: Access,
         answer: Option<Box<Answer>>,
     },
-    /// With its delay.
+    /// A `flush_all`, with its delay.
     Flush(Duration),
 }
 

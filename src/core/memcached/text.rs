@@ -17,7 +17,7 @@ pub(super) const LINE_BYTES_MAX: usize = 2_048;
 pub(super) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format";
 pub(super) const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value";
 
-/// A line of keys in progress.
+/// The parser's state within the key list of a `get`, `gets`, `gat` or `gats`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Keys {
     with_tokens: bool,
@@ -25,7 +25,7 @@ pub(super) struct Keys {
     touch: Option<Expiry>,
 }
 
-/// The reply to a text command.
+/// Which reply format a text command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Style {
     Stored,
@@ -34,13 +34,13 @@ pub(super) enum Style {
     Touched,
     Counted,
     Flushed,
-    /// One key of a line.
+    /// The `VALUE` block for one key of a retrieval command.
     Value {
         with_token: bool,
     },
     Statistics,
     Version,
-    /// This line.
+    /// A fixed line of text.
     Line(&'static str),
 }
 
@@ -129,7 +129,7 @@ pub(super) fn parse<'a>(
     }
 }
 
-/// Whether a `noreply` after these words is no key or other argument.
+/// Whether a `noreply` after these words is the option, rather than a key or another argument.
 fn takes_noreply(words: &[&[u8]]) -> bool {
     matches!(words, [b"flush_all" | b"verbosity"] | [_, _, ..])
 }

@@ -28,14 +28,15 @@ pub(super) struct Plan {
     /// A hit that expires before this wins the lease.
     pub(super) recache: Option<Expiry>,
     pub(super) recaches_after_touch: bool,
-    /// Only the meta protocol can report a lease.
+    /// Whether the read may win a lease, which only the meta protocol can report.
     pub(super) may_win: bool,
-    /// The reply has the TTL from after the touch, or after the creation.
+    /// Whether the reply to a hit reports the TTL from after the touch.
     pub(super) reports_touch: bool,
+    /// Whether the reply reports the TTL of an item that the read has created.
     pub(super) reports_creation: bool,
 }
 
-/// The next request.
+/// Which request a transaction sends next.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Read,
@@ -44,7 +45,8 @@ enum Phase {
     Touch,
     /// The item has changed since the read. This touch returns its value instead, so that writers cannot starve it.
     TouchAny,
-    /// An older coordinator cannot step and renew a counter at once, so it gets these two.
+    /// Increments or decrements a counter. `Renew` follows, because a coordinator of an older release cannot do both at
+    /// once.
     Count(Command<'static>),
     Renew,
 }
@@ -87,7 +89,7 @@ impl Plan {
         Self { touch: Some(expiry), ..Self::default() }
     }
 
-    /// That of a meta read without options, which wins only a stale item.
+    /// The plan for a meta read without options, which wins the lease only of a stale item.
     pub(super) fn of_meta_read() -> Self {
         Self { may_win: true, ..Self::default() }
     }
@@ -118,7 +120,7 @@ impl Transaction {
         }
     }
 
-    /// Steps a counter, and touches it if that has succeeded.
+    /// A transaction that increments or decrements a counter, and then renews its expiry if that has succeeded.
     pub(super) fn of_counter(command: &Command<'_>, renewal: Expiry) -> Self {
         let Command { verb, expiry, token, delta, initial, .. } = *command;
         let phase = Phase::Count(Command { verb, expiry, token, delta, initial, ..Command::default() });
@@ -137,7 +139,7 @@ impl Transaction {
         Reply::decode(&self.item).unwrap_or_default()
     }
 
-    /// The next request.
+    /// Builds the transaction's next request.
     pub(super) fn command<'a>(
         &'a mut self,
         replica: &Replica,
@@ -166,7 +168,7 @@ impl Transaction {
         }
     }
 
-    /// Takes the answer to that request. Returns the command's own if it has ended.
+    /// Handles the answer to the last request. Returns the answer for the client if the transaction has ended.
     pub(super) fn on_answer(
         &mut self,
         replica: &Replica,

@@ -25,9 +25,9 @@ pub struct Users(RwLock<Vec<Password>>);
 #[derive(Clone, Copy)]
 struct Password {
     hash: blake3::Hash,
-    /// The length of its text login.
+    /// The length of `USER PASSWORD`, as a text login sends it.
     bytes: usize,
-    /// `None` once it is removed.
+    /// `None` once the password was removed from the auth files.
     role: Option<Role>,
 }
 
@@ -40,7 +40,7 @@ impl Users {
     /// Adds the users of one file. Blank lines, lines that start with `#` and whitespace around a line are ignored.
     ///
     /// # Errors
-    /// A line is malformed. The others were added, and a password that is in both files only reads.
+    /// A line is malformed. The other lines are still added, and a password that is in both files becomes read-only.
     pub fn add(&mut self, text: &str, role: Role) -> Result<(), UsersError> {
         let lines = (1..)
             .zip(text.lines().map(str::trim))

@@ -1,6 +1,6 @@
 //! Starts the commands that are more than one ordinary item command. Each function returns `false` if its step must wait.
 //!
-//! Invariant: while a member runs release `111c48e`, the commands of that release work, and the others are refused here.
+//! Invariant: while a member runs late 0.1.0, the commands of that release work, and the others are refused here.
 
 use super::{Connection, Context};
 use crate::cluster::Turn;

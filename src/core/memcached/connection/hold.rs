@@ -6,11 +6,11 @@ use super::Connection;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
 use crate::time::{Duration, Instant};
 
-/// With the latency of the timer, a reply waits for at most 1 ms.
+/// How long output is normally held. Including the timer's latency, a reply waits at most 1 ms.
 const HELD_FOR_MAX: Duration = Duration::from_micros(900);
-/// The same for at most 5 ms, in which nearby replicas answer even under load.
+/// How long output is held if the next reply needs only nearby replicas, which answer within 5 ms even under load.
 const HELD_FOR_NEAR_ROUND: Duration = Duration::from_micros(4_900);
-/// More output is worth a system call of its own.
+/// Output of this size is sent at once, because it is worth a system call of its own.
 const HELD_BYTES_MAX: usize = 48 * 1024;
 
 impl Connection {

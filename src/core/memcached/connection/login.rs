@@ -12,7 +12,7 @@ use violet_client::Status;
 use violet_client::wire::item::Verb;
 
 impl Connection {
-    /// The same new connection, which executes nothing until its client has logged in as one of these users.
+    /// Makes a new connection execute nothing until its client has logged in as one of these users.
     #[must_use]
     pub fn with_login(self, users: Arc<Users>) -> Self {
         Self { login: Some(Box::new(Login::new(Arc::clone(&users)))), users: Some(users), ..self }

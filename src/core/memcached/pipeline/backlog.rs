@@ -8,7 +8,7 @@ use crate::memcached::slot::{Slot, State};
 use crate::memcached::{Outcome, Style};
 use violet_client::Status;
 
-/// Further replies take a slot each, so that the window limits them.
+/// The limit on replies that are formatted early. Further replies take a slot each, so that the window limits them.
 const BACKLOG_BYTES_MAX: usize = 3 * OUTPUT_BYTES_MAX;
 /// The usual length of the reply to a write.
 const STATUS_BYTES: usize = 16;
@@ -17,7 +17,7 @@ const STATUS_BYTES: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: Vec<u8>,
-    /// Those before this offset are in the output already.
+    /// The bytes before this offset have already moved to the output.
     start: usize,
     is_lent: bool,
 }
@@ -74,7 +74,7 @@ impl Pipeline {
         }
     }
 
-    /// Returns them, except for a backlog that is still in use.
+    /// Gives the borrowed buffers back, except for a backlog that is still in use.
     pub(in crate::memcached) fn return_buffers(&mut self, buffers: &mut Buffers) {
         self.output.return_buffer(
             buffers,
