@@ -14,10 +14,12 @@ use std::sync::atomic::Ordering::Relaxed;
 const STRETCHES: usize = 8;
 /// The backlog, in stretches, at which even urgent work waits. It is above the clients' limit, so they cannot starve it.
 const BACKLOG_MAX: usize = 5;
-/// Beside other writers, compaction copies this many bytes for each of theirs, and this many per microsecond.
+/// While others write, compaction may copy this many bytes for each byte that they append.
 const COPIED_PER_BYTE: u64 = 3;
+/// The bytes that compaction may copy per microsecond, in addition to [`COPIED_PER_BYTE`].
 const COPIED_PER_MICROSECOND: u64 = 16;
-/// The log is idle if other writers need longer than this for so many bytes. A node's own notes stay below that.
+/// The log is idle if other writers take this long to append [`IDLE_BYTES`]. A node's own bookkeeping stays below that
+/// rate.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
 const IDLE_BYTES: u64 = 16 << 10;
 
@@ -32,13 +34,13 @@ impl Log {
             && !self.is_read_only()
     }
 
-    /// The same for GC, which leaves the last slots of a full disk to a running compaction.
+    /// Whether GC may append one step. It leaves the last slots of a full disk to a running compaction.
     #[must_use]
     pub fn admits_gc(&self) -> bool {
         self.admits_background(false) && !self.yields_to_compaction()
     }
 
-    /// The same for records from other members, which wait for disk space as the writes of clients do.
+    /// Whether repair may append records from other members. They wait for disk space, as client writes do.
     #[must_use]
     pub fn admits_repair(&self) -> bool {
         self.admits_background(false) && self.pressure.load(Relaxed) == Pressure::None as u8
@@ -50,7 +52,8 @@ impl Log {
         !(self.is_crowded() || self.is_read_only() || self.yields_to_compaction())
     }
 
-    /// If no compaction is running, only GC can give it something to reclaim.
+    /// Whether the remaining disk space is reserved for a running compaction. If none runs, GC must go on, because only
+    /// GC can give compaction something to reclaim.
     fn yields_to_compaction(&self) -> bool {
         self.is_stuck() && self.is_compacting.load(Relaxed)
     }
@@ -63,9 +66,9 @@ impl Log {
 /// Limits the rate of a compaction from memory while others write. It would otherwise take a whole core and lengthen every fsync.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// The offset up to which it may append.
+    /// The log offset up to which compaction may append.
     until: u64,
-    /// The time and the log's end after its last step.
+    /// The time and the log's end after compaction's last step.
     stepped: (Instant, u64),
     /// The bytes of other writers since `busy_at`.
     foreign_bytes: u64,

@@ -18,19 +18,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const LAST_ENTRY_BYTES: usize = 64 << 10;
 /// Storage shards beyond this number share stripes.
 const STRIPES: usize = 32;
-/// The append that fills a stripe this far merges, which keeps stripes small while the writer waits for the disk.
+/// A stripe of this size triggers a merge, which keeps stripes small while the writer waits for the disk.
 const STRIPE_BYTES: usize = 12 << 10;
 
 /// Where an entry comes from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Source {
-    /// It concerns only this storage shard, so it may use reserved space.
+    /// The entry concerns only this storage shard, so it may use reserved space.
     Shard(usize),
-    /// It is ordered against all other entries.
+    /// The entry is ordered against all other entries.
     Other { stripe: usize },
 }
 
-/// Lock order: `merged`, then the stripes in ascending order.
+/// The entries that the writer has not taken yet. Lock order: `merged`, then the stripes in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     geometry: Geometry,
@@ -39,7 +39,7 @@ pub(super) struct Buffer {
     end: CachePadded<AtomicU64>,
     /// The epoch of new entries. It changes only while all stripes are locked.
     epoch: AtomicU64,
-    /// Counts the merges, under the same locks.
+    /// The number of merges so far. It changes only while all stripes are locked.
     merges: AtomicU64,
     merged: CachePadded<Mutex<Merged>>,
 }
@@ -93,7 +93,7 @@ pub(super) struct Batch {
     pub(super) epoch: u64,
     /// Space for the batch header, then the entries.
     pub(super) bytes: Vec<u8>,
-    /// No later batch has an entry up to this log offset.
+    /// The log offset that this batch completes: all entries of later batches have higher offsets.
     pub(super) end: u64,
     pub(super) latest: u64,
     pub(super) wiped_at: u64,
@@ -108,7 +108,7 @@ impl Buffer {
         Reservation::new(std::ptr::from_ref(self).addr(), records)
     }
 
-    /// Returns the entry's epoch.
+    /// Appends an entry to its stripe, and returns the entry's epoch.
     pub(super) fn append(&self, source: Source, entry: &Entry<'_>) -> u64 {
         let (stripe, reserved) = match source {
             Source::Shard(shard) => (shard, Reserved::load(std::ptr::from_ref(self).addr())),
@@ -174,7 +174,7 @@ impl Buffer {
         (merged.latest, merged.wiped_at) = (merged.latest.max(latest), merged.wiped_at.max(wiped_at));
     }
 
-    /// The batch headers of later entries name no wipeout.
+    /// Clears the wipeout time in the batch headers of later entries.
     pub(super) fn clear_wiped(&self) {
         self.up_to_date().wiped_at = 0;
     }
@@ -186,7 +186,8 @@ impl Buffer {
         self.epoch.load(Ordering::Relaxed)
     }
 
-    /// The entries to write next. Without any, returns an empty batch only if there `must` be one.
+    /// Takes the next batch to write. If there are no entries, returns an empty batch if `must` is set, and otherwise
+    /// `None`.
     pub(super) fn take(&self, must: bool) -> Option<Batch> {
         let mut merged = self.up_to_date();
         let Merged { end, latest, wiped_at, .. } = *merged;
@@ -306,7 +307,7 @@ impl Merged {
         let has_room = |batch: &Batch| batch.epoch == epoch && batch.bytes.len() < batch_bytes_max;
         if !self.batches.back().is_some_and(has_room) {
             if let Some(full) = self.batches.back_mut() {
-                // It may end in the middle of the entries that share this offset.
+                // The full batch may hold only some of the entries that share this offset.
                 full.end = full.end.min(self.end - 1);
             }
             let bytes =

@@ -23,7 +23,7 @@ const GONE: u8 = 2;
 const FORGOTTEN: u8 = 3;
 const DONE: u8 = 4;
 const CLUSTER: u8 = 5;
-/// The same fields, in an entry that release `5895255` must not skip.
+/// The fields of [`CLUSTER`], in an entry that early 0.1.0 must not skip.
 const CLUSTER_WITH_OWN_IDS: u8 = 6;
 const STRICT: u8 = 7;
 /// The kinds of record format 2. An item has the fields of a record.
@@ -37,73 +37,75 @@ const LATE_VALUE: u8 = 14;
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
-/// The flags of an item hold five more bits of its value's length here.
+/// The position in an item's flags of the five high bits of its value's length.
 const LENGTH_SHIFT: u32 = 2;
-/// The length field of an item that is too long for it. The length then follows from the other fields.
+/// Stored in the length field of an item that is too long for that field. The length is then computed from the other
+/// fields.
 const LONG: u16 = 1;
-/// A cluster entry ends with an extension. Release `5895255` ignores both the flag and the bytes.
+/// The flag of a cluster entry that ends with an extension. Early 0.1.0 ignores both the flag and the bytes.
 const EXTENDED: u8 = 1;
-/// A program that does not know the entry's kind may pass it over.
+/// The flag that lets a release skip an entry whose kind it does not know.
 const OPTIONAL: u8 = 128;
 
-/// One change of what a node holds.
+/// One logged change to a node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Entry<'a> {
-    /// This stands under a key from now on.
+    /// Stores a value or tombstone under a key.
     Record {
-        /// Which key.
+        /// The record's key.
         key: Key,
-        /// Which write it is.
+        /// The version of the write.
         version: Version,
         /// The value; `None` is a tombstone.
         value: Option<Value<'a>>,
         /// How the value's bytes are to be read.
         form: Form,
-        /// The client's request; 0 = none, or one that is too old to be repeated.
+        /// The client request that made the write; 0 if there is none, or it is too old to be retried.
         request: RequestKey,
     },
-    /// Nothing stands under a key from now on, not even a tombstone.
+    /// Purges a key without leaving a tombstone.
     Gone {
-        /// Which key.
+        /// The purged key.
         key: Key,
     },
-    /// Nothing stands in a partition from now on.
+    /// Drops all records of a partition.
     Forgotten {
-        /// There are 2^this partitions.
+        /// The base-2 logarithm of the number of partitions.
         partitions_log2: u8,
-        /// Which one.
+        /// The dropped partition.
         partition: u16,
     },
-    /// A request has ended without a change.
+    /// The completion record of a request that changed nothing.
     Done {
-        /// Which request.
+        /// The completed request.
         request: RequestKey,
-        /// When, in nanoseconds since the epoch.
+        /// The completion time, in nanoseconds since the Unix epoch.
         time: u64,
-        /// What its client was told, as a code of the protocol.
+        /// The protocol status code that the client was sent.
         status: u32,
     },
-    /// What the node knew of its cluster.
+    /// The node's persisted cluster state.
     Cluster {
-        /// What the members call it.
+        /// The cluster's ID.
         name: u64,
-        /// What they called this node ([`crate::ids::MemberId`]).
+        /// This node's [`crate::ids::MemberId`].
         me: u64,
-        /// So many of the lists are of layouts that were being replaced.
+        /// How many of `lists` belong to layouts that were being replaced.
         replaced: u8,
-        /// Lists of members that held data, the layout in force first, as members tell them to each other.
+        /// The member lists of the layouts that held data, the current layout first, encoded as in messages between
+        /// members.
         lists: &'a [u8],
-        /// Where members were, in text, one a line.
+        /// The members' addresses as text, one per line.
         addresses: &'a str,
-        /// Members that were gone, and when each was last there: pairs of numbers of 8 bytes.
+        /// The departed members, each with the time at which it was last present, as pairs of 8-byte numbers.
         departed: &'a [u8],
-        /// The node has forgotten removals up to this time.
+        /// Tombstones before this time were eligible for GC.
         swept: u64,
-        /// A bit for each partition of which it did not have everything.
+        /// A bitmap of the partitions whose copy on this node was incomplete.
         incomplete: &'a [u8],
-        /// More state, encoded by the node; empty in logs of release `5895255`.
+        /// More state, encoded by the node; empty in logs of early 0.1.0.
         extension: &'a [u8],
-        /// Member IDs differ from addresses, so release `5895255` must refuse the log.
+        /// Whether member IDs differ from addresses, so that early 0.1.0 must refuse the log.
         has_own_ids: bool,
     },
     /// The state of `consistency=strict`. A release without that mode must refuse the log.
@@ -118,18 +120,18 @@ pub enum Entry<'a> {
     },
     /// Record format 2 is activated, and records up to this version time are evicted. An older release must refuse the log.
     Floor {
-        /// In nanoseconds since the epoch.
+        /// The eviction floor, in nanoseconds since the Unix epoch.
         time: u64,
     },
     /// The result of an increment or decrement whose record is not in this log.
     Number {
         /// The partition of its key.
         partition: u16,
-        /// Which request.
+        /// The completed request.
         request: RequestKey,
-        /// When, in nanoseconds since the epoch.
+        /// The completion time, in nanoseconds since the Unix epoch.
         time: u64,
-        /// The result.
+        /// The counter's resulting value.
         number: u64,
     },
     /// Which acknowledged writes other replicas may lack, in nanoseconds since the epoch. The last such entry counts.
@@ -291,7 +293,7 @@ impl<'a> Entry<'a> {
         (out[start + 2], out[start + 3]) = (kind, flags);
     }
 
-    /// Reads the next entry and takes its bytes away; `None` for one that is passed over.
+    /// Decodes the next entry and advances `bytes` past it. Returns `None` for an optional entry of an unknown kind.
     ///
     /// # Errors
     /// [`Unreadable`]; what follows cannot be read either.

@@ -3,13 +3,13 @@
 //!
 //! | | |
 //! |---|---|
-//! | slot | a file of [`SEGMENT_BYTES`]. It is used again and again, for one segment after the other |
+//! | slot | a file of [`SEGMENT_BYTES`], which is reused for one segment after another |
 //! | segment | a [`Head`] of one page, then batches |
 //! | batch | a [`BatchHead`] and entries, all of one write. It begins at a page, so no page that is durable is written again |
 //!
-//! The check of a batch covers all of its bytes and its [`Place`]: which log, which start of a process began the segment, and where in
-//! the log the batch stands. So a torn write, a flipped bit, a page that is left from the slot's last use and a write that went
-//! elsewhere are all found.
+//! A batch's checksum covers all of its bytes and its [`Place`]: the log's ID, the generation of the process that began
+//! the segment, and the batch's position in the log. So it detects a torn write, a flipped bit, a stale page from the
+//! slot's last use, and a misdirected write.
 //!
 //! ```text
 //! header   "VltLogSg" format(4) oldest_reader_format(4) log_id(8) segment(8) generation(8) checksum(8)
@@ -18,21 +18,20 @@
 //! flags    1 last of its segment, 2 gap, 4 torn tail, 8 salvaged
 //! ```
 //!
-//! Sizes are in bytes, integers are little-endian, and checksums are XXH3-64. Release `111c48e` writes zeros for the
-//! parity.
+//! Sizes are in bytes, integers are little-endian, and checksums are XXH3-64. Late 0.1.0 writes zeros for the parity.
 
 use super::parity::{PARITY_BYTES, WORD_BYTES, parity_of, suspects};
 use super::{Geometry, Integrity, SEGMENT_BYTES};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What the disk writes at once at least.
+/// The smallest unit of a disk write. Batches are aligned and padded to it.
 pub const PAGE_BYTES: usize = 4_096;
-/// The format that this program writes.
+/// The log format version that this release writes.
 pub const FORMAT: u32 = 1;
 /// The largest segment position, epoch or generation that is accepted, so that the writer can count on without overflow.
 pub(super) const COUNTER_MAX: u64 = u64::MAX / 2;
-/// Bytes of a batch's head.
+/// The length of a batch header.
 pub(super) const BATCH_HEAD_BYTES: usize = 64;
 
 const HEAD_MAGIC: [u8; 8] = *b"VltLogSg";
@@ -40,18 +39,19 @@ const HEAD_MAGIC: [u8; 8] = *b"VltLogSg";
 pub(super) const RECREATED_MAGIC: [u8; 8] = *b"VltLogFr";
 const HEAD_BYTES: usize = 48;
 const BATCH_MAGIC: [u8; 4] = *b"VltB";
-/// Another segment follows behind this batch.
+/// The flag of a segment's last batch, which records that another segment follows.
 const IS_LAST: u8 = 1;
-/// The other flags. Release `111c48e` ignores them, and the parity.
+/// The flag of a batch that stands in for lost ones. Late 0.1.0 ignores it, the two integrity flags and the parity.
 const IS_GAP: u8 = 2;
 const TORN_TAIL: u8 = 4;
 const SALVAGED: u8 = 8;
 
-/// Where a batch stands.
+/// Identifies where a batch belongs, and seeds its checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) log: u64,
-    /// Of the process that began the segment: another one may have begun it before, and lost the beginning.
+    /// The generation of the process that began the segment. An earlier process may have begun the same segment and
+    /// lost it.
     pub(super) generation: u64,
     pub(super) position: u64,
 }
@@ -68,32 +68,32 @@ impl Place {
     }
 }
 
-/// Bytes that a batch with so many bytes of entries takes on the disk.
+/// The size on disk, in bytes, of a batch with `entry_bytes` of entries, including its header and padding.
 pub(super) const fn pages_of(entry_bytes: usize) -> usize {
     (BATCH_HEAD_BYTES + entry_bytes).div_ceil(PAGE_BYTES) * PAGE_BYTES
 }
 
-/// The first page of a segment.
+/// A segment header, stored in the segment's first page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Which log: drawn when its directory was made.
+    /// The log's ID, chosen when its directory was created.
     pub log: u64,
-    /// Which segment.
+    /// The segment's number.
     pub segment: u64,
-    /// The start of the process that wrote it ([`crate::ids::Generation`]).
+    /// The [`crate::ids::Generation`] of the process that wrote the header.
     pub generation: u64,
 }
 
-/// What the first page of a slot says.
+/// The decoded first page of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// A segment begins here.
     Head(Head),
     /// The slot was never used.
     Blank,
-    /// A later version of the program has written this format.
+    /// A later release wrote the slot, and reading it needs this format version.
     Newer(u32),
-    /// None of these.
+    /// The page is neither blank nor a valid header.
     Damaged,
 }
 
@@ -103,7 +103,7 @@ impl Head {
         Place { log: self.log, generation: self.generation, position: geometry.position(self.segment, at) }
     }
 
-    /// The header from which this page differs in one byte.
+    /// Recovers a header with one damaged byte, by trying all single-byte changes.
     pub(super) fn correct(page: &[u8]) -> Option<Self> {
         let damaged: [u8; HEAD_BYTES] = *page.first_chunk()?;
         let mut errors = (0..HEAD_BYTES).flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
@@ -114,7 +114,8 @@ impl Head {
         })
     }
 
-    /// The header of a slot that has lost its own, if the process that wrote this header also began that segment.
+    /// Reconstructs another slot's lost header from its first batch, if the process that wrote `self` also began that
+    /// segment.
     pub(super) fn sibling_of(&self, geometry: Geometry, slot: &[u8]) -> Option<Self> {
         let batch = slot.get(PAGE_BYTES..).filter(|batch| BATCH_HEAD_BYTES <= batch.len())?;
         let head = Self { segment: u64_at(batch, 16) / geometry.segment_bytes() as u64, ..*self };
@@ -122,13 +123,13 @@ impl Head {
         (is_valid && BatchHead::decode(head.place(geometry, PAGE_BYTES), batch).is_some()).then_some(head)
     }
 
-    /// The page.
+    /// Encodes the header as a full page.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         page.extend_from_slice(&HEAD_MAGIC);
         page.extend_from_slice(&FORMAT.to_le_bytes());
-        // The oldest program that can read it has this format.
+        // The oldest format version that a reader may have.
         page.extend_from_slice(&FORMAT.to_le_bytes());
         for number in [self.log, self.segment, self.generation] {
             page.extend_from_slice(&number.to_le_bytes());
@@ -162,7 +163,7 @@ impl Page {
     }
 }
 
-/// What a batch says beside its entries.
+/// A batch header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BatchHead {
     /// Everything before this position was durable when the batch was written.
@@ -175,16 +176,17 @@ pub(super) struct BatchHead {
     pub(super) latest: u64,
     /// The time of the last wipe-out.
     pub(super) wiped_at: u64,
-    /// It is the last one of its segment, and another segment follows.
+    /// Whether this is the last batch of its segment, and another segment follows.
     pub(super) is_last: bool,
-    /// It stands in for batches that were lost.
+    /// Whether this batch stands in for batches that were lost.
     pub(super) is_gap: bool,
     /// What the log lacks, if it ends with this batch.
     pub(super) integrity: Integrity,
 }
 
 impl BatchHead {
-    /// Makes a batch for this place of bytes that begin with [`BATCH_HEAD_BYTES`] to be filled, before the entries.
+    /// Fills in the header and checksum of `batch`, which holds [`BATCH_HEAD_BYTES`] of space and then the entries, and
+    /// pads it to whole pages.
     pub(super) fn complete(&self, place: Place, batch: &mut Vec<u8>) {
         let entry_bytes = (batch.len() - BATCH_HEAD_BYTES) as u32;
         let mut head = Vec::with_capacity(BATCH_HEAD_BYTES);
@@ -256,7 +258,7 @@ impl BatchHead {
             && self.durable.is_multiple_of(PAGE_BYTES as u64)
     }
 
-    /// Whether a page, of whichever log, begins with a batch behind something that was durable.
+    /// Whether a page of any log begins with a batch header that shows that earlier batches were fsynced.
     pub(super) fn had_durable_data(geometry: Geometry, page: &[u8]) -> bool {
         // The last page of a truncated file may end inside the header.
         page.get(..24).is_some_and(|head| {

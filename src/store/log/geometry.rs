@@ -2,7 +2,7 @@
 //!
 //! A server always uses [`Geometry::STANDARD`]. Only logs on simulated disks have another one.
 
-/// Bytes of a server's segment, and of the file that it is in. No geometry has larger segments.
+/// The size of a server's segments and slot files. No geometry has larger segments.
 pub const SEGMENT_BYTES: usize = 8 << 20;
 
 /// The segment size of a log, and the sizes that follow from it.
@@ -13,7 +13,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// That of every data directory.
+    /// The geometry of every real data directory.
     pub const STANDARD: Self = Self { segment_bytes: SEGMENT_BYTES, log_bytes_min: 64 << 20 };
     /// For tests, which then roll over and reuse slots often.
     pub const SMALL: Self = Self { segment_bytes: 512 << 10, log_bytes_min: 1 << 20 };
@@ -31,22 +31,24 @@ impl Geometry {
         self.segment_bytes / 32
     }
 
-    /// The bytes of the log after which a request of another member or of a snapshot reads no further batch.
+    /// How many bytes of the log one request of a member or a snapshot may read. The batch that reaches the limit is
+    /// read whole.
     pub(super) const fn request_read_bytes_max(self) -> usize {
         self.segment_bytes / 4
     }
 
-    /// A batch is not split at the end of a segment, so this much of a segment may stay empty.
+    /// The size at which a batch takes no more entries. Batches do not span segments, so this much of a segment may
+    /// stay empty.
     pub(super) const fn batch_bytes_max(self) -> usize {
         self.segment_bytes / 32
     }
 
-    /// The log may always be as long as this.
+    /// The size that the log may reach before its length triggers compaction, however little data is live.
     pub(super) const fn log_bytes_min(self) -> usize {
         self.log_bytes_min
     }
 
-    /// The place of a byte in the log: segments are numbered from 1, and follow each other without a gap.
+    /// The position in the log of offset `at` of a segment. Segments are numbered consecutively from 1.
     pub(super) const fn position(self, segment: u64, at: usize) -> u64 {
         segment * self.segment_bytes as u64 + at as u64
     }

@@ -16,18 +16,18 @@ use std::sync::Arc;
 
 /// The files of a log, for reading.
 pub trait Slots {
-    /// How many there are; they are numbered from 0.
+    /// The number of slots, which are numbered from 0.
     fn count(&self) -> u32;
 
-    /// Their size. Only simulated slots differ from the standard.
+    /// The size of the slots. Only simulated slots differ from the standard.
     fn geometry(&self) -> Geometry {
         Geometry::STANDARD
     }
 
-    /// Reads so many of the first bytes of a slot in place of what `read` has, fewer only if the slot is shorter.
+    /// Replaces the contents of `read` with the first `bytes` bytes of a slot, or fewer if the slot is shorter.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// The slot cannot be read.
     fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()>;
 
     /// Hints that this whole slot is read next, for read-ahead.
@@ -43,7 +43,7 @@ pub trait Slots {
 #[must_use]
 pub fn is_damage(error: &io::Error) -> bool {
     const EIO: i32 = 5;
-    /// Linux filesystems report failed checksums and corrupt metadata with these two.
+    /// Linux filesystems report failed checksums and corrupt metadata with `EBADMSG` and `EUCLEAN`.
     const EBADMSG: i32 = 74;
     const EUCLEAN: i32 = 117;
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
@@ -125,7 +125,7 @@ pub fn slot_name(slot: u32) -> String {
     format!("{:04}.slot", slot + 1)
 }
 
-/// A stretch of the log whose records can be told from others in memory.
+/// A stretch of the log that is compacted as a unit. Each record in memory carries the epoch of its last entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub(super) number: u64,
@@ -134,36 +134,36 @@ pub(super) struct Epoch {
     pub(super) begun_at: Instant,
 }
 
-/// What was read, for [`super::Writer::resume`].
+/// The state of a log after its replay, for [`super::Writer::resume`].
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The latest start of a process that wrote to the log.
+    /// The newest generation in the log's segment headers.
     pub generation: Generation,
-    /// The head of the newest segment.
+    /// The header of the newest segment.
     pub(super) newest: Head,
     pub(super) first: u64,
     pub(super) segments: Vec<u32>,
-    /// Bytes of entries in each of them.
+    /// The bytes of entries in each segment.
     pub(super) filled: Vec<usize>,
-    /// The last of them may have the head of the next segment already.
+    /// The free slots. The last one may already hold the header of the next segment.
     pub(super) free: Vec<u32>,
-    /// Some of them that say that they have a later segment. They must not say so any more when that one is begun.
+    /// Free slots whose headers name later segments. They must be blanked before those segments are begun.
     pub(super) stale: Vec<u32>,
     pub(super) made: u32,
     /// Where the newest segment ends.
     pub(super) end: usize,
-    /// What the last batch said.
+    /// The header of the last batch.
     pub(super) said: BatchHead,
     pub(super) epochs: Vec<Epoch>,
-    /// What may not have been durable: the last pages of the newest segment, and where they begin.
+    /// The offset and contents of the newest segment's last pages, which may not have been fsynced.
     pub(super) tail: (usize, Vec<u8>),
-    /// Batches after the last one fail verification.
+    /// Whether batches that fail verification follow the last valid one.
     is_torn: bool,
     gaps: Gaps,
 }
 
 impl Loaded {
-    /// What the log may lack. Every process finds that again until one has called [`Log::note_repaired`].
+    /// Whether the log may have lost entries. The result persists across restarts until [`Log::note_repaired`] is called.
     #[must_use]
     pub fn integrity(&self) -> Integrity {
         self.said.integrity.max(if self.is_torn { Integrity::TornTail } else { Integrity::Whole })
@@ -215,7 +215,7 @@ struct Segment {
     bytes: SegmentBytes,
 }
 
-/// Batches of a segment, up to the first that is none.
+/// Iterates over a segment's batches until the last or an invalid one, as (offset, header, entries).
 struct Batches<'a> {
     segment: &'a Segment,
     at: usize,
@@ -260,7 +260,7 @@ impl Segment {
         Batches { segment: self, at: PAGE_BYTES, is_over: false }
     }
 
-    /// Whether a batch behind `end` says that something was durable that cannot be read.
+    /// Whether a valid batch after offset `end` proves that the unreadable data at `end` had been fsynced.
     fn has_lost(&self, end: usize) -> bool {
         let mut later = (end..self.bytes.0.len()).step_by(PAGE_BYTES).filter_map(|at| self.batch(at));
         later.any(|(head, _)| self.position(end) < head.durable)
@@ -295,7 +295,7 @@ pub fn load_windows(
         newest: newest.head,
         first: said.first,
         free: free.chain(catalogue.begun.iter().copied()).collect(),
-        // The one that the newest segment speaks of must go on saying that it follows.
+        // If the newest segment announces a successor, that successor must keep its header.
         stale: catalogue.begun[..catalogue.begun.len() - usize::from(said.is_last)].to_vec(),
         made: slots.count(),
         end,
@@ -307,7 +307,7 @@ pub fn load_windows(
         gaps: Gaps::default(),
         segments,
     };
-    // Its memory serves the others; a node may have little.
+    // Reuse the newest segment's buffer for the others, because a node may have little memory.
     let Segment { slot, head, mut bytes, .. } = newest;
     let is_alone = loaded.first == head.segment;
     for number in loaded.first..head.segment {
@@ -358,7 +358,7 @@ pub fn read_cluster_entry(
     read_newest_entry(slots, |entry| matches!(entry, Entry::Cluster { .. }), apply)
 }
 
-/// The same for the newest entry of any kind.
+/// Like [`read_cluster_entry`], for the newest entry that `is_wanted` accepts.
 ///
 /// # Errors
 /// [`Damage`] in the part that was read.
@@ -410,7 +410,7 @@ fn read_segment(
     Ok(Segment { geometry, slot, head, bytes })
 }
 
-/// Returns where the segment ends, and whether it says itself that it ends there.
+/// Replays a segment. Returns the offset at which its valid batches end, and whether the final one is marked as the last.
 fn apply_segment(
     segment: &Segment,
     log: &Log,
@@ -427,7 +427,7 @@ fn apply_segment(
     let progress = |at| ReplayProgress { done_bytes: bytes_until(segment.head.segment, at), total_bytes };
     let offset_of = |rest: &[u8]| rest.as_ptr().addr() - segment.bytes.0.as_ptr().addr();
     let mut batches = segment.batches();
-    // The first segment may have the end of an epoch that has gone. It counts as the oldest one that can be told.
+    // The first segment may hold the end of a compacted epoch, which counts as the oldest that records can distinguish.
     loaded.filled.push(0);
     let oldest = loaded.said.epoch.saturating_sub(EPOCHS_MAX - 3);
     for (at, head, mut entries) in &mut batches {
@@ -463,7 +463,7 @@ fn apply_segment(
     Ok((batches.at, batches.is_over))
 }
 
-/// What the first pages of all slots say.
+/// The segment headers of all slots.
 pub(super) struct Catalogue {
     pub(super) generation: Generation,
     /// Slots and their heads, by the number of the segment.
@@ -488,7 +488,8 @@ impl Catalogue {
             }
         }
         if heads.is_empty() {
-            // A log that lost its heads is not a new one. What a first process left in the middle of its first write is none.
+            // A log that has lost its headers must not pass for a new one. An interrupted first write does not count as
+            // data.
             let (geometry, mut bytes) = (slots.geometry(), Vec::new());
             let had_data = |page: &[u8]| BatchHead::had_durable_data(geometry, page);
             for slot in 0..slots.count() {
@@ -520,7 +521,7 @@ impl Catalogue {
             if known.0 != slot && known.1.generation == head.generation {
                 return Err(Damage::Copied { slot });
             }
-            // A head that was never durable, or that a failed disk brings back, counts for nothing beside a later one.
+            // The later generation wins over a header that was never fsynced, or that a failed disk brings back.
             if known.1.generation < head.generation {
                 *known = (slot, head);
             }
@@ -528,10 +529,10 @@ impl Catalogue {
         Ok(Self { generation, segments, damaged, begun: Vec::new() })
     }
 
-    /// The newest segment that has a batch, what its last batch says, and where it ends. Segments behind it were begun and hold
-    /// nothing.
+    /// Returns the newest segment that has a batch, the header of its last batch, and its end offset. Any later
+    /// segments have only a header.
     fn find_newest(&mut self, slots: &mut dyn Slots) -> Result<Option<(Segment, BatchHead, usize)>, Damage> {
-        // The oldest segment so far that was begun and holds nothing. What is gone before it is missed.
+        // The oldest segment seen so far that has only a header. Its predecessor must exist.
         let mut oldest_begun = None;
         while let Some((number, (slot, head))) = self.segments.pop_last() {
             let mut segment = read_segment(slots, (slot, head), SegmentBytes::default())?;
@@ -560,7 +561,7 @@ impl Catalogue {
         }
     }
 
-    /// The slots of these segments.
+    /// The slots of the segments from `first` to `newest`. Fails if one is missing.
     fn chain(&self, first: u64, newest: u64) -> Result<Vec<u32>, Damage> {
         let slot_of = |number: u64| self.segments.get(&number).map(|(slot, _)| *slot);
         (first..=newest).map(|number| slot_of(number).ok_or_else(|| self.missing(number))).collect()

@@ -73,7 +73,7 @@ pub const EPOCHS_MAX: u64 = 64;
 /// In sync mode the commit queue gets one part in this many of the log's memory.
 const COMMIT_QUEUE_SHARE: usize = 4;
 
-/// The log was read.
+/// The value of `Log::replayed` once replay has finished.
 const IS_READ: u64 = u64::MAX;
 
 /// Which writes wait because compaction needs the remaining disk space.
@@ -84,23 +84,24 @@ enum Pressure {
     AllWrites,
 }
 
-/// Where changes are appended.
+/// The part of the log that all threads share: the append buffer, and the writer's progress and status.
 #[derive(Debug)]
 pub struct Log {
     geometry: Geometry,
     pins: pins::Pins,
     partitions_log2: u8,
     buffer: Buffer,
-    /// While the log is read, the epoch of what is appended, which is in it already; [`IS_READ`] afterwards.
+    /// During replay, the epoch of the entries being replayed, which are not logged again; [`IS_READ`] afterwards.
     replayed: AtomicU64,
     /// Entries that wait for the disk may take this much memory; client writes are refused from half of it on.
     buffer_bytes_max: usize,
-    /// The rest of its memory; 0 in buffered mode.
+    /// The memory limit for replies that wait for an fsync; 0 in buffered mode.
     commit_queue_bytes_max: usize,
     /// Set for `durability=sync`.
     sync: Option<SyncState>,
-    /// Everything that was appended up to here is written, and durable ([`Log::end`]).
+    /// The offset, in the units of [`Log::end`], up to which all entries are written.
     written: AtomicU64,
+    /// The offset up to which all entries are fsynced.
     durable: AtomicU64,
     /// See [`Log::request_sync`].
     urgent: AtomicU64,
@@ -115,7 +116,7 @@ pub struct Log {
     /// Leaf locks.
     quarantine: Mutex<Quarantine>,
     extent: Mutex<Extent>,
-    /// The offset of [`Log::note_repaired`]; until then the maximum.
+    /// The log's end when [`Log::note_repaired`] was first called; `u64::MAX` until then.
     repaired_at: AtomicU64,
     is_salvaged: AtomicBool,
     /// Compaction is running and will free slots.
@@ -126,22 +127,22 @@ pub struct Log {
     is_blocked: AtomicBool,
     /// The data directory was replaced or renamed, or a slot is inaccessible.
     is_detached: AtomicBool,
-    /// Bytes that it takes on the disk.
+    /// The log's size on disk.
     held_bytes: AtomicU64,
     /// See [`LogState::compactions`].
     compactions: AtomicU64,
 }
 
-/// How a log is doing.
+/// A snapshot of a log's size, backlog and health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogState {
-    /// Bytes that it takes on the disk.
+    /// The log's size on disk.
     pub held_bytes: u64,
     /// How often compaction has replaced all segments, in this process.
     pub compactions: u64,
     /// Bytes of entries that are not written yet.
     pub waiting_bytes: u64,
-    /// Bytes of entries that a power cut would take, those that wait included.
+    /// The bytes of entries that are not fsynced yet, including unwritten ones. A power cut could lose them.
     pub unsynced_bytes: u64,
     /// The disk has no room for a longer log.
     pub is_full: bool,
@@ -153,7 +154,7 @@ pub struct LogState {
     pub damaged_slots: usize,
     /// See [`Log::is_salvaged`].
     pub is_salvaged: bool,
-    /// The counters of the search for damage.
+    /// The counters of the scrub, and of damaged slots.
     pub scrub: ScrubTotals,
 }
 
@@ -204,7 +205,7 @@ impl Log {
         }
     }
 
-    /// The same new log for `durability=sync`, if `is_sync`: the [`Writer`] fsyncs as soon as it has written.
+    /// Configures a new log for `durability=sync` if `is_sync`: the [`Writer`] then fsyncs as soon as it has written.
     #[must_use]
     pub fn in_sync_mode(self, is_sync: bool) -> Self {
         let commit_queue_bytes_max = if is_sync { self.limit_bytes() / COMMIT_QUEUE_SHARE } else { 0 };
@@ -212,13 +213,13 @@ impl Log {
         Self { buffer_bytes_max, commit_queue_bytes_max, sync: is_sync.then(SyncState::new), ..self }
     }
 
-    /// The same new log for `values=disk`, within this many bytes or, with 0, the filesystem's limit.
+    /// Configures a new log for `values=disk` if `disk_bytes` is set. A limit of 0 leaves only the filesystem's limit.
     #[must_use]
     pub fn with_values_on_disk(self, disk_bytes: Option<u64>) -> Self {
         Self { space: disk_bytes.map(|bytes| Space::new(self.geometry, bytes, self.limit_bytes())), ..self }
     }
 
-    /// Its segment size.
+    /// The log's segment size, and the sizes derived from it.
     #[must_use]
     pub fn geometry(&self) -> Geometry {
         self.geometry
@@ -237,13 +238,13 @@ impl Log {
         self.sync.is_some()
     }
 
-    /// Most memory for replies that wait for an fsync.
+    /// The memory limit for replies that wait for an fsync.
     #[must_use]
     pub fn commit_queue_bytes_max(&self) -> usize {
         self.commit_queue_bytes_max
     }
 
-    /// Records whether client writes must be shed because of those replies.
+    /// Records whether client writes must be shed because too many replies wait for an fsync.
     pub fn note_commit_queue_crowded(&self, is_crowded: bool) {
         self.sync.iter().for_each(|sync| sync.is_queue_crowded.store(is_crowded, Ordering::Relaxed));
     }
@@ -260,13 +261,13 @@ impl Log {
         self.buffer.recycle(bytes, self.buffer_bytes_max / 2);
     }
 
-    /// Most memory for what waits for the disk.
+    /// The memory limit for the log buffer and the commit queue together.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {
         self.buffer_bytes_max + self.commit_queue_bytes_max
     }
 
-    /// There are 2^this partitions.
+    /// The base-2 logarithm of the number of partitions.
     #[must_use]
     pub fn partitions_log2(&self) -> u8 {
         self.partitions_log2
@@ -344,14 +345,14 @@ impl Log {
         (self.end() - written) as usize
     }
 
-    /// The end of what was appended so far, to be compared with [`Log::durable`].
+    /// The offset after everything appended so far, to be compared with [`Log::durable_offset`].
     #[inline]
     #[must_use]
     pub fn end(&self) -> u64 {
         self.buffer.end()
     }
 
-    /// Up to where everything is on the disk.
+    /// The offset up to which all entries are fsynced.
     #[inline]
     #[must_use]
     pub fn durable_offset(&self) -> u64 {
@@ -365,14 +366,14 @@ impl Log {
         end
     }
 
-    /// Up to where everything is written. It is not durable yet, but outlives the process.
+    /// The offset up to which all entries are written. They survive a process crash, but may not be fsynced yet.
     #[inline]
     #[must_use]
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Whether half of the memory for it waits for the disk.
+    /// Whether unwritten entries fill at least half of the buffer.
     #[inline]
     #[must_use]
     pub fn is_crowded(&self) -> bool {
@@ -384,7 +385,8 @@ impl Log {
         self.pressure.load(Ordering::Relaxed) == Pressure::AllWrites as u8
     }
 
-    /// Whether clients must be told to come back later.
+    /// Whether client writes must be shed: the buffer or commit queue is crowded, disk space is short, or the log is
+    /// read-only.
     #[inline]
     #[must_use]
     pub fn is_behind(&self) -> bool {
@@ -433,20 +435,20 @@ impl Log {
         }
     }
 
-    /// Whether the disk has no room for more: then what is new is refused, as by a full memory.
+    /// Whether the disk has no room for a longer log. New keys are then refused, as when memory is full.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk is so full that longer values are refused too.
+    /// Whether the disk is so full that even overwrites with longer values are refused.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.is_exhausted.load(Ordering::Relaxed)
     }
 
-    /// How it is doing now.
+    /// The log's current size, backlog and health.
     #[must_use]
     pub fn state(&self) -> LogState {
         let quarantine = self.quarantine.lock();
@@ -464,24 +466,24 @@ impl Log {
         }
     }
 
-    /// It takes so many bytes on the disk now.
+    /// Records the log's size on disk.
     pub fn note_held(&self, bytes: u64) {
         self.held_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// While the log is read: the entries that come now have this epoch.
+    /// Sets the epoch of the entries that are replayed next.
     fn replay(&self, epoch: u64) {
         self.replayed.store(epoch, Ordering::Release);
     }
 
-    /// The log was read, or is new: from now on changes are written, in this epoch.
+    /// Ends replay, or opens a new log. From now on appended entries are written, starting in this epoch.
     fn open(&self, epoch: u64, latest: u64, wiped_at: u64) {
         self.buffer.change_epoch(|_| epoch);
         self.buffer.raise_times(latest, wiped_at);
         self.replayed.store(IS_READ, Ordering::Release);
     }
 
-    /// What is appended from now on belongs to the next epoch.
+    /// Starts a new epoch for later entries, and returns its number.
     pub fn begin_epoch(&self) -> u64 {
         self.buffer.change_epoch(|epoch| epoch + 1)
     }

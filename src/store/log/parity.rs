@@ -8,7 +8,7 @@
 /// The XOR of all words, which yields the error, then three bytes that locate its row.
 pub(super) const PARITY_BYTES: usize = 7;
 pub(super) const WORD_BYTES: usize = 4;
-/// A correction computes one checksum for each word of a row.
+/// The length of a parity row. A correction computes one checksum for each word of a row.
 const ROW_BYTES: usize = 1_024;
 /// Bounds the work on a batch that cannot be corrected. A second row matches once in 2^24.
 const CANDIDATE_ROWS: usize = 4;

@@ -25,7 +25,7 @@ pub struct PinnedLog {
     first: u64,
     /// The slots of the segments from `first` on.
     slots: Vec<u32>,
-    /// The same slots, for the writer's lookups.
+    /// The elements of `slots` as a set, for the writer's lookups.
     slot_set: BTreeSet<u32>,
     /// Where the last segment ends.
     end: usize,
@@ -40,7 +40,7 @@ impl PinnedLog {
         self.slot_set.contains(&slot)
     }
 
-    /// The physical place of an entry in its range.
+    /// The slot and offset of an entry, whose locator must lie in [`Self::range`].
     #[must_use]
     pub fn location(&self, entry: Locator) -> Location {
         let segment_bytes = self.geometry.segment_bytes();
@@ -79,7 +79,8 @@ impl<'a> PinnedReader<'a> {
         Self { pinned, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0, corrects: false }
     }
 
-    /// Has it correct batches by their parity. That hides the damage, so it is for a segment that is about to be freed.
+    /// Makes the reader correct batches by their parity. That hides the damage, so use it only on a segment about to be
+    /// freed.
     #[must_use]
     pub fn correcting(self) -> Self {
         Self { corrects: true, ..self }

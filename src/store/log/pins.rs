@@ -10,9 +10,10 @@ use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use violet_client::members::snapshot::Refusal;
 
-/// Each pin can withhold as many slots as the log had when it was granted.
+/// The most pins at a time. Each can withhold as many slots as the log had when it was granted.
 pub const PINS_MAX: usize = 4;
-/// Frees the slots of a client that died. It outlasts a client's timeouts for two unresponsive members.
+/// An unused pin expires after this time, in case its client died. It outlasts a client's timeouts for two unresponsive
+/// members.
 pub const PIN_IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Pins by ID. A leaf lock.
@@ -21,7 +22,7 @@ pub(super) type Pins = Mutex<VecMap<u64, Pin>>;
 #[derive(Debug)]
 pub(super) struct Pin {
     pub(super) state: State,
-    /// A request clears it and the writer sets it, so that only the writer's clock is used.
+    /// Since when the pin is unused. A request clears it and the writer sets it, so that only the writer's clock is used.
     pub(super) idle_since: Option<Instant>,
 }
 
@@ -30,7 +31,7 @@ pub(super) enum State {
     /// The log is not written up to this offset yet.
     Waiting(u64),
     Held(Arc<PinnedLog>),
-    /// Kept until it expires, to tell the client why.
+    /// The pin was revoked because the disk is full. It is kept until it expires, to tell the client why.
     Yielded,
 }
 

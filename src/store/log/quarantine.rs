@@ -19,12 +19,12 @@ pub(super) struct Quarantine {
     pub(super) totals: ScrubTotals,
 }
 
-/// The counters of the search for damage.
+/// The counters of the scrub, and of damaged slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubTotals {
     /// The bytes that the scrub has read.
     pub bytes: u64,
-    /// Its complete passes over the log.
+    /// The scrub's complete passes over the log.
     pub passes: u64,
     /// The slots in which damage was found, by any reader or at startup.
     pub damaged_slots: u64,
@@ -73,7 +73,7 @@ impl Log {
         self.quarantine.lock().totals.damaged_slots += slots as u64;
     }
 
-    /// The entries so far make up for the [integrity](super::Loaded::integrity) with which the log was found.
+    /// Records that the entries appended so far restore what the log [lacked at startup](super::Loaded::integrity).
     pub fn note_repaired(&self) {
         self.repaired_at.fetch_min(self.end(), Ordering::AcqRel);
     }

@@ -20,7 +20,8 @@ impl Log {
         self.buffer.take(false).map(|batch| (Bytes::from(batch.bytes).slice(BATCH_HEAD_BYTES..), batch.end))
     }
 
-    /// The length of as many of these entries as fit the limit, and at least of one.
+    /// The length of the longest prefix of whole entries within `bytes_max`. The first entry is included even if it is
+    /// longer.
     #[must_use]
     pub fn whole_entries(entries: &[u8], bytes_max: usize) -> usize {
         let mut length = if entries.len() <= bytes_max { entries.len() } else { 0 };
@@ -41,12 +42,12 @@ impl Log {
         self.note_replicated(end);
     }
 
-    /// All backups have the entries up to this offset.
+    /// Records that all backups have buffered the entries up to this offset.
     pub fn note_replicated(&self, offset: u64) {
         self.written.fetch_max(offset, Ordering::Release);
     }
 
-    /// They have fsynced them.
+    /// Records that all backups have fsynced the entries up to this offset.
     pub fn note_fsynced(&self, offset: u64) {
         self.note_durable(offset);
     }

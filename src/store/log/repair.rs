@@ -23,16 +23,16 @@ const REORDERED_NANOS: u64 = 50_000_000;
 #[derive(Debug, Default)]
 pub struct RepairPlan {
     geometry: Geometry,
-    /// The number of slots afterwards.
+    /// The number of slots after the repair.
     count: u32,
     patches: BTreeMap<u32, Vec<Patch>>,
-    /// The slot with the mark.
+    /// The slot with the batch that marks the log as salvaged.
     marked: Option<u32>,
-    /// The slots that hold no segment afterwards.
+    /// The slots that hold no segment after the repair.
     pub free: Vec<u32>,
     /// The slots that may have lost entries.
     pub lossy: BTreeSet<u32>,
-    /// The segments that no slot holds.
+    /// The number of segments that no slot holds.
     pub missing: u64,
 }
 
@@ -68,7 +68,7 @@ struct Planner<'a> {
 }
 
 impl RepairPlan {
-    /// Reads the whole log. It gets `new_id` if no header is left.
+    /// Reads the whole log and plans its repair. The log gets `new_id` if no segment header is left.
     ///
     /// # Errors
     /// [`Damage`] that cannot be repaired.
@@ -91,7 +91,7 @@ impl RepairPlan {
         self.marked.into_iter().chain(self.patches.keys().copied().filter(|slot| Some(*slot) != self.marked))
     }
 
-    /// The slots as they are going to be.
+    /// A view of `slots` as they will be after the repair.
     pub fn over<'a>(&'a self, slots: &'a mut dyn Slots) -> RepairedSlots<'a> {
         RepairedSlots { plan: self, slots }
     }
@@ -202,7 +202,7 @@ impl Planner<'_> {
         self.repair_end(segments[&newest], &begun, new_head(newest + 1), previous)
     }
 
-    /// Leaves a log without any readable batch with only the mark.
+    /// Replaces a log that has no readable batch by an empty one that is marked as salvaged.
     fn start_over(&mut self, catalogue: &Catalogue, head: Head) {
         let lost =
             catalogue.segments.values().map(|(slot, _)| *slot).chain(catalogue.damaged.iter().copied());

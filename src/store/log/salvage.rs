@@ -9,14 +9,14 @@ use super::{Entry, Geometry, Integrity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// What was read, and what was not.
+/// What [`salvage`] has recovered, and what it could not read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Salvaged {
-    /// Entries that were read.
+    /// The number of entries recovered.
     pub entries: u64,
-    /// Slots of which something could not be read, or that belong to another log, or to no segment that can be told.
+    /// The names of the slots that are partly unreadable, belong to another log, or have no valid header.
     pub damaged: Vec<String>,
-    /// Segments that are gone.
+    /// The number of missing segments.
     pub missing: u64,
     /// The latest time of any version.
     pub latest: u64,
@@ -46,14 +46,14 @@ pub fn salvage<E>(
             Ok(Page::Newer(_) | Page::Damaged) | Err(_) => salvaged.damaged.push(slot_name(slot)),
         }
     }
-    // The log is the one that most slots belong to. What another node had must not take the place of its segments.
+    // Choose the log that most slots belong to, so that another node's slots cannot replace its segments.
     let own = logs.iter().max_by_key(|(_, slots)| (slots.len(), Reverse(slots[0].0))).map(|(log, _)| *log);
     let own = own.and_then(|log| logs.remove(&log)).unwrap_or_default();
     salvaged.damaged.extend(logs.values().flatten().map(|(slot, _)| slot_name(*slot)));
     let mut segments: BTreeMap<u64, (u32, Head)> = BTreeMap::new();
     for (slot, head) in own {
         let known = segments.entry(head.segment).or_insert((slot, head));
-        // Of two copies of a slot the older one has less.
+        // Of two slots with the same segment, prefer the later generation, and then the one whose batches reach further.
         let mut age = |(slot, head): (u32, Head)| {
             read_if_possible(slots, slot, &mut bytes);
             (head.generation, batches(geometry, &head, &bytes).last().map(|(at, ..)| at))
@@ -62,7 +62,7 @@ pub fn salvage<E>(
             *known = (slot, head);
         }
     }
-    // What a slot had before it was free must not come back.
+    // Find the oldest needed segment, so that the stale contents of freed slots are not replayed.
     let (mut first, mut last_written) = (1, 0);
     for &(slot, head) in segments.values() {
         read_if_possible(slots, slot, &mut bytes);
@@ -98,7 +98,7 @@ pub fn salvage<E>(
                 }
             }
         }
-        // All but the last one that was written say at their end that another one follows.
+        // Every segment but the last written one must end with a batch that announces its successor.
         is_whole &= is_followed || last_written <= number;
         salvaged.missing += u64::from(is_followed && number == newest);
         if !is_whole {
@@ -108,14 +108,14 @@ pub fn salvage<E>(
     Ok(salvaged)
 }
 
-/// Reads a slot, or nothing of it.
+/// Reads a whole slot, or leaves `bytes` empty on an error.
 fn read_if_possible(slots: &mut dyn Slots, slot: u32, bytes: &mut Vec<u8>) {
     if slots.read(slot, slots.geometry().segment_bytes(), bytes).is_err() {
         bytes.clear();
     }
 }
 
-/// All batches of a segment, wherever they begin.
+/// All valid batches of a segment, as (offset, header, entries). Damaged pages are skipped.
 fn batches<'a>(
     geometry: Geometry,
     head: &Head,

@@ -22,12 +22,12 @@ pub struct Scrubber {
     at: usize,
 }
 
-/// The result of a step.
+/// The result of [`Scrubber::step`].
 #[derive(Debug)]
 pub struct ScrubStep {
-    /// The time until the next one.
+    /// How long to wait before the next step.
     pub pause: Duration,
-    /// A slot that it has quarantined, and why.
+    /// The slot that this step has quarantined, and why.
     pub found: Option<(u32, Flaw)>,
 }
 

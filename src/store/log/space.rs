@@ -79,7 +79,7 @@ impl Space {
         COMPACTION_SLOTS + self.buffer_slots + slots / PADDING_SHARE
     }
 
-    /// The free slots that such a log should have.
+    /// The number of free slots that a log of this many slots should have.
     pub(super) fn spare_slots(&self, slots: usize) -> usize {
         self.reserve_slots(slots) + MARGIN_SLOTS + slots / PADDING_SHARE
     }

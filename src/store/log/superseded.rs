@@ -7,17 +7,17 @@ use super::{Damage, Entry, Log, ReplayError, Slots, load};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The memory per key during the search, about.
+/// The approximate memory per key during the search.
 const KEY_BYTES: usize = 48;
 
-/// One bit for each entry of a log, in order.
+/// A bitmap over a log's entries, in order, that marks the records that later entries replace.
 #[derive(Clone, Debug, Default)]
 pub struct Superseded {
     bits: Vec<u64>,
 }
 
 impl Superseded {
-    /// Reads a log.
+    /// Reads a log and finds its superseded records.
     ///
     /// # Errors
     /// [`Damage`], also if its keys alone need more than `memory_bytes`.
@@ -66,7 +66,7 @@ impl Superseded {
         self.bits.get(number / 64).is_some_and(|bits| bits >> (number % 64) & 1 == 1)
     }
 
-    /// Whether there is no such record.
+    /// Whether no record is superseded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bits.is_empty()

@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// With 256 writes pending, 1.6% of the reads of other keys wait too.
+/// The size of the offset table. With 256 writes pending, collisions make 1.6% of the reads of other keys wait too.
 const KEY_SLOTS: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct SyncState {
     by_key: Box<[AtomicU64]>,
-    /// After the last partition that was dropped.
+    /// The offset after the last entry that dropped a partition. It applies to every key.
     all_keys: AtomicU64,
-    /// The replies that wait for an fsync take half of their memory.
+    /// Whether the replies that wait for an fsync fill half of the commit queue.
     pub(super) is_queue_crowded: AtomicBool,
 }
 

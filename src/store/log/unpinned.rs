@@ -12,7 +12,7 @@ impl Log {
         extent.first..extent.first + extent.slots.len() as u64
     }
 
-    /// One of those segments.
+    /// A view of one fsynced segment that does not pin its slot; `None` if the log does not have that segment.
     #[must_use]
     pub fn unpinned_segment(&self, number: u64) -> Option<PinnedLog> {
         let extent = self.extent.lock();

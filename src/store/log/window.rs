@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Entries in one call of an [`Apply`] function; decoded, they take about half a MiB.
 const DECODED_MAX: usize = 4_096;
 
-/// Gets the entries of a log, the oldest first: some that follow each other at a time.
+/// A callback that receives a log's entries in order, several consecutive ones per call.
 pub type Apply<'a> = &'a mut dyn FnMut(&[Entry<'_>]) -> Result<(), ReplayError>;
 
 /// Consumes a log window by window.

@@ -23,39 +23,40 @@ use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The log may be so many times as long as what stands.
+/// Compaction is due when the log exceeds this multiple of the live data.
 const LOG_SHARE: usize = 2;
-/// An epoch takes one part in so many of what stands: the log then has some eight epochs.
+/// An epoch ends once it is as large as this fraction (1/n) of the live data, so a log has about eight epochs.
 const EPOCH_SHARE: usize = 4;
-/// Slots that are made ahead: so many, and one for so many that the log has. On a full disk they take what replaces something,
-/// until there is enough to be had back.
+/// The base number of preallocated free slots. On a full disk they absorb overwrites until there is enough garbage to
+/// reclaim.
 const SPARE_SLOTS: usize = 3;
+/// One more slot is preallocated for this many segments in the log.
 const SPARE_SHARE: usize = 8;
-/// Zeros that are written at once.
+/// How many bytes one write zeroes when the rest of a segment is cleared at startup.
 const CLEARED_BYTES: usize = 512 << 10;
-/// How often a full disk is asked for another slot.
+/// The retry interval for creating a slot on a full disk.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// One thing to do on the disk.
+/// One I/O operation for the disk thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Make a slot full of zeros, durable under its name. It is the next one, or replaces a damaged one.
+    /// Create a zero-filled slot, and make the file and its name durable. It is the next slot, or replaces a damaged one.
     Make {
         /// Its number; slots are numbered from 0.
         slot: u32,
     },
-    /// Write bytes.
+    /// Write bytes to a slot.
     Write {
-        /// Where.
+        /// The slot's number.
         slot: u32,
-        /// From this byte on.
+        /// The offset in the slot.
         at: usize,
-        /// What.
+        /// The data to write.
         bytes: Vec<u8>,
     },
-    /// Make everything durable that was written to a slot.
+    /// Fsync a slot.
     Sync {
-        /// Which.
+        /// The slot's number.
         slot: u32,
     },
     /// Delete the last slot, which is free, and fsync the directory.
@@ -75,20 +76,20 @@ impl Task {
     }
 }
 
-/// What came of a task. After any error but a full disk nobody knows what the disk holds, and the process has to end.
+/// The result of a [`Task`]. After any error but a full disk, the disk's contents are unknown and the process must exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
+    /// The task succeeded.
     Done,
     /// The disk is full. After a write or an fsync, report this with [`Writer::retry`].
     NoRoom,
 }
 
-/// What follows when a task is done.
+/// The state change to apply when a task succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Then {
     Nothing,
-    /// So many bytes of entries do not wait any more.
+    /// A batch with this many bytes of entries is written.
     Written(usize),
     /// The slot can be used.
     Made(u32),
@@ -98,53 +99,54 @@ enum Then {
     Durable,
     /// Everything is durable, and the next segment begins in this slot.
     Next(u32),
-    /// This process may go on in the segment that it has found.
+    /// Startup is complete, and the writer continues in the existing newest segment.
     Ready,
 }
 
-/// When things are due.
+/// The writer's fsync and retention intervals.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// What was written is durable after so long, and one sync.
+    /// How long written data may wait before its fsync starts.
     pub flush_after: Duration,
-    /// For how long requests are remembered, and entries with them.
+    /// How long completion records are needed, and so how long compaction normally spares an entry.
     pub keep_for: Duration,
 }
 
-/// Whether records in memory can tell one more epoch from those that there are.
+/// Whether another epoch may begin without making the six-bit epoch numbers of records in memory ambiguous.
 fn may_begin(epochs: &VecDeque<Epoch>) -> bool {
     let span = epochs.front().zip(epochs.back()).map_or(0, |(oldest, newest)| newest.number - oldest.number);
     span + 2 < EPOCHS_MAX
 }
 
-/// A slot says no more that a segment begins in it.
+/// The tasks that zero a slot's segment header and fsync it.
 fn blank(slot: u32) -> [(Task, Then); 2] {
     let write = Task::Write { slot, at: 0, bytes: vec![0; PAGE_BYTES] };
     [(write, Then::Nothing), (Task::Sync { slot }, Then::Nothing)]
 }
 
-/// Keeps the log on the disk.
+/// The state machine that plans the log's writes, fsyncs and slot reuse.
 #[derive(Debug)]
 pub struct Writer {
     geometry: Geometry,
     log: u64,
-    /// This start of the process, and the one that began the newest segment.
+    /// The generation of this process.
     generation: Generation,
+    /// The generation of the process that began the newest segment.
     begun_by: Generation,
     times: Times,
     /// Entries stay for [`Times::keep_for`] even on a full disk, unless their completion records were logged again.
     pub never_compacts_early: bool,
-    /// That was done for the segments before this one.
+    /// The completion records in the segments before this one have been logged again.
     completions_from: u64,
     /// The log has only cluster state, as with `backups`. It then alternates between two slots, and needs no further disk space.
     pub has_no_records: bool,
     /// The slots of the segments that are needed, the oldest first.
     segments: VecDeque<u32>,
-    /// Bytes of entries in each of them.
+    /// The bytes of entries in each segment.
     filled: VecDeque<usize>,
-    /// When each of them but the newest was closed.
+    /// When each segment but the newest was closed.
     closed_at: VecDeque<Instant>,
-    /// The number of the first of them.
+    /// The number of the oldest needed segment.
     pub(super) first: u64,
     free: Vec<u32>,
     /// Slots that would be free if no snapshot had pinned them.
@@ -152,31 +154,32 @@ pub struct Writer {
     made: u32,
     /// Where the next batch of the newest segment goes.
     at: usize,
-    /// This process has not begun a segment yet.
+    /// Whether the writer is still starting: it has neither begun a segment nor prepared the existing one for appends.
     is_new: bool,
-    /// Up to where the rest of the segment that it has found is zeros.
+    /// The offset up to which the unused rest of the newest segment was zeroed at startup.
     cleared: usize,
-    /// What is written once more before.
+    /// The pending rewrite of the log's last pages, which the previous process may not have fsynced.
     tail: Option<Task>,
-    /// Where that ends, and the zeros begin.
+    /// The offset at which `tail` ends and zeroing begins.
     tail_end: usize,
-    /// The newest segment says already that another one follows.
+    /// Whether the newest segment already ends with a batch that announces a successor.
     is_followed: bool,
-    /// What the last batch said.
+    /// The header of the last batch.
     said: BatchHead,
     /// How much of the log is written, as [`Log::end`] counts.
     written: u64,
     unsynced_since: Option<Instant>,
     /// In sync mode, the end of the log when the group that is being written began.
     group_end: u64,
-    /// Tasks that follow each other in any case.
+    /// Planned tasks, which run in order before any more are planned.
     tasks: VecDeque<(Task, Then)>,
     running: Option<Then>,
     /// Entries that did not fit into the last segment.
     next: Option<Batch>,
     /// The epochs that the log has, the oldest first.
     epochs: VecDeque<Epoch>,
-    /// All segments before this one can go as soon as a batch behind that place of the log says so.
+    /// A pending release as (segment, log offset): the batch that reaches the offset drops all earlier segments from
+    /// the log.
     release: Option<(u64, u64)>,
     /// Slots that no segment needs, once the last batch is durable.
     leaving: Vec<u32>,
@@ -192,35 +195,35 @@ pub struct Writer {
     retry: retry::Retry,
     repair: repair::Repair,
     passes: full::Passes,
-    /// A batch has to say that everything before it is durable.
+    /// Whether a final batch must still be written, to record that all earlier ones are fsynced.
     is_closing: bool,
-    /// Planted, for proving that tests find them.
+    /// Injected bugs, to prove that tests find them.
     pub(super) bugs: Bugs,
 }
 
 impl Writer {
-    /// Begins a log, in these slots that hold nothing yet.
+    /// Starts a new log with this ID, in `slots` existing slots that hold no entries.
     #[must_use]
     pub fn begin(log: &Log, (id, slots): (u64, u32), now: Instant, times: Times) -> Self {
         log.open(1, 0, 0);
         let mut writer = Self::new(log, id, now.as_millis(), times);
         (writer.made, writer.free) = (slots, (0..slots).collect());
-        // One that has lost everything may have begun some of them.
+        // An earlier process that lost all its writes may have left segment headers in these slots.
         writer.tasks = (0..slots).flat_map(blank).collect();
         writer.epochs.push_back(Epoch { number: 1, segment: 1, begun_at: now });
         writer
     }
 
-    /// Goes on with a log that was read. Behind the last batch there may be something that was torn, so zeros are written over the
-    /// rest of the segment, or the next one is begun if little is left of it. The last pages are written once more, byte for byte:
-    /// they may have been read from the system's memory and not be on the disk. Everything that was read is durable when
-    /// [`Writer::is_ready`] says so.
+    /// Continues a log after its replay. A torn write may follow the last batch, so the rest of the segment is zeroed,
+    /// or the next segment is begun if little is left. The last pages are rewritten unchanged, because they may have
+    /// been read from the page cache and not be on disk. Everything that was replayed is durable once
+    /// [`Writer::is_ready`] holds.
     #[must_use]
     pub fn resume(log: &Log, loaded: Loaded, now: Instant, times: Times) -> Self {
         let integrity = loaded.integrity();
         log.is_salvaged.store(integrity == Integrity::Salvaged, Relaxed);
         let mut epochs: VecDeque<Epoch> = loaded.epochs.into();
-        // Its clock may have been ahead.
+        // The previous process's clock may have been ahead.
         epochs.iter_mut().for_each(|epoch| epoch.begun_at = epoch.begun_at.min(now));
         let epoch = epochs.back().map_or(1, |last| last.number);
         log.open(epoch, loaded.said.latest, loaded.said.wiped_at);
@@ -307,7 +310,7 @@ impl Writer {
         self.first + self.segments.len() as u64 - 1
     }
 
-    /// Whether this process has begun a segment. Before that the node may only serve reads.
+    /// Whether the writer has a segment that it can append to. Before that the node may only serve reads.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.is_new
@@ -319,12 +322,13 @@ impl Writer {
         u64::from(self.made) * self.segment_bytes() as u64
     }
 
-    /// Says how many bytes of the log's entries stand in memory.
+    /// Records the size of the log's live entries.
     pub fn note_standing(&mut self, bytes: usize) {
         self.standing_bytes = bytes;
     }
 
-    /// Has one more batch written, which says that everything before it is durable: what is damaged is known by that.
+    /// Requests a final batch, which records that all earlier ones are fsynced. Recovery can then tell damage from a
+    /// torn write.
     pub fn close(&mut self) {
         self.is_closing = true;
     }
@@ -335,7 +339,7 @@ impl Writer {
         !self.is_closing && self.unsynced_since.is_none()
     }
 
-    /// The next thing to do, if there is one now. Tell [`Writer::on_done`] what came of it before you ask again.
+    /// The next I/O task, if one is due. Report its result to [`Writer::on_done`] before calling this again.
     pub fn next_task(&mut self, now: Instant, log: &Log) -> Option<Task> {
         assert!(self.running.is_none(), "one task at a time");
         if self.retry.is_waiting(now) {
@@ -351,7 +355,7 @@ impl Writer {
         Some(task)
     }
 
-    /// The last task is done, or had no room.
+    /// Handles the result of the task that [`Writer::next_task`] last returned.
     pub fn on_done(&mut self, now: Instant, log: &Log, outcome: Outcome) {
         let then = self.running.take().expect("a task was handed out");
         match (outcome, then) {
@@ -442,7 +446,7 @@ impl Writer {
         if let Some(space) = self.space {
             return self.adjust_slots(now, &space);
         }
-        // The next process needs one, also if the disk is full by then.
+        // A restart may need a free slot, even if the disk is full by then.
         let is_soon = self.free.is_empty() || self.segment_bytes() / 2 <= self.at || 1 < self.epochs.len();
         // Only another attempt shows whether a full disk has space again.
         if (is_soon || self.refused_at.is_some()) && self.free.len() < self.spares() {
@@ -451,7 +455,7 @@ impl Writer {
     }
 
     fn write(&mut self, now: Instant, log: &Log, batch: Batch) {
-        // The page behind it is for the batch that ends the segment.
+        // The last page is reserved for the batch that ends the segment.
         let end = self.at + pages_of(batch.entry_bytes());
         if self.segment_bytes() - PAGE_BYTES < end || self.has_damage_from(self.newest()) {
             self.next = Some(batch);
@@ -460,7 +464,7 @@ impl Writer {
         let written = batch.entry_bytes();
         let Batch { epoch, latest, wiped_at, bytes, end: log_end } = batch;
         self.written = log_end;
-        // Entries need another batch behind them that says that they are durable.
+        // When closing, entries need a later batch that records that they are fsynced.
         self.is_closing &= self.unsynced_since.is_some() || 0 < written;
         self.let_go(log);
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
@@ -480,12 +484,12 @@ impl Writer {
         self.tasks.push_back((Task::Write { slot, at: self.at, bytes }, then));
     }
 
-    /// Whether a process that starts goes on in the newest segment. A start must not cost a slot: on a full disk there are few.
+    /// Whether a restarted writer can continue in the newest segment. That saves a slot, of which a full disk has few.
     fn has_room_left(&self) -> bool {
         !self.segments.is_empty() && !self.is_followed && self.at <= self.segment_bytes() / 2
     }
 
-    /// A piece after the other, and then all of it is durable.
+    /// Plans the next step of zeroing the rest of the newest segment at startup: one chunk, or the final fsync.
     fn clear_rest(&mut self) {
         self.write_tail();
         let slot = *self.segments.back().expect("it has room left");
@@ -498,7 +502,7 @@ impl Writer {
         self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
     }
 
-    /// What the last pages say is free may be used again only when they are durable.
+    /// Plans the rewrite and fsync of the last pages. The slots that they declare free may be reused only after that.
     fn write_tail(&mut self) {
         if let Some(Task::Write { slot, at, bytes }) = self.tail.take()
             && !inject!(self, loaded_log_is_assumed_durable)
@@ -508,7 +512,7 @@ impl Writer {
         }
     }
 
-    /// The next segment is begun, if there is a slot for it.
+    /// Plans the rollover to the next segment, or the creation of a slot if none is free.
     fn turn(&mut self, now: Instant) {
         if self.space.is_some() && !self.is_new {
             self.free.compact_sort_by(|a, b| b.cmp(a));
@@ -536,14 +540,15 @@ impl Writer {
         }
     }
 
-    /// Segments that take everything from the oldest epoch. What still stands from it has to find room before its own can go.
+    /// How many segments the entries of the oldest epoch fill. Its live records need up to this much room before it can
+    /// be freed.
     fn oldest_segments(&self) -> usize {
         let Some(next) = self.epochs.get(1) else { return 0 };
         let count = next.segment.saturating_sub(self.first) as usize;
         self.filled.iter().take(count).sum::<usize>().div_ceil(self.segment_bytes())
     }
 
-    /// Slots that should be free.
+    /// How many slots should be kept free.
     fn spares(&self) -> usize {
         match &self.space {
             Some(space) => space.spare_slots(self.segments.len()),
@@ -571,8 +576,7 @@ impl Writer {
         }
     }
 
-    /// The epoch that should go, if the log is too long. Append its live records again, then call
-    /// [`Writer::release`].
+    /// The epoch to compact, if compaction is due. Append its live records again, then call [`Writer::release`].
     #[must_use]
     pub fn epoch_to_go(&self, now: Instant) -> Option<u64> {
         self.due_epoch(now, self.may_compact_early(self.epochs.get(1)?.segment))
@@ -590,9 +594,9 @@ impl Writer {
             self.segments.len() * self.segment_bytes(),
             self.geometry.log_bytes_min().max(LOG_SHARE * self.standing_bytes),
         );
-        // On a full disk less is worth the work, but not nothing.
+        // On a full disk, less garbage justifies compaction, but there must be some.
         let waste = self.filled.iter().sum::<usize>().saturating_sub(self.standing_bytes);
-        // Each process begins a segment, and some end soon.
+        // Restarts can leave partly filled segments, so an excess of segments counts as waste too.
         let segments = 2 + (self.standing_bytes + self.standing_bytes / 8).div_ceil(self.segment_bytes());
         let has_waste =
             self.segment_bytes() + self.standing_bytes / 16 < waste || segments < self.segments.len();
@@ -612,7 +616,7 @@ impl Writer {
         .then_some(oldest.number)
     }
 
-    /// Nothing stands any more whose last entry is from the oldest epoch.
+    /// Schedules the oldest epoch's segments to be freed. No live record may have its last entry in that epoch any more.
     pub fn release(&mut self, log: &Log) {
         self.epochs.pop_front();
         self.release = self.epochs.front().map(|oldest| (oldest.segment, log.end()));
@@ -624,7 +628,8 @@ impl Writer {
         self.release.is_some() || !self.leaving.is_empty()
     }
 
-    /// Lets segments go that are not needed when everything that is written by now can be read.
+    /// Drops released segments from the log with the batch that completes their copy. Their slots are free after the
+    /// next fsync.
     fn let_go(&mut self, log: &Log) {
         let Some((first, _)) = self.release.take_if(|(_, after)| *after <= self.written) else { return };
         let count = first.min(self.newest()).saturating_sub(self.first) as usize;

@@ -9,23 +9,25 @@
 use super::{EPOCH_SHARE, Geometry, Pressure, SPARE_SHARE, SPARE_SLOTS, Writer};
 use crate::time::Instant;
 
-/// The room that writes leave beyond the copy of the oldest epoch, for those that are still in the buffer: one part in
-/// this many of a segment.
+/// The fraction (1/n) of a segment that is kept free for buffered writes, beyond the room to copy the oldest epoch.
+/// While that room exists, this much new garbage also starts a compaction pass.
 const MARGIN_SHARE: usize = 4;
-/// Without that room, writes may still add garbage between two passes, up to one part in this many of a segment.
-/// Only deletes can make more room.
+/// The new garbage, as a fraction (1/n) of a segment, that starts a compaction pass while there is no room to copy the
+/// oldest epoch. Writes are still allowed between passes, because only deletes can make more room.
 const SMALL_STEP_SHARE: usize = 32;
-/// Padding makes a log longer than its live entries by up to one part in this many.
+/// Padding makes a log longer than its live entries by up to this fraction (1/n).
 const PADDING_SHARE: usize = 16;
-/// The partly used segments at both ends of a log, and that by which an epoch exceeds its share.
+/// The segments reserved for rounding: the partly used one at each end of the log, and one by which an epoch may exceed
+/// its target size.
 const OPEN_SEGMENTS: usize = 3;
 
-/// Compaction without spare slots. It runs in passes, because it leaves some garbage itself and would never end otherwise.
+/// The state of compaction on a full disk without spare slots. It runs in bounded passes over the log, because it
+/// creates some garbage itself and would otherwise never end.
 #[derive(Debug, Default)]
 pub(super) struct Passes {
-    /// The running pass frees the segments before this one.
+    /// The running pass ends when all segments before this one are freed; `None` between passes.
     until: Option<u64>,
-    /// The least garbage since the last pass; 0 before the first.
+    /// The baseline for new garbage: the lowest amount since the last pass ended; 0 before the first.
     garbage_bytes: usize,
 }
 
@@ -35,12 +37,13 @@ impl Writer {
     pub fn capacity_bytes(geometry: Geometry, disk_bytes: u64) -> u64 {
         let parts = (SPARE_SHARE * EPOCH_SHARE) as u64;
         let usable = disk_bytes.saturating_sub(((SPARE_SLOTS + 1) * geometry.segment_bytes()) as u64);
-        // A new log asks for its spare slots when half a segment is written.
+        // A new log creates its spare slots only once half a segment is written, so that much always fits.
         (usable / (parts + (SPARE_SHARE + EPOCH_SHARE) as u64) * parts)
             .max(geometry.segment_bytes() as u64 / 2)
     }
 
-    /// The free slots that the copy of an epoch needs. In a log that has only grown, the oldest epoch is the shortest.
+    /// The free slots that compaction needs to copy an epoch: the oldest one, or one of the target size if that is
+    /// larger. In a log that has only grown, the oldest epoch is the shortest.
     pub(super) fn slots_for_an_epoch(&self) -> usize {
         let longest = self.standing_bytes / EPOCH_SHARE / self.segment_bytes();
         self.oldest_segments().max(if inject!(self, full_logs_keep_no_room) { 0 } else { longest })
@@ -57,12 +60,13 @@ impl Writer {
         if may_write { Pressure::None } else { Pressure::AllWrites }
     }
 
-    /// Whether writes wait for a compaction, although it reclaims less than is usually worth the work.
+    /// Whether a full-disk compaction pass is running. Writes wait for it, although it reclaims less than would usually
+    /// pay off.
     pub(super) fn is_starved(&self) -> bool {
         self.passes.until.is_some()
     }
 
-    /// Begins or ends a pass.
+    /// Starts a full-disk compaction pass if enough new garbage has accumulated, and ends one that has freed its segments.
     pub(super) fn review_passes(&mut self) {
         let lacks_spares = self.refused_at.is_some() && self.free.len() <= self.oldest_segments();
         if !lacks_spares
@@ -85,15 +89,15 @@ impl Writer {
         }
     }
 
-    /// Whether longer values would take the room that compaction needs. A member of a strict chain cannot refuse a
-    /// write, so there its head stops the growth.
+    /// Whether overwrites with longer values must be refused, because they would take the disk space that compaction
+    /// needs. Never in strict mode: a chain member cannot refuse a write, so the chain's head stops the growth.
     pub(super) fn is_exhausted(&self) -> bool {
         let live = self.standing_bytes;
         let reserve = match self.space {
             Some(space) => space.reserve_slots(self.made as usize) * self.segment_bytes(),
             None => live / EPOCH_SHARE + live / PADDING_SHARE + OPEN_SEGMENTS * self.segment_bytes(),
         };
-        // A little data can be copied within a few slots.
+        // A small data set can be copied within a few slots, so the reserve is at most twice the live data.
         self.refused_at.is_some()
             && !self.never_compacts_early
             && self.held_bytes() < (live + reserve.min(2 * live)) as u64
@@ -117,7 +121,8 @@ impl Writer {
         }
     }
 
-    /// All completion records were just appended again, so the closed segments are not needed for them.
+    /// Records that all completion records were appended again, so that closed segments may be freed within the reply
+    /// window.
     pub fn note_completions_logged(&mut self) {
         self.completions_from = self.newest();
     }

@@ -37,7 +37,7 @@ impl Writer {
         })
     }
 
-    /// No live record has its last entry in the oldest segment any more.
+    /// Schedules the oldest segment to be freed. No live record may have its last entry there any more.
     pub fn release_segment(&mut self, log: &Log) {
         let first = self.first + 1;
         self.release = Some((first, log.end()));
@@ -53,7 +53,7 @@ impl Writer {
             && self.has_garbage()
     }
 
-    /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
+    /// Plans the work of an idle writer: rolls over to a lower-numbered slot, deletes the last slot, or creates one.
     pub(super) fn adjust_slots(&mut self, now: Instant, space: &Space) {
         let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
         let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
@@ -121,7 +121,8 @@ impl Writer {
         self.geometry.log_bytes_min().max(LOG_SHARE * live).min(within_limit)
     }
 
-    /// Whether a segment should leave a slot, because the slot keeps the directory far too large.
+    /// Returns a predicate for the slots that segments should leave, because their high numbers keep the directory far
+    /// too large.
     fn must_vacate(&self) -> impl Fn(&u32) -> bool + use<> {
         let space = self.space.expect("only called with values on disk");
         let needed = self.segments.len().max(self.bytes_max(&space) / self.segment_bytes());

@@ -10,17 +10,18 @@ use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-/// Moved records may take one part in this many more than their entries.
+/// Padding can make the copy of records larger than their entries by this fraction (1/n).
 const PADDING_SHARE: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Repair {
-    /// How the log was found.
+    /// The log's integrity at startup.
     found: Integrity,
     /// Before this offset, the log lacks values that compaction could not read.
     lacks_values_until: u64,
-    /// The quarantined slots when they were last looked at, and the newest segment in one of them.
+    /// The quarantined slots, as of the last check.
     slots: BTreeSet<u32>,
+    /// The newest segment in a quarantined slot; 0 if there is none.
     segment: u64,
     /// When a slot may be recreated, after the disk had no room for that.
     recreate_at: Instant,
