@@ -225,7 +225,7 @@ impl Driver {
                 self.numbers.insert(engine.submit_prepared(queued.command.prepared()), number);
                 engine.start_deadlines(|| queued.called_at);
             }
-            // Otherwise more calls may be queued, and there is room for them.
+            // Skip the wait while more calls may be queued and the window has room for them.
             if is_interruptible || engine.is_full() {
                 self.pipeline.run_once(Duration::MAX);
             }

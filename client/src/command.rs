@@ -56,7 +56,7 @@ pub enum Command<'a> {
     Scan {
         /// What the keys start with.
         prefix: &'a [u8],
-        /// That of the previous page; empty for the first.
+        /// The cursor of the previous page; empty for the first.
         cursor: &'a [u8],
     },
     /// Any other item command, such as an append. A success is an [`Output::Item`].
@@ -65,7 +65,7 @@ pub enum Command<'a> {
     ScanWithReport {
         /// What the keys start with.
         prefix: &'a [u8],
-        /// That of the previous page; empty for the first.
+        /// The cursor of the previous page; empty for the first.
         cursor: &'a [u8],
     },
 }

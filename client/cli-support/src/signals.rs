@@ -7,7 +7,7 @@ use std::io;
 /// What `kill` sends. It is meant for this process and no other, so no parent has it ignored to protect its children.
 const SIGTERM: i32 = 15;
 
-/// Those of the signals that may be caught.
+/// The subset of `signals` that the process may catch: SIGTERM, and any that is not ignored.
 #[must_use]
 pub fn heeded(signals: &[i32]) -> Vec<i32> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

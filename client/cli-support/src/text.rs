@@ -103,7 +103,7 @@ pub fn lines_shown(text: &str) -> String {
 #[must_use]
 pub fn json_shown(json: &str) -> String {
     escaped(json, |character| match character {
-        // These can only stand between tokens.
+        // In valid JSON, raw tabs and line breaks occur only between tokens.
         '\t' | '\n' | '\r' => " ".into(),
         _ => format!("\\u{:04x}", u32::from(character)),
     })

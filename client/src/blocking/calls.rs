@@ -35,8 +35,9 @@ pub(super) struct Call {
     asked_earlier: Vec<SocketAddr>,
     /// Any server may answer, so it moves to new addresses of the list.
     pub(super) follows_list: bool,
-    /// Those of `servers` that the user has not listed, and what requests to them carry.
+    /// The addresses in `servers` that the user has not listed.
     unlisted: Vec<SocketAddr>,
+    /// The cluster tag that requests to unlisted servers carry.
     tag: Option<ClusterTag>,
     pub(super) exchange: Exchange,
     pub(super) refusals: Refusals,

@@ -219,7 +219,7 @@ pub enum Fault {
 pub struct SealedRequests {
     /// The protocol version that both sides need. Otherwise such a request is treated like any other.
     pub since: u8,
-    /// What such a request starts with.
+    /// The magic number that a sealed request starts with.
     pub magic: [u8; 4],
     /// The length of its start, which contains the magic number and the MAC.
     pub prefix_bytes: usize,

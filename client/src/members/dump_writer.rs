@@ -8,7 +8,7 @@ use super::item::Item;
 use super::questions::Copied;
 use super::sibling_set::SiblingSet;
 
-/// The form that is written, and the newest that is read.
+/// The dump format version that this release writes, and the newest that it reads.
 pub const FORM: u64 = 1;
 
 /// Whether a GET would find a value in this record.
@@ -31,19 +31,20 @@ pub fn name_of<'a>(record: &'a Copied<'_>) -> &'a [u8] {
     item_of(record).map(|item| item.name).filter(|name| !name.is_empty()).unwrap_or(record.key.as_bytes())
 }
 
-/// Appends the line before all others.
+/// Appends the dump's header line.
 pub fn begin(out: &mut Vec<u8>) {
     let release = violet_cli_support::release::VERSION;
     out.extend_from_slice(format!("{{\"violet_dump\":{FORM},\"release\":\"{release}\"}}\n").as_bytes());
 }
 
-/// Appends the line behind all others.
+/// Appends the dump's trailer line, with the numbers of keys and of partitions that could not be read.
 pub fn end(keys: u64, unread_partitions: usize, out: &mut Vec<u8>) {
     let line = format!("{{\"end\":true,\"keys\":{keys},\"unread_partitions\":{unread_partitions}}}\n");
     out.extend_from_slice(line.as_bytes());
 }
 
-/// Appends the line of a key, or only the key. An item always has a `token`, a field that releases without items refuse.
+/// Appends a record as one JSON line, or only its key if `only_key` is set. An item always has a `token`, a field that
+/// releases without items refuse.
 pub fn push(copied: &Copied<'_>, only_key: bool, out: &mut Vec<u8>) {
     out.push(b'{');
     push_bytes("key", name_of(copied), out);
@@ -68,7 +69,7 @@ pub fn push(copied: &Copied<'_>, only_key: bool, out: &mut Vec<u8>) {
     out.extend_from_slice(b"}\n");
 }
 
-/// Appends the line of what any client finds under a key.
+/// Appends the JSON line for a value that an ordinary client has read. It has no `written` field.
 pub fn push_found(key: &[u8], value: &[u8], version: i32, out: &mut Vec<u8>) {
     out.push(b'{');
     push_bytes("key", key, out);

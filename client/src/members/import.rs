@@ -1,7 +1,7 @@
 //! The bulk requests behind `violet-client load`.
 //!
 //! The loader reads every node's [`NodeStatus`], chooses each record's version, and sends the same record to all its
-//! replicas. Nodes up to release `5895255` close the connection on these requests; use [`super::questions::store`]
+//! replicas. Nodes up to early 0.1.0 close the connection on these requests; use [`super::questions::store`]
 //! with them. Nodes with `consistency=strict` refuse the records; use [`super::strict`] with them.
 
 use super::Version;
@@ -18,7 +18,7 @@ pub const AHEAD_NANOS_MAX: u64 = 500_000_000;
 /// Follows the [`NodeStatus`] of a node with `when-full=evict`, in the place of [`super::strict::STATUS_MARK`].
 pub const CACHE_MARK: u8 = 2;
 
-/// Whether a response to [`STATUS`] comes from a node that evicts when it is full. Release `111c48e` does not tell.
+/// Whether a response to [`STATUS`] comes from a node that evicts when it is full. Late 0.1.0 does not report that.
 #[must_use]
 pub fn is_cache(response: &[u8]) -> bool {
     let mut fields = Vec::new();

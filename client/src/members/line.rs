@@ -44,7 +44,7 @@ impl Credential {
         Self { key: key.for_backups(), is_backup: true, requires_tls: true }
     }
 
-    /// The same key, for nodes with TLS only.
+    /// Restricts the credential to connections with TLS.
     #[must_use]
     pub fn with_encryption(self) -> Self {
         Self { requires_tls: true, ..self }

@@ -1,5 +1,5 @@
 //! Bulk requests of operator commands. The response is empty on success, and otherwise the reason as UTF-8 text.
-//! Nodes up to release `5895255` close the connection instead.
+//! Nodes up to early 0.1.0 close the connection instead.
 
 /// Changes the replica count to the next byte. Unlike [`super::questions::REPLICAS`] it can explain a refusal.
 pub const CHANGE_REPLICAS: u8 = 10;

@@ -2,7 +2,7 @@
 //!
 //! A reader first requests a [`Summary`] of each partition, then [`Page`]s until every partition it listed is finished.
 //! A record that exists throughout is listed at least once. It may be listed again, because the node restarts a
-//! partition whose index was rehashed between two pages. Nodes up to release `5895255` close the connection on these
+//! partition whose index was rehashed between two pages. Nodes up to early 0.1.0 close the connection on these
 //! requests; use [`super::questions::Request`] with them.
 
 use super::fields::{Reader, push_u64};
@@ -13,7 +13,7 @@ const PAGE: u8 = 9;
 
 /// Most partitions in one request for summaries or digests. A node rejects more.
 pub const SUMMARIES_MAX: usize = 960;
-/// Nodes up to release `5895255` silently truncate a leaf's listing at this many keys.
+/// Nodes up to early 0.1.0 silently truncate a leaf's listing at this many keys.
 pub const LEGACY_LEAF_KEYS_MAX: usize = 1_500;
 
 /// One node's copy of a partition.
@@ -37,7 +37,7 @@ impl Summary {
             .collect()
     }
 
-    /// The partitions of such a request; `None` for any other or an invalid request.
+    /// Decodes the partitions of a request for summaries; `None` for any other or an invalid request.
     #[must_use]
     pub fn requested(request: &[u8]) -> Option<Vec<u16>> {
         let (partitions, rest) = request.strip_prefix(&[SUMMARIES])?.as_chunks();

@@ -18,7 +18,7 @@ const _: () = assert!(
 /// The number of leaf checksums in a partition digest.
 pub const DIGEST_LEAVES: usize = 32;
 
-/// Requests cluster time, as eight bytes. Nodes up to release `5895255` return the time of the last write they saw.
+/// Requests cluster time, as eight bytes. Nodes up to early 0.1.0 return the time of the last write they saw.
 pub const TIME: [u8; 1] = [4];
 const STORE: u8 = 5;
 /// Sets the replication factor to the next byte. The response is empty.

@@ -81,7 +81,7 @@ pub struct Room {
     pub capacity: Space,
     /// The filesystem of its data directory; zero without one.
     pub disk: Space,
-    /// That filesystem's device number. Nodes on one host may share it.
+    /// The device number of the data directory's filesystem. Nodes on one host may share it.
     pub device: u64,
 }
 

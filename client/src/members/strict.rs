@@ -48,7 +48,7 @@ impl Link {
         [LINKS].into_iter().chain(partitions.iter().flat_map(|partition| partition.to_le_bytes())).collect()
     }
 
-    /// The partitions of such a request; `None` for any other or an invalid request.
+    /// Decodes the partitions of a request for links; `None` for any other or an invalid request.
     #[must_use]
     pub fn requested(request: &[u8]) -> Option<Vec<u16>> {
         let (partitions, rest) = request.strip_prefix(&[LINKS])?.as_chunks();
@@ -93,7 +93,7 @@ pub struct Chain {
 #[derive(Debug, Default)]
 pub struct Chains {
     by_partition: BTreeMap<u16, Chain>,
-    /// The members of those chains, from head to tail.
+    /// The members of each partition's chain, from head to tail.
     members: BTreeMap<u16, Vec<SocketAddr>>,
     last_error: Option<io::Error>,
 }

@@ -19,7 +19,7 @@ use super::{Cluster, Member, State, Strict};
 
 /// Characters kept of a version, which comes from the network.
 const VERSION_CHARS_MAX: usize = 32;
-/// The same for an impairment, and for the reason why a member is not ready.
+/// The most characters kept of a reported impairment, or of the reason why a member is not ready.
 const IMPAIRMENT_CHARS_MAX: usize = 200;
 
 /// The health reports of the members that answered one poll.

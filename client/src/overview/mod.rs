@@ -26,7 +26,7 @@ pub use watcher::{Watcher, ask};
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
 /// Last events that a look has.
 const EVENTS_MAX: usize = 50;
-/// And how many of them one member may have: more than a node tells.
+/// The most events that are taken from one member, which is more than a node reports.
 const EVENTS_EACH_MAX: usize = 50;
 /// Members that say the same within this time speak of one event.
 const TOGETHER_MS: u64 = 10_000;

@@ -8,7 +8,7 @@ use crate::members::MemberId;
 
 /// Voters kept of one report, which comes from the network. A register has fewer.
 const VOTERS_MAX: usize = 16;
-/// The same for the text that names a missing segment.
+/// The most characters kept of the reported text that names a missing segment.
 const MISSING_CHARS_MAX: usize = 400;
 
 /// One member's view of the layout register and the chains.

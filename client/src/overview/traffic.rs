@@ -137,13 +137,13 @@ impl Traffic {
         quantile_ms(self.counts.as_ref()?.requests(), quantile)
     }
 
-    /// The same for writes alone.
+    /// A quantile, from 0 to 1, of the latency of writes.
     #[must_use]
     pub fn commit_ms(&self, quantile: f64) -> Option<f64> {
         quantile_ms(self.counts.as_ref()?.commits.map(|count| count as f64), quantile)
     }
 
-    /// The same for fsyncs.
+    /// A quantile, from 0 to 1, of the duration of fsyncs.
     #[must_use]
     pub fn fsync_ms(&self, quantile: f64) -> Option<f64> {
         quantile_ms(self.counts.as_ref()?.fsyncs.map(|count| count as f64), quantile)

@@ -115,7 +115,7 @@ pub struct Engine {
     in_flight_bytes_max: usize,
     /// A decaying maximum of the size of GET replies.
     reply_bytes: usize,
-    /// Their moving average.
+    /// A moving average of the size of GET replies.
     mean_reply_bytes: usize,
     /// A GET has been answered, so `reply_bytes` is more than a guess.
     has_read: bool,
@@ -147,7 +147,7 @@ pub struct Engine {
     has_streams: bool,
     /// By sequence number, the commands that the streams have yet to take.
     stream_commands: BTreeMap<u32, Owned>,
-    /// Their order.
+    /// The sequence numbers of `stream_commands`, in the order in which the streams take them.
     stream_queue: VecDeque<u32>,
     held_bytes: usize,
     held_bytes_max: usize,

@@ -96,7 +96,7 @@ impl KeyOrder {
         self.ready.len()
     }
 
-    /// Acquires such a key for the first operation of its backlog, which the caller must take.
+    /// Acquires a key whose backlog can start, for the first operation of that backlog, which the caller must take.
     #[inline]
     pub(super) fn next_ready(&mut self) -> Option<(u64, &mut VecDeque<Waiter>)> {
         loop {

@@ -258,9 +258,9 @@ impl fmt::Debug for AccessKey {
 pub enum Proof {
     /// Only that its sender receives at its source address. The MAC is zero.
     Address = 0,
-    /// Also that the sender has the client key.
+    /// That the sender receives at its source address and has the client key.
     ClientKey = 1,
-    /// Also that the sender has the cluster key.
+    /// That the sender receives at its source address and has the cluster key.
     ClusterKey = 2,
 }
 

@@ -126,7 +126,7 @@ impl Hello {
 pub struct Prefix([u8; PREFIX_BYTES]);
 
 impl Prefix {
-    /// That of a new session. `random` must be new too.
+    /// The prefix of a new session. `random` must not have been used before.
     #[must_use]
     pub fn new(kind: KeyKind, random: &[u8; 16], cookie: &Cookie) -> Self {
         let (session, salt) = random.split_at(size_of::<SessionId>());

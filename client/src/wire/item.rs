@@ -57,7 +57,7 @@ pub enum Verb {
     /// A write with options of memcached's meta protocol. Only members send it.
     #[doc(hidden)]
     Extended,
-    /// The same for a counter.
+    /// An increment or decrement with options of memcached's meta protocol. Only members send it.
     #[doc(hidden)]
     ExtendedCount,
 }
@@ -187,7 +187,7 @@ impl<'a> Command<'a> {
         Self::decode_value(value.ok_or(Status::Malformed)?)
     }
 
-    /// The same for only the value of the request.
+    /// Like [`Self::decode`], given only the request's value field.
     ///
     /// # Errors
     /// The status to answer with.

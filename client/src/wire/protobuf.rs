@@ -219,12 +219,12 @@ pub(super) fn encode_with_value(
     );
 }
 
-/// The key of such a request.
+/// The key field of an encoded request.
 pub(super) fn key_of_request(datagram: &[u8]) -> Option<&[u8]> {
     bytes_of_request(datagram, 2)
 }
 
-/// Its value.
+/// The value field of an encoded request.
 pub(super) fn value_of_request(datagram: &[u8]) -> Option<&[u8]> {
     bytes_of_request(datagram, 3)
 }

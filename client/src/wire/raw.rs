@@ -131,7 +131,7 @@ pub(super) fn encode_with_value(
     value(out);
 }
 
-/// The value of such a request.
+/// The length-prefixed value that follows the key of a raw request.
 pub(super) fn value_behind_key(datagram: &[u8]) -> Option<&[u8]> {
     let (length, rest) = datagram.get(MESSAGE_ID_BYTES + 1 + KEY_BYTES_MAX..)?.split_first_chunk::<2>()?;
     rest.get(..usize::from(u16::from_le_bytes(*length)))

@@ -34,7 +34,7 @@ const RAW_KEY_AT: usize = MESSAGE_ID_BYTES + 1;
 /// The request for one page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
-    /// That of the previous page.
+    /// The cursor of the previous page; empty for the first.
     pub cursor: &'a [u8],
     /// Up to [`NAME_BYTES_MAX`] bytes.
     pub prefix: &'a [u8],
@@ -54,7 +54,7 @@ pub struct Page<'a> {
 pub struct Report {
     /// Replaces the status [`INCOMPLETE`], because a raw error reply has no value. The page then has no names and no cursor.
     pub is_incomplete: bool,
-    /// Their advertised addresses.
+    /// The advertised addresses of the unreachable members.
     pub unreachable: Vec<SocketAddr>,
 }
 

@@ -47,7 +47,8 @@ pub fn run(
         }
         return report.stays(name);
     }
-    // These come first, because once the leave has begun, a timeout cannot tell a slow node from one that has left or crashed.
+    // Fetch the stats and the placement first: once the leave has begun, a timeout cannot tell a slow node from one
+    // that has left or crashed.
     let stats = stats_of(&client.ask(address, Operation::GetStats)?);
     let advertised = advertised_address(&stats);
     let placement = match advertised.map(|_| client.fetch_placement(address)) {

@@ -192,7 +192,7 @@ struct Session<'a> {
     client: Client,
     format: FormatName,
     servers: Vec<Server>,
-    /// Those of the client's site, if that is known.
+    /// The servers in the client's site, if that is known.
     local: Vec<SocketAddr>,
     /// Servers of the list whose hosts have no address.
     unknown: Vec<ServersError>,

@@ -13,7 +13,8 @@ use violet_client::members::questions::{REPLICAS, TIME};
 use violet_client::{Client, Operation, Placement, Reply};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// So many looks in a row have to find all data where it belongs: right after a change no member knows of it yet.
+/// How many polls in a row must find all data in place. One is not enough, because right after a change no member knows
+/// of it.
 const LOOKS: u32 = 3;
 /// A node retries refused records every ten seconds. One that stays incomplete for this long is out of space.
 const FULL_FOR_MAX: Duration = Duration::from_secs(30);

@@ -398,12 +398,12 @@ impl Report {
         complain(&format!("{name} is still leaving after {seconds} s{progress}"));
     }
 
-    /// A server that was told to leave answers no more.
+    /// Reports that a server that was told to leave no longer answers.
     pub fn left(&self, name: &str) -> Result<(), Failure> {
         self.line(&format!("{name} left"), || json!({ "outcome": "success", "server": name }))
     }
 
-    /// A server's leave was cancelled.
+    /// Reports that a server's leave was cancelled, so that it stays in the cluster.
     pub fn stays(&self, name: &str) -> Result<(), Failure> {
         self.line(&format!("{name} stays"), || json!({ "outcome": "success", "server": name }))
     }

@@ -113,7 +113,7 @@ impl Snapshot {
         }
     }
 
-    /// The same new snapshot without the logs of these members, as if they were down. The others need a copy of each partition.
+    /// Excludes these members' logs from a new snapshot, as if they were down. The others need a copy of each partition.
     #[must_use]
     pub fn skipping(mut self, members: &[SocketAddr]) -> Self {
         let skipped = self.members.extract_if(.., |member| members.contains(&member.address));

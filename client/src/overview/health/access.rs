@@ -189,6 +189,7 @@ impl Health {
         self.reports.values().filter_map(|report| report.access.as_ref())
     }
 
+    /// Lists the members for whose access report `detail` returns a text; `None` if there are none.
     fn with_access(&self, detail: impl Fn(&Access) -> Option<String>) -> Option<String> {
         self.affected(|report| detail(report.access.as_ref()?))
     }

@@ -202,7 +202,8 @@ impl Engine {
         omitted
     }
 
-    /// Release `111c48e` runs item commands only outside batches.
+    /// Sends item commands unbatched for a while, and requeues this one if it was batched. Late 0.1.0 refuses them in a
+    /// batch.
     #[cold]
     fn on_item_unbatchable(&mut self, now: Duration, index: usize) {
         self.items_alone_until = now + ITEMS_ALONE_FOR;

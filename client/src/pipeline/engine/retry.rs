@@ -175,7 +175,7 @@ impl Engine {
         wait_ms: Option<i32>,
     ) {
         let slot = &mut self.slots[index];
-        // Otherwise a retry is already scheduled.
+        // An operation without a flight already has a retry scheduled.
         let Some(number) = slot.flight else { return };
         let (policy, is_patient) = (&self.options.policy, self.options.patient);
         let wait_ms = Backoff::wait_ms(wait_ms, is_patient);

@@ -26,7 +26,7 @@ pub enum Flush {
     Full,
     /// Partial ones too, but those for a busy server wait up to 1 ms to fill.
     Due,
-    /// All of them.
+    /// All batches, including partial ones, without waiting.
     All,
 }
 

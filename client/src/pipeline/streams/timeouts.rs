@@ -6,7 +6,7 @@ use crate::exchange::RetryPolicy;
 
 /// The longest [`Timeouts::stall`] on a fast path.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
-/// The same on a slow one. A write must still have time to start elsewhere.
+/// The longest [`Timeouts::stall`] on a slow path. A write must still have time to start elsewhere.
 const SLOW_STALL_MAX: Duration = Duration::from_secs(2);
 /// On a lossy path a stream may be silent for this many retry schedules, because TCP backs off exponentially.
 const LOSSY_SILENCES: u32 = 3;

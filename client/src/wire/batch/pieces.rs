@@ -135,8 +135,9 @@ impl Reassembly {
         self.replies_by_request(value, |_| None)
     }
 
-    /// Also combines the attempts of a read, which `request_at` identifies by the place of a piece. A remaining TTL gives each
-    /// of their replies another checksum, so pieces overwrite those of earlier attempts until the checksum fits.
+    /// Like [`Self::replies`], but also combines the attempts of a read, which `request_at` identifies by the place of
+    /// a piece. A remaining TTL gives each of their replies another checksum, so pieces overwrite those of earlier
+    /// attempts until the checksum fits.
     pub(crate) fn replies_by_request<'a>(
         &mut self,
         value: &'a [u8],

@@ -1,4 +1,4 @@
-//! A bulk connection to one node, with the fallbacks for legacy nodes (up to release `5895255`).
+//! A bulk connection to one node, with the fallbacks for legacy nodes (up to early 0.1.0).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -45,9 +45,9 @@ pub struct Screen {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
     End,
-    /// To see members further down, or up, by so many lines.
+    /// Scroll the member list down or up by this many lines.
     Move(isize),
-    /// The same by whole screens.
+    /// Scroll the member list down or up by this many screens.
     Turn(isize),
 }
 

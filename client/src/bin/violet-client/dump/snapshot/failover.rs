@@ -40,7 +40,7 @@ pub fn attribute<T>(ask: Ask<'_>, run: impl FnOnce(Ask<'_>) -> Result<T, Error>)
 /// The members that have failed.
 pub struct Failover {
     skipped: Vec<SocketAddr>,
-    /// Why the last of them is skipped.
+    /// Why the most recently skipped member is skipped.
     cause: Option<Error>,
     wait: Duration,
     /// When the remaining members first lacked a partition.
