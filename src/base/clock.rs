@@ -34,8 +34,9 @@ pub struct HybridClock {
     ceiling: AtomicI64,
     /// The offset of the median member clock.
     median: AtomicI64,
-    /// The same with the faster of two middle clocks, and whether most members' clocks are known.
+    /// The offset of the median member clock, taking the faster of two middle clocks.
     upper_median: AtomicI64,
+    /// Whether most members' clocks are known.
     is_median_known: AtomicBool,
     offset_max: i64,
     /// Local times and the offset from then on, oldest first. A leaf lock.
@@ -50,7 +51,7 @@ pub struct HybridClock {
 pub struct ClockHealth {
     /// This node's clock minus the median member clock.
     pub offset_ms: i64,
-    /// That is within `max-clock-offset-ms`.
+    /// Whether `offset_ms` is within `max-clock-offset-ms`.
     pub is_within_limit: bool,
     /// Cluster time minus the median member clock.
     pub cluster_ahead_ms: i64,

@@ -326,8 +326,8 @@ impl Config {
             ("replicas", self.replicas.to_string()),
             ("partitions-log2", self.partitions_log2.to_string()),
         ];
-        // These are left out at their defaults, so that the frame key stays that of earlier releases. Greetings name a
-        // mismatch only if `OMITTED_DEFAULTS` lists the default.
+        // The following settings are left out at their defaults, so that the frame key stays that of earlier releases.
+        // Greetings name a mismatch only if `OMITTED_DEFAULTS` lists the default.
         shared
             .extend((self.consistency == Consistency::Strict).then(|| ("consistency", "strict".to_owned())));
         shared.extend((self.when_full == WhenFull::Evict).then(|| ("when-full", "evict".to_owned())));

@@ -23,7 +23,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// All of them, the weightiest first.
+    /// All levels, the most severe first.
     pub const ALL: [Self; 4] = [Self::Error, Self::Warn, Self::Info, Self::Debug];
 
     /// Its name in settings and lines.
@@ -66,7 +66,7 @@ impl Recent {
         events.push_back((unix_ms, event));
     }
 
-    /// All of them as JSON, the newest first.
+    /// The recent events as JSON, the newest first.
     #[must_use]
     pub fn to_json(&self) -> Vec<Value> {
         let one = |(unix_ms, event): &(u64, Event)| {

@@ -7,18 +7,18 @@ use violet_client::members::item;
 pub use violet_client::members::{Generation, MemberId, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// The name of a site: what fails together, as an operator sees it. Empty for a member that is on none.
+/// The name of a site: a failure domain that the operator defines, such as a rack. Empty for a member without a site.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Site {
-    /// Its text, and zeros behind it.
+    /// The name in UTF-8, padded with zeros.
     bytes: [u8; Self::BYTES_MAX],
 }
 
 impl Site {
-    /// Longest name.
+    /// The maximum length of a site name.
     pub const BYTES_MAX: usize = 32;
 
-    /// Reads a name: up to 32 bytes without blanks and control characters.
+    /// Parses a site name: up to 32 bytes without whitespace or control characters.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let is_bad = |character: char| character.is_whitespace() || character.is_control();
@@ -37,13 +37,13 @@ impl Site {
         std::str::from_utf8(&self.bytes[..len]).expect("it was made of a text without zeros")
     }
 
-    /// Whether it is the name of a site.
+    /// Whether the name is empty, which means that the member has no site.
     #[must_use]
     pub fn is_none(&self) -> bool {
         self.bytes[0] == 0
     }
 
-    /// A number that stands for it, the same on every machine; 0 for none.
+    /// A hash of the name, equal on every machine. It is 0 only for the empty name.
     #[must_use]
     pub fn number(&self) -> u64 {
         if self.is_none() { 0 } else { xxh3_64(self.as_str().as_bytes()).max(1) }
@@ -62,19 +62,18 @@ impl fmt::Display for Site {
     }
 }
 
-/// One of this machine's own addresses: where a client asked, and where its reply leaves from. The shell numbers them;
-/// 0 is whichever address the way to the client begins at. Only the node that gave the number knows what it means.
+/// The index of a local IP address: the one that a client sent its request to, and thus the source of the reply. The
+/// server's I/O layer assigns the indexes, which mean nothing on other nodes. With 0, the route to the client decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct OwnAddress(pub u8);
 
 impl OwnAddress {
-    /// The largest number: it shares a byte with two flags.
+    /// The largest index, because an index shares a byte with two flags.
     pub const MAX: u8 = u8::MAX >> 2;
 }
 
-/// What makes two datagrams the same request: the client's id *and* all other bytes. Real clients reuse
-/// ids (some draw them from 16 bits), and retries of one request are identical to the byte. A hash of
-/// 128 bits over the whole datagram, the same on every machine.
+/// Identifies a request across its retries: a 128-bit hash of the whole datagram, equal on every machine. The client's
+/// ID alone is not enough, because real clients reuse IDs (some have only 16 random bits). Retries are byte-identical.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestKey(pub u128);
 
@@ -86,7 +85,7 @@ impl RequestKey {
         Self(xxh3_128(datagram))
     }
 
-    /// Half of the hash, for tables that may err.
+    /// The low 64 bits of the hash, for tables that tolerate collisions.
     #[must_use]
     pub fn short(self) -> u64 {
         self.0 as u64
@@ -102,7 +101,7 @@ impl fmt::Debug for RequestKey {
 /// How the bytes of a value are to be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// They are what the client stored. A tombstone has this form too.
+    /// The bytes that the client stored. A tombstone has this form too.
     #[default]
     Plain,
     /// An encoded set of siblings, which is merged with other records.
@@ -138,5 +137,5 @@ impl Form {
     }
 }
 
-/// An operation in progress at the node that drives it; unique in that process.
+/// Identifies an operation in progress at the node that drives it; unique within that process.
 pub type Token = u64;

@@ -22,7 +22,7 @@ pub struct Limits {
     pub pulls: usize,
     /// Partition digests in one datagram.
     pub roots_per_message: usize,
-    /// Such datagrams per controller tick.
+    /// Datagrams of partition digests per controller tick.
     pub compares_per_tick: usize,
     /// Unacknowledged hints for one member. Large values and large clusters get fewer.
     pub hints_in_flight: usize,

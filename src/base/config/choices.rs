@@ -89,9 +89,9 @@ choices! {
     }
     /// Whether native clients must encrypt.
     ClientEncryption {
-        /// They may.
+        /// Clients may encrypt.
         Accept "accept"
-        /// They must.
+        /// Clients must encrypt.
         Require "require"
     }
     /// Whether a TCP port uses TLS.
@@ -107,9 +107,9 @@ choices! {
     ScanAccess {
         /// Only in a cluster that was founded with items by a release that has scans.
         Auto "auto"
-        /// They may.
+        /// Clients may list key names.
         On "on"
-        /// They may not.
+        /// Clients may not list key names.
         Off "off"
     }
     /// Where values are kept.
@@ -195,7 +195,7 @@ choices! {
     ReplySockets {
         /// The client receive socket, shared by all threads.
         Shared "shared"
-        /// The same, one thread at a time.
+        /// The client receive socket, used by one thread at a time.
         Locked "locked"
         /// One for every thread that sends.
         PerWorker "per-worker"
@@ -211,7 +211,7 @@ choices! {
     ForwardingSockets {
         /// A dedicated socket per sending thread.
         Own "own"
-        /// That thread's socket for replication.
+        /// The sending thread's replication socket.
         SharedPerWorker "shared-per-worker"
         /// One for forwarding and replication of all threads.
         SharedAll "shared-all"
@@ -227,9 +227,9 @@ choices! {
     CutFrames {
         /// As with `Far`, and those to any member that is not on a loopback address.
         Auto "auto"
-        /// Those to members with an RTT of 2 ms or more.
+        /// Frames to members with an RTT of 2 ms or more.
         Far "far"
-        /// All of them.
+        /// All large frames.
         Always "always"
         /// None: IP fragments them, and one lost fragment loses the frame.
         Never "never"

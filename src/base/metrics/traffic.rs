@@ -55,7 +55,7 @@ impl FrameKind {
 pub struct Sent<T = u64> {
     /// The number of frames.
     pub frames: T,
-    /// Their length, without the headers of UDP, TCP and IP.
+    /// The total length of the frames, without the headers of UDP, TCP and IP.
     pub bytes: T,
 }
 

@@ -136,7 +136,7 @@ pub struct FrameVersions {
 }
 
 impl FrameVersions {
-    /// Those of this release.
+    /// The frame versions that this release supports.
     pub const OWN: Self = Self { oldest: 1, newest: 9 };
 
     #[inline]
@@ -180,7 +180,8 @@ pub const DATAGRAM_FRAME_BYTES_MAX: usize = 65_000;
 /// Bytes before the body.
 pub const ENVELOPE_BYTES: usize = SEALED_FROM + 5 * 8;
 
-/// A frame on a [`stream`]. Its envelope contains its tag, so the connection authenticates only that.
+/// How a bulk connection recognizes the peer frames of a [`stream`]. A frame's envelope contains its own authentication
+/// tag, so the connection authenticates only the envelope.
 pub const STREAMED_FRAMES: bulk::SealedRequests =
     bulk::SealedRequests { since: 6, magic: PEER_MAGIC, prefix_bytes: ENVELOPE_BYTES };
 
@@ -374,7 +375,7 @@ impl Envelope {
         }
     }
 
-    /// Also returns the bytes that follow.
+    /// Decodes an envelope, and returns it with the bytes that follow.
     #[inline]
     fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut reader = Reader(bytes);

@@ -134,7 +134,7 @@ pub struct CopiesQuery {
 /// The copies that a member can contribute to a repair.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
-    /// Their partitions.
+    /// The partitions of which the member can contribute a copy.
     pub partitions: PartitionSet,
     /// If its own log has lost entries, the version times between which they were written.
     pub lost_period: Option<std::ops::Range<u64>>,
@@ -164,7 +164,7 @@ pub struct ReturnQuery {
     pub cluster: u64,
     /// The last contact before the outage.
     pub began: u64,
-    /// The same for the first of several outages between which the two did not sync.
+    /// The last contact before the first of several outages between which the two members did not sync.
     pub since: u64,
 }
 

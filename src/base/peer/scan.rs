@@ -11,7 +11,7 @@ pub type Stamp = u32;
 pub enum Request {
     /// Describe your copies of these partitions.
     Survey(Range<u16>),
-    /// List some of them.
+    /// List the key names in some of the surveyed copies.
     List(ListRequest),
 }
 
@@ -31,7 +31,7 @@ pub struct ListRequest {
 pub enum Response {
     /// The state of the copies.
     Survey(Survey),
-    /// Their names, up to a limit or the first copy whose stamp has changed.
+    /// The key names in the copies, up to a limit or the first copy whose stamp has changed.
     Listed(Vec<Part>),
     /// The disk did not return a name.
     Unreadable,

@@ -44,7 +44,7 @@ impl<T> Mutex<T> {
         self.0.get_mut()
     }
 
-    /// The same by value.
+    /// Consumes the mutex and returns its value.
     pub fn into_inner(self) -> T {
         self.0.into_inner()
     }

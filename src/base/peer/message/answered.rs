@@ -9,7 +9,7 @@ use super::super::fields::{Reader, push_u64, push_version};
 use crate::ids::{Token, Version};
 use crate::time::Duration;
 
-/// Most of them in one frame.
+/// The most [`Answered`] entries in one frame.
 pub const ANSWERED_MAX: usize = 16;
 /// Token, version, microseconds.
 const ANSWERED_BYTES: usize = 8 + 16 + 4;

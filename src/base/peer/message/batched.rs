@@ -35,7 +35,7 @@ pub struct SlotEntry<'a> {
 pub struct ReadEntry {
     /// Its index in the group.
     pub place: u8,
-    /// Otherwise the replica only confirms a miss.
+    /// Whether the replica should return the value. If not, it only confirms a miss.
     pub wants_value: bool,
     /// The key.
     pub key: Key,

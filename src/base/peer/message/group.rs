@@ -33,9 +33,9 @@ pub struct GroupEntry<'a> {
 /// A receiver that takes the place of an unavailable replica, and keeps the hint for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fallback {
-    /// That receiver.
+    /// The fallback replica that keeps the hint.
     pub holder: MemberId,
-    /// The replica.
+    /// The unavailable replica.
     pub hint_for: MemberId,
 }
 
@@ -44,7 +44,7 @@ pub struct Fallback {
 pub struct GroupOutcome {
     /// The writes that it has stored.
     pub applied: u64,
-    /// Those among them whose key had a value.
+    /// The stored writes whose key had a value.
     pub existed: u64,
     /// The writes that it has not stored.
     pub failed: u64,

@@ -118,7 +118,7 @@ pub enum CompletionRecord {
 pub enum Message<'a> {
     /// Since version 9: a body that its sender repeats until it gets [`Message::Received`]. It is handled at most once.
     Tracked {
-        /// The same in all copies. It rises with each body that a process tracks.
+        /// Identifies the body across resends. It rises with each body that a process tracks.
         number: u64,
         /// The time since the first copy.
         age_ms: u32,
@@ -311,7 +311,7 @@ pub enum Message<'a> {
         id: MessageId,
         /// Which key.
         key: Key,
-        /// An older value is not sent. Its holder reports the version, or a miss if it runs release `5895255`.
+        /// An older value is not sent. Its holder reports the version, or a miss if it runs early 0.1.0.
         at_least: Version,
         /// The front end takes the receiver for a replica of the key: that it has none says something.
         as_owner: bool,
@@ -486,7 +486,7 @@ pub enum Message<'a> {
     Probe {
         /// When it was sent, on the sender's clock.
         stamp: u64,
-        /// They are too late; the receiver should eject itself.
+        /// Whether the sender finds the receiver's answers too slow, so that the receiver should eject itself.
         late: bool,
     },
     /// Answer to [`Message::Probe`].
