@@ -47,7 +47,7 @@ fn join_time_max(nodes: usize) -> Duration {
 
 /// How long a command may take to end after SIGTERM, and a node that keeps no data.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
-/// The same for a node with data. It waits 10 s for its disk, and to kill it before that would lose its last changes.
+/// How long a node with data may take to exit. It waits up to 10 s for its disk, and killing it earlier would lose writes.
 const DATA_STOP_TIME_MAX: Duration = Duration::from_secs(12);
 /// How long nodes with data wait for those that the last cluster had and this one has not.
 const AWAIT_SECONDS: u64 = 5;

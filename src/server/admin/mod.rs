@@ -68,7 +68,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Those that the settings ask for.
+    /// Derives the admin server's options from the node's settings.
     #[must_use]
     pub fn new(config: &Config, credentials: &Arc<Credentials>) -> Self {
         let [admin, metrics] =

@@ -9,7 +9,7 @@ use std::fs;
 /// The unit of the times in `/proc`, which Linux fixes for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Their part of `/metrics`. A figure that cannot be read is left out.
+/// The process metrics for `/metrics`. A figure that cannot be read is left out.
 pub(super) fn text() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let (stat, status) = (read("/proc/self/stat"), read("/proc/self/status"));

@@ -15,7 +15,7 @@ pub struct Tls {
     pub mode: TlsMode,
     /// Whether requests other than health checks need a client certificate.
     pub requires_certificate: bool,
-    /// They must have a certificate, unless the mode is `Off`.
+    /// The node's credentials, which must include a certificate unless the mode is `Off`.
     pub credentials: Arc<Credentials>,
 }
 

@@ -71,9 +71,9 @@ pub(super) struct Asking {
 struct Outcomes {
     channel: flume::Sender<Outcome>,
     controller: Arc<Waker>,
-    /// Those that the channel has no room for. Then no response is read until it has.
+    /// The outcomes that the channel has no room for. No response is read until they are sent.
     unsent: VecDeque<Outcome>,
-    /// Connections that wait for that.
+    /// The connections that wait for room in the channel.
     held: Vec<Token>,
 }
 

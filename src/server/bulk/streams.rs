@@ -42,7 +42,7 @@ enum Arrival {
     Frame(Vec<u8>),
 }
 
-/// The other threads' way to this one.
+/// The handle through which other threads reach the thread that drives the frame streams.
 #[derive(Clone)]
 pub(crate) struct Streams(Arc<Common>);
 

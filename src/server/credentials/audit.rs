@@ -28,7 +28,7 @@ pub(crate) enum Incident {
     NotAllowed,
     Full,
     Unproven,
-    /// These three carry their cause.
+    /// The TLS handshake was not completed. As in the login incidents, the text is the cause.
     TlsUnfinished(&'static str),
     LoginUnfinished(&'static str),
     LoginFailed(&'static str),

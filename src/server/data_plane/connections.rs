@@ -103,13 +103,13 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
-    /// Their capacity.
+    /// The total capacity of the buffers.
     #[inline]
     pub(crate) fn kept_bytes(&self) -> usize {
         self.input.capacity() + self.lent.kept_bytes()
     }
 
-    /// Frees those that grow with the values.
+    /// Frees the buffers that grow with the values.
     pub(crate) fn release_buffers(&mut self) {
         self.lent = Buffers::default();
     }

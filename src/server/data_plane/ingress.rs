@@ -77,7 +77,7 @@ impl Ingress {
         Self { receivers, is_ready, flooders_were_served, has_received, gossip, floods, receive_bytes }
     }
 
-    /// The same lanes for another thread, whose batches have at most this many slots.
+    /// An ingress on the same lanes for another thread, whose batches have at most this many slots.
     pub(crate) fn sibling(&self, slots: usize) -> Self {
         let receivers = self.receivers.each_ref().map(|it| Some(it.as_ref()?.sibling(slots)));
         Self {
@@ -112,7 +112,8 @@ impl Ingress {
         self.is_ready[Intended::Clients as usize] = true;
     }
 
-    /// The same after a full batch. Without a new datagram it does nothing, or empty lanes would keep each other ready for ever.
+    /// Marks the lanes as ready again after a full batch, but only if a datagram has arrived since the last call.
+    /// Otherwise empty lanes would keep each other ready forever.
     pub(crate) fn recheck_lanes(&mut self) {
         if std::mem::take(&mut self.has_received) {
             self.assume_ready();

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 const OUTBOX_SENDS_MAX: usize = 256;
 /// An outbox with this many bytes is sent before the batch is done.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
-/// The same for each of several workers, whose outboxes must fit the memory that is reserved per worker.
+/// Replaces [`OUTBOX_BYTES_MAX`] if there are several workers, whose outboxes must fit the memory reserved per worker.
 pub(crate) const WORKER_OUTBOX_BYTES_MAX: usize = 48 * 1024;
 /// Deadlines are kept to about a millisecond: the poll cannot do better.
 pub(crate) const DEADLINE_SLACK: Duration = Duration::from_millis(1);

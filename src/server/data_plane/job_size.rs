@@ -62,7 +62,7 @@ pub(crate) fn cut_of_requests(batch: &Batch) -> Option<usize> {
     (1 < batch.len()).then(|| even_cut(batch.datagrams().map(|it| worth(weight(it.bytes)))))?
 }
 
-/// The same for connections with these weights.
+/// Where to split a list of connections with these weights in two, if both parts are worth a thread.
 pub(crate) fn cut_of_connections(weights: impl Iterator<Item = usize>) -> Option<usize> {
     even_cut(weights.map(|weight| weight + TURN_OVERHEAD))
 }

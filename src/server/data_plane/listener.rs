@@ -29,7 +29,8 @@ const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const EVENTS_MAX: usize = 256;
 /// The most time that datagrams make up for after a long or stalled job of connections.
 const UDP_CREDIT_MAX: Duration = Duration::from_millis(50);
-/// The same for connections. It is shorter, because the frames of members and the timers wait meanwhile.
+/// The most extra time that connections get after datagrams have overrun their turn. It is shorter than
+/// [`UDP_CREDIT_MAX`], because the frames of members and the timers wait meanwhile.
 const TCP_CREDIT_MAX: Duration = Duration::from_millis(2);
 /// The token of the waker; lanes have their index.
 pub(crate) const WAKER: Token = Token(usize::MAX);

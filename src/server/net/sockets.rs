@@ -132,7 +132,7 @@ pub(crate) struct SendSockets {
     replies_turn: Option<Arc<Mutex<()>>>,
     /// How a socket for one datagram is opened, when replication has none that stays.
     single_use: Option<SingleUse>,
-    /// All of them are this thread's own.
+    /// Whether all three sockets are this thread's own, and thus interchangeable.
     are_alike: bool,
     own_addresses: Arc<OwnAddresses>,
 }

@@ -237,7 +237,7 @@ pub(crate) struct BatchReceiver {
     controls: Vec<Control>,
     /// The memory that the headers point at.
     memory: Option<Place>,
-    /// So many of them, the first ones, the kernel may have changed since.
+    /// How many of the leading `headers` the kernel may have changed since they were set up.
     used: usize,
     stamps: clock::Stamps,
     own_addresses: Arc<OwnAddresses>,

@@ -45,7 +45,7 @@ const HEADS_FILE: &str = "heads";
 pub(crate) struct SegmentFiles(PathBuf);
 
 impl SegmentFiles {
-    /// Those of a data directory.
+    /// The segment files of a data directory.
     pub(crate) fn of(data: &Path) -> Self {
         Self(data.join("backups"))
     }
@@ -61,7 +61,7 @@ impl SegmentFiles {
         self.load_existing(node, on_progress)
     }
 
-    /// The same without creating anything.
+    /// Like [`Self::load`], but does not create the directory.
     pub(crate) fn load_existing(&self, node: &Node, on_progress: &dyn Fn()) -> Result<(), DataError> {
         if self.0.symlink_metadata().is_err() {
             return Ok(());

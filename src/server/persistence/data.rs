@@ -121,7 +121,7 @@ pub(crate) fn unlocked_files(directory: &Path) -> Result<Files, DataError> {
     Files::open(directory, false)
 }
 
-/// The same, even if slots are missing or unreadable.
+/// Like [`unlocked_files`], but tolerates missing or unreadable slots.
 pub(crate) fn unlocked_damaged_files(directory: &Path) -> Result<Files, DataError> {
     Files::list(directory, false, MISSING_MAX)
 }

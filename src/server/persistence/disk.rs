@@ -78,7 +78,7 @@ struct Directory {
     path: PathBuf,
     files: Files,
     inventory: Inventory,
-    /// The same slots, for other threads.
+    /// The slot files, shared with other threads.
     open_slots: Arc<OpenSlots>,
     /// Set in sync mode.
     zero_ahead: Option<ZeroAhead>,

@@ -18,7 +18,7 @@ const PORT: Reserve = Reserve { count: 64, share: 16 };
 /// For connections to the service port that have not authenticated.
 const UNPROVEN: Reserve = Reserve { count: 128, share: 8 };
 
-/// So many descriptors, but at most one in `share` of the limit.
+/// A reserve of `count` file descriptors, but at most `1 / share` of the process's limit.
 struct Reserve {
     count: u64,
     share: u64,

@@ -48,7 +48,7 @@ impl Identity {
 }
 
 impl ClientCas {
-    /// Also returns the first fault of the file.
+    /// Parses a PEM file of CA certificates. Returns the usable ones, and the first error if there is one.
     pub(crate) fn parse(bytes: &[u8]) -> (Self, Option<String>) {
         let (mut store, mut validities, mut fault) = (RootCertStore::empty(), Vec::new(), None);
         for (number, parsed) in (1..).zip(pem::certificates(bytes)) {

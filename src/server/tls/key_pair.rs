@@ -41,7 +41,7 @@ impl KeyPair {
         Arc::new(Arc::clone(&self.key).into())
     }
 
-    /// Those of all certificates in the chain.
+    /// The validity periods of all certificates in the chain.
     pub(crate) fn validities(&self) -> impl Iterator<Item = Validity> {
         self.validities.iter().copied()
     }

@@ -22,7 +22,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// That of a DER certificate; `None` if it is malformed.
+    /// The validity period of a DER certificate; `None` if it is malformed.
     #[must_use]
     pub fn of(certificate: &[u8]) -> Option<Self> {
         let mut times = Fields::of(certificate)?.times;

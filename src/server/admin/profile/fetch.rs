@@ -78,7 +78,7 @@ impl Endpoint {
         self.admin
     }
 
-    /// The same with TLS.
+    /// Connects to the admin port with TLS.
     ///
     /// # Errors
     /// [`FetchError::TlsFlag`] if a file or the name is unusable.

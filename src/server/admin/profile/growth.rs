@@ -24,7 +24,7 @@ impl Growth {
             .filter_map(move |(name, growth)| Some((name.strip_prefix(prefix)?, growth / self.seconds)))
     }
 
-    /// Their sum, or `None` if the node's release lacks the metric.
+    /// The total growth per second of the series with this prefix, or `None` if the node's release lacks the metric.
     pub(super) fn rate(&self, prefix: &str) -> Option<f64> {
         self.rates(prefix).map(|(_, rate)| rate).reduce(|a, b| a + b)
     }

@@ -94,7 +94,7 @@ fn render_with(raw: &Raw, format: Format, symbols: &[Symbols]) -> Result<Profile
     Ok(Profile { format, body, warning })
 }
 
-/// Also returns how many samples did not reach the start of their thread.
+/// Builds a profile's symbolized stacks. Also returns how many samples were not unwound to the start of their thread.
 fn stacks<'a>(raw: &'a Raw, names: impl Fn(usize, u64) -> &'a Vec<String>) -> (Stacks<'a>, u64) {
     let (mut stacks, mut incomplete) = (Stacks::new(), 0);
     for leaf in raw.nodes.iter().filter(|node| 0 < node.samples) {

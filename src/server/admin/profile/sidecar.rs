@@ -22,7 +22,7 @@ impl Sidecar {
         profile.with_added_extension("costs.json")
     }
 
-    /// That of a profile, if it has a current one.
+    /// Reads a profile's sidecar, unless it is missing or outdated.
     #[must_use]
     pub fn read(profile: &Path) -> Option<Self> {
         let value: Value = serde_json::from_slice(&fs::read(Self::path(profile)).ok()?).ok()?;

@@ -29,7 +29,7 @@ pub(super) struct Node {
 
 #[derive(Debug)]
 pub(super) struct Tree {
-    /// These two never outgrow their initial capacity.
+    /// Neither `nodes` nor `threads` ever outgrows its initial capacity.
     nodes: Vec<Node>,
     threads: Vec<ThreadName>,
     /// A hash table of node indexes by parent and key, with linear probing.

@@ -29,7 +29,7 @@ const OWN: [Wait; 2] = [
     },
     Wait { heading: "fsync p99", metric: "violet_fsync_duration_seconds", cause: "Check its disk." },
 ];
-/// These include the waits for other members, so they name a node only if [`OWN`] names none.
+/// The waits that include waiting for other members. They blame a node only if [`OWN`] blames none.
 const SHARED: [Wait; 2] = [
     Wait {
         heading: "commit p99",

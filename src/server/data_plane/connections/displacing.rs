@@ -10,8 +10,8 @@ use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-/// So many streams may be in their handshake for so long before they rank below idle ones. Otherwise the clients that
-/// reach a full node together would displace each other.
+/// How many streams may be in their handshake, and for how long, before they rank below idle ones. Otherwise the
+/// clients that reach a full node together would displace each other.
 const HANDSHAKES_KEPT: (usize, Duration) = (64, Duration::from_secs(1));
 /// A new stream keeps its place for so long while its first request is on the way. Among busy streams it is the only idle
 /// one, so clients that arrive within one RTT would otherwise displace each other, and none would be served.
@@ -24,7 +24,8 @@ impl Connections {
         self.pending.lock().insert(id, from.ip(), since, client.held_bytes())
     }
 
-    /// The same after a turn, in which the client may have been admitted or run out of time.
+    /// Updates the pending sockets after a turn, in which the client may have been admitted or timed out. Returns a
+    /// connection that must make room for it.
     #[inline(never)]
     pub(super) fn review(
         &self,

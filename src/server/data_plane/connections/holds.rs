@@ -1,4 +1,6 @@
-//! The timer of [held output](Connection::hold_output). Most holds are equally long, so they join the end of a sorted queue.
+//! Timers for [held output](Connection::hold_output): replies that wait briefly so that several leave in one write.
+//!
+//! Most holds are equally long, so a new deadline usually goes to the end of the sorted queue.
 
 use super::{Connections, Entry};
 use crate::data_plane::client_socket::ClientSocket;
@@ -11,11 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
+/// The deadlines at which connections must write their held output.
 #[derive(Default)]
 pub(super) struct Holds {
-    /// The end of each hold, including those that a reply has ended early.
+    /// Each hold's deadline in nanoseconds and its connection, earliest first. Holds that ended early are removed lazily.
     queue: Mutex<VecDeque<(u64, Arc<Entry>)>>,
-    /// That of the first, or 0.
+    /// The earliest deadline in `queue`, readable without the lock; 0 if the queue is empty.
     first: AtomicU64,
 }
 
@@ -44,7 +47,7 @@ impl Holds {
 }
 
 impl Connections {
-    /// Writes a connection's output unless it is held, and returns how many bytes.
+    /// Writes a connection's output unless it is held, and returns the number of bytes written.
     #[inline]
     pub(super) fn write(
         &self,

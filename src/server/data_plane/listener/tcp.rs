@@ -22,7 +22,7 @@ impl<P: DataPlane> Listener<P> {
         match &self.tcp {
             None => Instant::FAR,
             Some(port) if port.due.is_empty() => port.deadline(),
-            // They wait for room in the channel.
+            // The due connections wait for room in the channel.
             Some(_) if self.policy.inline_batch == 0 => self.now + TICK_INTERVAL_MIN,
             Some(_) => Instant::ZERO,
         }

@@ -15,7 +15,8 @@ const LARGE_MAX: usize = 64;
 /// The most connections that one choice looks at.
 const CANDIDATES_MAX: usize = 1_024;
 
-/// Those of the memcached port by ID, which are too many to search. Only some may be large.
+/// The memcached port's unauthenticated connections, indexed by ID because there are too many to search. At most
+/// [`LARGE_MAX`] may be large.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     all: BTreeMap<u64, Arrival>,
